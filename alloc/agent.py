@@ -23,8 +23,8 @@ from ..client.tables.locks import Lock
 from ..common.errors import Conflict, InvalidArgument, LeaseLost, PenstockError, SessionExpired
 from .allocation import FAILED, FAILED_START, REFUSED, UNKNOWN, WAITING, Allocation, Listed
 from .allocator import ACTIVE, ENDING, REMOVED
-from .credentials import connection_of, withdraw_token
-from .decisions import KEPT_MS, decide
+from .credentials import make_connection_variables, withdraw_token
+from .decisions import RETENTION_MS, decide
 from .learned import AllocatorRecords
 from .manager import IDS_MAX, PREFIX, Jobs, Manager, ManagerFailed, ManagerTimedOut, check_program, run_program
 from .managers import MANAGERS, check_options
@@ -33,10 +33,10 @@ from .script import job_name, output_of, script_of
 
 log = logging.getLogger("penstock")
 
-LOCK = "15s"  # The lease on the agent's lock. After this time, another agent takes over from one that has died.
-LOOK_S = 2.0  # Seconds between a standby agent's checks of whether it should exit.
+LOCK_LEASE = "15s"  # The lease on the agent's lock. After this time, another agent takes over from one that has died.
+STANDBY_POLL_S = 2.0  # Seconds between a standby agent's checks of whether it should exit.
 NOTE_MAX = 500
-REPORT_S = 60.0
+REPORT_INTERVAL_S = 60.0
 
 
 class Agent:
@@ -63,13 +63,16 @@ class Agent:
         Raise Conflict if another agent has taken over, or the client's error if the broker is down.
         """
         errors: dict[str, str] = {}  # Error messages, keyed by allocator name.
-        allocators = {name: records for name in self._records.names() if (records := self._read(name, errors))}
-        listings = {name: Listing(manager, self._jobs(name, allocators.values())) for name, manager in MANAGERS.items()}
+        allocators = {name: records for name in self._records.names() if (records := self._read_records(name, errors))}
+        listings = {
+            name: Listing(manager, self._collect_batch_jobs(name, allocators.values()))
+            for name, manager in MANAGERS.items()
+        }
 
         for name, records in allocators.items():
             listing = listings[records.settings.manager]
             with _recording_errors(name, errors):
-                self._serve(records, listing.jobs)
+                self._serve_allocator(records, listing.jobs)
             if listing.error:
                 errors[name] = listing.error
 
@@ -78,7 +81,7 @@ class Agent:
                 log.warning("%s: %s", name, message)
         self._report(errors)
 
-    def _read(self, name: str, errors: dict[str, str]) -> AllocatorRecords | None:
+    def _read_records(self, name: str, errors: dict[str, str]) -> AllocatorRecords | None:
         """Return an allocator's stored records, or None if they are invalid.
 
         The error is added to `errors` instead of being raised, so that the other allocators are still served.
@@ -93,7 +96,7 @@ class Agent:
             return records
         return None
 
-    def _jobs(self, manager: str, allocators: Iterable[AllocatorRecords]) -> Jobs:
+    def _collect_batch_jobs(self, manager: str, allocators: Iterable[AllocatorRecords]) -> Jobs:
         """Return the names and ids of our batch jobs that `manager` may still list."""
         allocations = [
             allocation
@@ -102,17 +105,17 @@ class Agent:
             for allocation in records.allocations
         ]
         return {
-            job_name(allocation.tag): _id_of(allocation) for allocation in allocations if _is_of_interest(allocation)
+            job_name(allocation.tag): _id_of(allocation) for allocation in allocations if _may_be_listed(allocation)
         }
 
-    def _serve(self, records: AllocatorRecords, listing: Mapping[str, Listed] | None) -> None:
+    def _serve_allocator(self, records: AllocatorRecords, listing: Mapping[str, Listed] | None) -> None:
         name = records.name
         settings = records.settings
         manager = MANAGERS[settings.manager]
         now_ms = _now_ms()
         check_program(manager.SUBMIT[0])
 
-        decision = decide(records, self._records.seen(records, now_ms, listing))
+        decision = decide(records, self._records.observe(records, now_ms, listing))
         old_by_tag = {allocation.tag: allocation for allocation in records.allocations}
         allocations = [
             self._clean_up(name, allocation)
@@ -160,7 +163,7 @@ class Agent:
 
         variables: dict[str, str] = {}
         try:
-            variables = connection_of(self._client, self._endpoints, settings, tag)
+            variables = make_connection_variables(self._client, self._endpoints, settings, tag)
             script = script_of(name, settings, allocation, manager, variables)
             job = manager.submit(script, run_program)
         except ManagerTimedOut as error:
@@ -208,13 +211,17 @@ class Agent:
 
     def _report(self, errors: dict[str, str]) -> None:
         """Store this agent's identity, heartbeat and current errors in the table."""
-        if errors != self._reported[0] or time.monotonic() - self._reported[1] > REPORT_S or not self._reported[1]:
+        if (
+            errors != self._reported[0]
+            or time.monotonic() - self._reported[1] > REPORT_INTERVAL_S
+            or not self._reported[1]
+        ):
             row = {"host": socket.gethostname(), "pid": os.getpid(), "at_ms": _now_ms(), "is_called": self._is_called}
             self._records.put(self._lock, AGENT, row | {"faults": errors})
             self._reported = errors, time.monotonic()
 
 
-def connected(connect: Callable[[], Client], stopping: threading.Event) -> Client | None:
+def connect_when_available(connect: Callable[[], Client], stopping: threading.Event) -> Client | None:
     """Call `connect` until a broker answers, since the agent may start first. Return None if `stopping` is set."""
     last_logged = ""
     while not stopping.is_set():
@@ -241,7 +248,7 @@ def run_agent(
     while not stopping.is_set():
         try:
             client.create_table(table, exist_ok=True)
-            with records.table.lock(AGENT, lease=LOCK, timeout=LOOK_S) as lock:
+            with records.table.lock(AGENT, lease=LOCK_LEASE, timeout=STANDBY_POLL_S) as lock:
                 last_logged = ""
                 log.info("serving the allocators in the table %s", table)
                 agent = Agent(client, endpoints, records, lock, is_called=once)
@@ -256,7 +263,7 @@ def run_agent(
             if str(error) != last_logged:
                 last_logged = str(error)
                 log.info("waiting: %s", last_logged)
-            stopping.wait(LOOK_S)
+            stopping.wait(STANDBY_POLL_S)
 
 
 class Listing:
@@ -270,7 +277,7 @@ class Listing:
         self.jobs: dict[str, Listed] | None = {}
         self.error = ""
         try:
-            listed_jobs = manager.listing(run_program, jobs) if jobs else {}
+            listed_jobs = manager.query_jobs(run_program, jobs) if jobs else {}
         except ManagerFailed as error:
             self.jobs, self.error = None, str(error)
         else:
@@ -298,9 +305,9 @@ def _id_of(allocation: Allocation) -> str | None:
     return "" if allocation.reason in (REFUSED, UNKNOWN) else None
 
 
-def _is_of_interest(allocation: Allocation) -> bool:
+def _may_be_listed(allocation: Allocation) -> bool:
     """Return whether the batch manager may still list this allocation."""
-    return allocation.is_alive or _now_ms() - allocation.since_ms < KEPT_MS
+    return allocation.is_alive or _now_ms() - allocation.since_ms < RETENTION_MS
 
 
 def _now_ms() -> int:

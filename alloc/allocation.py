@@ -53,7 +53,7 @@ class Listed(NamedTuple):
     state: str
     note: str = ""
     is_hopeless: bool = False
-    how: str = ""
+    end_reason: str = ""
     failed: bool = False
     is_forgotten: bool = False
     is_doubtful: bool = False  # True if the job would wait forever, unless the reason passes within minutes.
@@ -106,7 +106,7 @@ class Allocation:
         """
         return self.is_alive and not self.reason and not (self.state == DRAINING and self.was_busy)
 
-    def left_ms(self, now_ms: int) -> int:
+    def remaining_ms(self, now_ms: int) -> int:
         """Return the allocation's remaining time in milliseconds."""
         return self.time_ms - (now_ms - self.started_ms if self.started_ms else 0)
 
@@ -118,7 +118,7 @@ class Allocation:
         return cls(**{field.name: row[field.name] for field in fields(cls) if field.name in row})
 
 
-def followed(
+def update_allocation(
     previous: Allocation, listing: Mapping[str, Listed] | None, pools: Sequence[PoolInfo], now_ms: int
 ) -> Allocation:
     """Return an allocation's record, updated from the reports of the batch manager and the pools.
@@ -142,9 +142,9 @@ def followed(
         current = replace(current, was_busy=True)
 
     if listing is None:
-        return _entered(current, _state_by(pools, current), now_ms) if pools else current
+        return _enter_state(current, _infer_state(pools, current), now_ms) if pools else current
     if listed is None:
-        return _missing(current, pools, now_ms)
+        return _update_missing(current, pools, now_ms)
 
     note = listed.note or current.note
     if current.reason and listed.state == ENDED:
@@ -153,18 +153,22 @@ def followed(
         current = replace(current, job=listed.job, note=note, missing_ms=0)
     if listed.state == ENDED:
         is_unknown = listed.is_forgotten and not current.was_ready
-        return _ended(current, UNKNOWN if is_unknown else listed.how or _how(current, listed.failed, now_ms), now_ms)
+        return _mark_ended(
+            current,
+            UNKNOWN if is_unknown else listed.end_reason or _infer_end_reason(current, listed.failed, now_ms),
+            now_ms,
+        )
 
     has_waited = current.state == WAITING and now_ms - current.since_ms > DOUBT_MS
     if (listed.is_hopeless or (listed.is_doubtful and has_waited)) and not current.reason:
         current = replace(current, reason=REFUSED)
-    current = _entered(current, WAITING if listed.state == WAITING else _state_by(pools, current), now_ms)
+    current = _enter_state(current, WAITING if listed.state == WAITING else _infer_state(pools, current), now_ms)
     if current.state == STARTING and not current.reason and now_ms - current.started_ms > START_MS:
         return replace(current, reason=FAILED_START, note=f"no pool was ready within {START_MS // 60_000} min")
     return current
 
 
-def _state_by(pools: Sequence[PoolInfo], allocation: Allocation) -> str:
+def _infer_state(pools: Sequence[PoolInfo], allocation: Allocation) -> str:
     """Return the state of an allocation that has its nodes, judging by its pools.
 
     If no pools are reported, the allocation does not go back to an earlier state, because a newly elected primary node
@@ -179,40 +183,40 @@ def _state_by(pools: Sequence[PoolInfo], allocation: Allocation) -> str:
     return STARTING
 
 
-def _missing(allocation: Allocation, pools: Sequence[PoolInfo], now_ms: int) -> Allocation:
+def _update_missing(allocation: Allocation, pools: Sequence[PoolInfo], now_ms: int) -> Allocation:
     """Update an allocation that the batch manager neither lists nor has reported as ended.
 
     It keeps counting as alive until its end is certain. Otherwise the agent would keep submitting replacements.
     """
     if any(pool.phase != "stopping" for pool in pools):
         allocation = replace(allocation, missing_ms=0) if allocation.missing_ms else allocation
-        return _entered(allocation, _state_by(pools, allocation), now_ms)
+        return _enter_state(allocation, _infer_state(pools, allocation), now_ms)
     if allocation.state == SUBMITTING:
         is_lost = bool(allocation.reason) or now_ms - allocation.made_ms > SUBMIT_MS
-        return _ended(allocation, UNKNOWN, now_ms) if is_lost else allocation
+        return _mark_ended(allocation, UNKNOWN, now_ms) if is_lost else allocation
 
     if not allocation.missing_ms:
         return replace(allocation, missing_ms=now_ms)
     lost_ms = now_ms - allocation.missing_ms
     if allocation.reason and lost_ms >= MISSING_MS:
-        return _ended(allocation, UNKNOWN, now_ms)
+        return _mark_ended(allocation, UNKNOWN, now_ms)
     if not allocation.reason and lost_ms >= LOST_MS:
         return replace(allocation, reason=UNKNOWN, note="it was missing in the list of the manager", missing_ms=now_ms)
     return allocation
 
 
-def _how(allocation: Allocation, has_failed: bool, now_ms: int) -> str:
+def _infer_end_reason(allocation: Allocation, has_failed: bool, now_ms: int) -> str:
     """Infer why an allocation ended when the batch manager gives no reason."""
     if has_failed:
         return FAILED if allocation.was_ready else FAILED_START
-    return TIME if allocation.left_ms(now_ms) < TIME_UP_MS else IDLE
+    return TIME if allocation.remaining_ms(now_ms) < TIME_UP_MS else IDLE
 
 
-def _ended(allocation: Allocation, reason: str, now_ms: int) -> Allocation:
-    return replace(_entered(allocation, ENDED, now_ms), reason=allocation.reason or reason, missing_ms=0)
+def _mark_ended(allocation: Allocation, reason: str, now_ms: int) -> Allocation:
+    return replace(_enter_state(allocation, ENDED, now_ms), reason=allocation.reason or reason, missing_ms=0)
 
 
-def _entered(allocation: Allocation, state: str, now_ms: int) -> Allocation:
+def _enter_state(allocation: Allocation, state: str, now_ms: int) -> Allocation:
     if allocation.state == state:
         return allocation
     started_ms = allocation.started_ms or (now_ms if state in (STARTING, WORKING, DRAINING) else 0)

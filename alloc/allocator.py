@@ -68,11 +68,11 @@ class Allocator:
 
     def __post_init__(self) -> None:
         """Raise InvalidArgument if the settings are inconsistent."""
-        for is_wrong, message, hint in self._mistakes():
+        for is_wrong, message, hint in self._list_checks():
             if is_wrong:
                 raise InvalidArgument(message, hint)
 
-    def _mistakes(self) -> list[tuple[bool, str, str]]:
+    def _list_checks(self) -> list[tuple[bool, str, str]]:
         all_nodes = f"an allocation has {self.nodes} nodes"
         minimum_time = duration_text(TIME_MIN_MS + self.save_ms)
         return [
@@ -132,7 +132,7 @@ class Allocator:
         return cls(**{field.name: row[field.name] for field in fields(cls) if field.name in row})
 
 
-def checked_name(name: str) -> str:
+def check_allocator_name(name: str) -> str:
     """Return `name`, or raise InvalidArgument if it is not a valid allocator name."""
     if not NAME.fullmatch(name):
         raise InvalidArgument(f"the name of an allocator is {name!r}", "use letters, digits, '.', '_' and '-'")

@@ -13,7 +13,7 @@ from ..client import Client
 from ..client.types.info import Reason
 from ..common.errors import PenstockError
 from .allocation import ENDED, WAITING, Allocation, Listed
-from .credentials import connection_of, withdraw_token
+from .credentials import make_connection_variables, withdraw_token
 from .learned import AllocatorRecords
 from .manager import run_program
 from .managers import MANAGERS
@@ -30,7 +30,7 @@ class CheckFailed(PenstockError):
     """Raised when the test allocation ends before its pool is ready, or can never start."""
 
 
-def check(client: Client, endpoints: Sequence[str], records: AllocatorRecords) -> Iterator[Reason]:
+def check_allocator(client: Client, endpoints: Sequence[str], records: AllocatorRecords) -> Iterator[Reason]:
     """Submit a test allocation, yield each stage that it reaches, and finally cancel it.
 
     Raise ManagerFailed if the batch manager refuses it, and CheckFailed, with its output, if it fails.
@@ -43,23 +43,27 @@ def check(client: Client, endpoints: Sequence[str], records: AllocatorRecords) -
     job = ""
 
     try:
-        script = script_of(records.name, settings, allocation, manager, connection_of(client, endpoints, settings, tag))
+        script = script_of(
+            records.name, settings, allocation, manager, make_connection_variables(client, endpoints, settings, tag)
+        )
         job = manager.submit(script, run_program)
         yield Reason("accepted", f"{manager.NAME} has accepted it as job {job}")
 
         last_reported = ""
         while True:
-            listed = manager.listing(run_program, {job_name(tag): job}).get(job_name(tag))
+            listed = manager.query_jobs(run_program, {job_name(tag): job}).get(job_name(tag))
             test_records = records._replace(allocations=(allocation,))
             phases = {pool.phase for pool in pools_of(test_records, client.pools()).get(tag, ())}
             if listed is None:
                 listed = Listed(job, WAITING, f"{manager.NAME} does not list it")
             if listed.state == ENDED:
-                raise CheckFailed(f"the allocation ended before a pool was ready. It printed:\n{_printed(allocation)}")
+                raise CheckFailed(
+                    f"the allocation ended before a pool was ready. It printed:\n{_read_output(allocation)}"
+                )
             if listed.is_hopeless:
                 raise CheckFailed(f"it would wait forever: {listed.note}")
 
-            stage = _step(listed.state == WAITING, listed.note, phases)
+            stage = _describe_stage(listed.state == WAITING, listed.note, phases)
             if stage.text != last_reported:
                 yield stage
                 last_reported = stage.text
@@ -73,7 +77,7 @@ def check(client: Client, endpoints: Sequence[str], records: AllocatorRecords) -
         Path(allocation.output).unlink(missing_ok=True)
 
 
-def _step(is_waiting: bool, note: str, phases: set[str]) -> Reason:
+def _describe_stage(is_waiting: bool, note: str, phases: set[str]) -> Reason:
     if is_waiting:
         return Reason("waiting", f"it waits: {note}")
     if not phases:
@@ -83,7 +87,7 @@ def _step(is_waiting: bool, note: str, phases: set[str]) -> Reason:
     return Reason("ready", "the ranks are ready for jobs")
 
 
-def _printed(allocation: Allocation) -> str:
+def _read_output(allocation: Allocation) -> str:
     try:
         return Path(allocation.output).read_text(errors="replace")[-2000:]
     except OSError as error:

@@ -16,7 +16,9 @@ from .script import job_name
 WAITING_S: Final = 30 * 86_400.0
 
 
-def connection_of(client: Client, endpoints: Sequence[str], allocator: Allocator, tag: str) -> dict[str, str]:
+def make_connection_variables(
+    client: Client, endpoints: Sequence[str], allocator: Allocator, tag: str
+) -> dict[str, str]:
     """Return the environment variables that an allocation's pools need to reach all nodes of the broker.
 
     If the broker has users, this creates a token that may pull from the allocator's queues and has the allocator's

@@ -7,15 +7,17 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from .allocation import CANCELLED, ENDED, SUBMITTING, WAITING, Allocation, followed
+from .allocation import CANCELLED, ENDED, SUBMITTING, WAITING, Allocation, update_allocation
 from .allocator import ACTIVE, ENDING, REMOVED, Allocator
 from .demand import longest_s, nodes_for, shares_of
-from .learned import AllocatorRecords, Learned, Seen, estimated, learn, misfit
+from .learned import AllocatorRecords, Learned, Observation, estimate_run_time, find_obstacle, learn
 
 # Allocations that are still waiting for nodes are cancelled once they have not been needed for this long.
 SPARE_MS: Final = 60_000
-KEPT: Final = 20  # The number of ended allocations whose records are kept.
-KEPT_MS: Final = 3_600_000  # An allocation that seemed to have ended may reappear for this long, so its record is kept.
+RETAINED_RECORDS: Final = 20  # The number of ended allocations whose records are kept.
+RETENTION_MS: Final = (
+    3_600_000  # An allocation that seemed to have ended may reappear for this long, so its record is kept.
+)
 
 
 @dataclass(frozen=True)
@@ -34,20 +36,21 @@ class Decision:
     forget: tuple[Allocation, ...]
 
 
-def decide(records: AllocatorRecords, seen: Seen) -> Decision:
+def decide(records: AllocatorRecords, seen: Observation) -> Decision:
     """Decide which allocations to submit and cancel for one allocator.
 
     If Slurm or PBS could not list its jobs, nothing is submitted, because it is unknown what is running.
     """
     _, allocator, learned, previous = records
     allocations = [
-        followed(allocation, seen.listing, seen.pools.get(allocation.tag, ()), seen.now_ms) for allocation in previous
+        update_allocation(allocation, seen.listing, seen.pools.get(allocation.tag, ()), seen.now_ms)
+        for allocation in previous
     ]
     learned = learn(allocator, learned, previous, allocations, seen)
 
     # A pending allocation with outdated settings may wait forever, and would block new submissions.
     allocations = [
-        _cancelled(allocation) if _is_outdated(allocation, allocator) else allocation for allocation in allocations
+        _mark_cancelled(allocation) if _is_outdated(allocation, allocator) else allocation for allocation in allocations
     ]
 
     missing_count = missing_nodes(allocator, learned, allocations, seen)
@@ -56,24 +59,26 @@ def decide(records: AllocatorRecords, seen: Seen) -> Decision:
     )
     learned = replace(learned, spare_ms=(learned.spare_ms or seen.now_ms) if has_spare else 0)
     if has_spare and seen.now_ms - learned.spare_ms >= SPARE_MS:
-        allocations = _without_spare(allocations, -missing_count)
+        allocations = _cancel_spare(allocations, -missing_count)
 
     # There can be too many nodes if an allocation that seemed ended has reappeared, or if the user lowered the limit.
     surplus = sum(allocation.nodes for allocation in allocations if allocation.is_useful) - allocator.max_nodes
     if surplus > 0:
-        allocations = _without_spare(allocations, surplus + allocator.nodes - 1)
+        allocations = _cancel_spare(allocations, surplus + allocator.nodes - 1)
 
     if allocator.state in (REMOVED, ENDING):
         cancel_flags = [
             allocation.state in (SUBMITTING, WAITING) or allocator.state == ENDING for allocation in allocations
         ]
         allocations = [
-            _cancelled(allocation) if must_cancel else allocation
+            _mark_cancelled(allocation) if must_cancel else allocation
             for allocation, must_cancel in zip(allocations, cancel_flags, strict=True)
         ]
 
     submit_count = (
-        how_many_more(allocator, learned, allocations, seen.now_ms, missing_count) if seen.listing is not None else 0
+        count_submissions(allocator, learned, allocations, seen.now_ms, missing_count)
+        if seen.listing is not None
+        else 0
     )
     lasting_nodes = sum(
         allocation.nodes for allocation in allocations if allocation.is_useful and allocation.is_lasting
@@ -85,12 +90,12 @@ def decide(records: AllocatorRecords, seen: Seen) -> Decision:
             allocation for allocation in allocations if allocation.is_alive and allocation.reason and allocation.job
         ),
         submit=tuple(lasting_nodes + index * allocator.nodes < allocator.min_nodes for index in range(submit_count)),
-        forget=_old(allocations, seen.now_ms),
+        forget=_select_expired(allocations, seen.now_ms),
     )
 
 
 def missing_nodes(
-    allocator: Allocator, learned: Learned, allocations: Sequence[Allocation], seen: Seen, is_eager: bool = False
+    allocator: Allocator, learned: Learned, allocations: Sequence[Allocation], seen: Observation, is_eager: bool = False
 ) -> int:
     """Return how many more nodes are needed for the jobs in the queues. A negative result means surplus nodes.
 
@@ -98,7 +103,7 @@ def missing_nodes(
     existing nodes have one hour left. `is_eager` means that the jobs are the calls of one waiting program.
     """
     node = shares_of(allocator, learned.node_ranks)
-    our_leased = _held(seen)
+    our_leased = _count_leased(seen)
     leased = sum(kind.leased for kind in seen.demand)
 
     # The fraction of the leased jobs that our pools hold. Other pools hold the rest.
@@ -110,12 +115,12 @@ def missing_nodes(
         share = 0.0
 
     kinds = [kind._replace(leased=round(kind.leased * share)) for kind in seen.demand]
-    kinds = [estimated(kind, learned, seen.now_ms) for kind in kinds if kind.ready + kind.leased]
-    kinds = [kind for kind in kinds if misfit(kind, allocator, learned, seen.now_ms) == ("", "")]
+    kinds = [estimate_run_time(kind, learned, seen.now_ms) for kind in kinds if kind.ready + kind.leased]
+    kinds = [kind for kind in kinds if find_obstacle(kind, allocator, learned, seen.now_ms) == ("", "")]
 
     useful = [allocation for allocation in allocations if allocation.is_useful]
     remaining_s = sorted(
-        (allocation.left_ms(seen.now_ms) - allocator.save_ms) / 1000
+        (allocation.remaining_ms(seen.now_ms) - allocator.save_ms) / 1000
         for allocation in useful
         for _ in range(allocation.nodes)
     )
@@ -130,12 +135,12 @@ def missing_nodes(
     return missing
 
 
-def _held(seen: Seen) -> int:
+def _count_leased(seen: Observation) -> int:
     """Return the number of jobs that the allocator's pools have leased."""
     return sum(pool.in_hand for pools in seen.pools.values() for pool in pools)
 
 
-def how_many_more(
+def count_submissions(
     allocator: Allocator, learned: Learned, allocations: Sequence[Allocation], now_ms: int, missing: int
 ) -> int:
     """Return how many allocations to submit when `missing` nodes are needed."""
@@ -152,13 +157,13 @@ def how_many_more(
     return max(0, min(-(-missing // allocator.nodes), free_nodes // allocator.nodes, queued_max - queued))
 
 
-def _without_spare(allocations: Sequence[Allocation], spare_nodes: int) -> list[Allocation]:
+def _cancel_spare(allocations: Sequence[Allocation], spare_nodes: int) -> list[Allocation]:
     """Cancel pending allocations for up to `spare_nodes` nodes, newest first. Running ones exit when idle."""
     updated = []
     for allocation in sorted(allocations, key=lambda allocation: allocation.made_ms, reverse=True):
         if allocation.state == WAITING and not allocation.reason and allocation.nodes <= spare_nodes:
             spare_nodes -= allocation.nodes
-            allocation = _cancelled(allocation)
+            allocation = _mark_cancelled(allocation)
         updated.append(allocation)
     return updated
 
@@ -167,14 +172,14 @@ def _is_outdated(allocation: Allocation, allocator: Allocator) -> bool:
     return allocation.state == WAITING and allocation.request not in ("", allocator.request)
 
 
-def _cancelled(allocation: Allocation) -> Allocation:
+def _mark_cancelled(allocation: Allocation) -> Allocation:
     return replace(allocation, reason=CANCELLED) if allocation.is_alive and not allocation.reason else allocation
 
 
-def _old(allocations: Sequence[Allocation], now_ms: int) -> tuple[Allocation, ...]:
+def _select_expired(allocations: Sequence[Allocation], now_ms: int) -> tuple[Allocation, ...]:
     ended = sorted(
         (allocation for allocation in allocations if allocation.state == ENDED),
         key=lambda allocation: allocation.since_ms,
         reverse=True,
     )
-    return tuple(allocation for allocation in ended[KEPT:] if now_ms - allocation.since_ms > KEPT_MS)
+    return tuple(allocation for allocation in ended[RETAINED_RECORDS:] if now_ms - allocation.since_ms > RETENTION_MS)

@@ -16,8 +16,8 @@ from .allocator import Allocator
 
 HORIZON_S: Final = 600.0  # Request enough nodes to finish all waiting jobs within this many seconds.
 EAGER_HORIZON_S: Final = 20.0  # The same for the calls of a program that is waiting.
-STARTED_MS: Final = 60_000  # The time to allow for a pool to become ready.
-LONGER: Final = 1.2  # A job is assumed to take up to this multiple of the mean run time.
+STARTUP_MS: Final = 60_000  # The time to allow for a pool to become ready.
+RUN_TIME_FACTOR: Final = 1.2  # A job is assumed to take up to this multiple of the mean run time.
 
 
 class Shares(NamedTuple):
@@ -38,9 +38,9 @@ def shares_of(allocator: Allocator, seen_ranks: int) -> Shares:
     return Shares(ranks, cores, gpus, allocator.memory_bytes)
 
 
-def why_not(kind: KindDemand, allocator: Allocator, node: Shares) -> str:
+def explain_misfit(kind: KindDemand, allocator: Allocator, node: Shares) -> str:
     """Return why jobs with the needs in `kind` cannot fit into the allocator's allocations, or "" if they fit."""
-    usable_s = (allocator.time_ms - allocator.save_ms - STARTED_MS) / 1000
+    usable_s = (allocator.time_ms - allocator.save_ms - STARTUP_MS) / 1000
     if kind.time_s > usable_s:
         total_text, usable_text = (duration_text(round(ms)) for ms in (allocator.time_ms, usable_s * 1000))
         return (
@@ -79,7 +79,7 @@ def longest_s(kind: KindDemand, allocator: Allocator) -> float:
     A new pool does not know how long jobs without a time limit take, and starts them until half of its time is used.
     """
     half_s = (allocator.time_ms - allocator.save_ms) / 2000
-    return kind.time_s or min(half_s, LONGER * (kind.seconds_each or 0.0))
+    return kind.time_s or min(half_s, RUN_TIME_FACTOR * (kind.seconds_each or 0.0))
 
 
 def nodes_for(kinds: Sequence[KindDemand], node: Shares, is_eager: bool = False) -> int:

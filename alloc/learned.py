@@ -23,7 +23,7 @@ from .allocation import (
     Listed,
 )
 from .allocator import Allocator
-from .demand import longest_s, shares_of, why_not
+from .demand import explain_misfit, longest_s, shares_of
 
 # The first and the longest pause before submitting again after an allocation fails. The pause doubles with each
 # failure.
@@ -34,10 +34,10 @@ PAUSE_MAX_MS = 3_600_000
 IGNORE_MS = 600_000
 IGNORE_MAX_MS = 43_200_000
 GUESS_MIN_S: Final = 20.0  # A shorter guess of a run time says too little to act on.
-FREE_MS: Final = 10_000  # A pool that has been idle for this long has taken every job that it can run.
+IDLE_POOL_MS: Final = 10_000  # A pool that has been idle for this long has taken every job that it can run.
 
 
-class Seen(NamedTuple):
+class Observation(NamedTuple):
     """What the agent observed in one check of an allocator.
 
     `listing` is the batch manager's job list by allocation tag, or None if it did not answer. `pools` are the running
@@ -97,11 +97,11 @@ class AllocatorRecords(NamedTuple):
     allocations: tuple[Allocation, ...]
 
 
-def misfit(kind: KindDemand, allocator: Allocator, learned: Learned, now_ms: int) -> tuple[str, str]:
+def find_obstacle(kind: KindDemand, allocator: Allocator, learned: Learned, now_ms: int) -> tuple[str, str]:
     """Return a code and a sentence on why these jobs do not justify an allocation, or ("", "") if they do."""
-    if text := why_not(kind, allocator, shares_of(allocator, learned.node_ranks)):
+    if text := explain_misfit(kind, allocator, shares_of(allocator, learned.node_ranks)):
         return "no_fit", text
-    until_ms, _ = learned.ignored.get(_key(kind), (0, 0))
+    until_ms, _ = learned.ignored.get(_key_of(kind), (0, 0))
     if until_ms > now_ms:
         retry_text = f"the next try is at {moment_text(until_ms)}"
         advice = "while a pool runs, `penstock job explain` says more"
@@ -112,9 +112,9 @@ def misfit(kind: KindDemand, allocator: Allocator, learned: Learned, now_ms: int
 
 
 def learn(
-    allocator: Allocator, learned: Learned, before: Sequence[Allocation], after: Sequence[Allocation], seen: Seen
+    allocator: Allocator, learned: Learned, before: Sequence[Allocation], after: Sequence[Allocation], seen: Observation
 ) -> Learned:
-    learned = _failures(learned, before, after, seen.now_ms)
+    learned = _count_failures(learned, before, after, seen.now_ms)
     ready_ranks = [
         pool.ranks for allocation in after for pool in seen.pools.get(allocation.tag, ()) if pool.phase == "ready"
     ]
@@ -125,18 +125,20 @@ def learn(
     waiting = [kind for kind in seen.demand if kind.ready and not kind.leased]
     learned = replace(
         learned,
-        untaken=_untaken(allocator, learned, after, seen),
-        untouched=_unchanged(learned.untouched, waiting, seen.now_ms),
+        untaken=_find_untaken(allocator, learned, after, seen),
+        untouched=_track_since(learned.untouched, waiting, seen.now_ms),
     )
     learned = with_running(learned, seen)
 
-    refused_keys = {key for key, since_ms in learned.untaken.items() if seen.now_ms - since_ms >= FREE_MS}
-    unused_ms = [new.made_ms for old, new in zip(before, after, strict=True) if _ended_unused(old, new)]
+    refused_keys = {key for key, since_ms in learned.untaken.items() if seen.now_ms - since_ms >= IDLE_POOL_MS}
+    unused_ms = [new.made_ms for old, new in zip(before, after, strict=True) if _has_ended_unused(old, new)]
     refused_keys |= {key for key, (since_ms, _) in learned.untouched.items() if since_ms <= max(unused_ms, default=-1)}
-    return replace(learned, ignored=_ignored(learned, refused_keys, seen))
+    return replace(learned, ignored=_update_ignored(learned, refused_keys, seen))
 
 
-def _failures(learned: Learned, before: Sequence[Allocation], after: Sequence[Allocation], now_ms: int) -> Learned:
+def _count_failures(
+    learned: Learned, before: Sequence[Allocation], after: Sequence[Allocation], now_ms: int
+) -> Learned:
     """Count the allocations that have just failed, and set the pause before the next submission.
 
     A pre-emption is not a failure, and neither is anything the batch manager does to a working allocation. An
@@ -160,13 +162,15 @@ def _failures(learned: Learned, before: Sequence[Allocation], after: Sequence[Al
     return replace(learned, failures=0, next_ms=0) if has_recovered and learned.failures else learned
 
 
-def _untaken(allocator: Allocator, learned: Learned, allocations: Iterable[Allocation], seen: Seen) -> dict[str, int]:
+def _find_untaken(
+    allocator: Allocator, learned: Learned, allocations: Iterable[Allocation], seen: Observation
+) -> dict[str, int]:
     """Return the kinds of jobs (queue, task and needs) that are waiting although a pool is idle, and since when.
 
     A single observation is not enough, because the pools' reports lag slightly behind the broker's counts.
     """
     remaining_s = [
-        (allocation.left_ms(seen.now_ms) - allocator.save_ms) / 1000
+        (allocation.remaining_ms(seen.now_ms) - allocator.save_ms) / 1000
         for allocation in allocations
         if allocation.state == WORKING
         and (pools := seen.pools.get(allocation.tag))
@@ -175,33 +179,33 @@ def _untaken(allocator: Allocator, learned: Learned, allocations: Iterable[Alloc
     waiting = [
         kind for kind in seen.demand if kind.ready and longest_s(kind, allocator) <= max(remaining_s, default=-1.0)
     ]
-    return {key: learned.untaken.get(key, seen.now_ms) for key in sorted(map(_key, waiting))}
+    return {key: learned.untaken.get(key, seen.now_ms) for key in sorted(map(_key_of, waiting))}
 
 
-def _unchanged(
+def _track_since(
     previous: Mapping[str, tuple[int, int]], kinds: Iterable[KindDemand], now_ms: int
 ) -> dict[str, tuple[int, int]]:
     """Map each of these kinds of jobs to the time since which none has finished, and to how many had by then."""
     tracked = {}
-    for kind in sorted(kinds, key=_key):
-        since_ms, settled = previous.get(_key(kind), (now_ms, kind.settled))
-        tracked[_key(kind)] = (since_ms if settled == kind.settled else now_ms, kind.settled)
+    for kind in sorted(kinds, key=_key_of):
+        since_ms, settled = previous.get(_key_of(kind), (now_ms, kind.settled))
+        tracked[_key_of(kind)] = (since_ms if settled == kind.settled else now_ms, kind.settled)
     return tracked
 
 
-def with_running(learned: Learned, seen: Seen) -> Learned:
+def with_running(learned: Learned, seen: Observation) -> Learned:
     """Note since when the leased jobs of each kind have been running."""
     return replace(
-        learned, running=_unchanged(learned.running, (kind for kind in seen.demand if kind.leased), seen.now_ms)
+        learned, running=_track_since(learned.running, (kind for kind in seen.demand if kind.leased), seen.now_ms)
     )
 
 
-def estimated(kind: KindDemand, learned: Learned, now_ms: int) -> KindDemand:
+def estimate_run_time(kind: KindDemand, learned: Learned, now_ms: int) -> KindDemand:
     """Return `kind` with the best guess of its run time, which matters most before its first job has finished.
 
     Until then, a job is assumed to use half of its time limit, and a running job to be halfway through.
     """
-    since_ms, settled = learned.running.get(_key(kind), (now_ms, kind.settled))
+    since_ms, settled = learned.running.get(_key_of(kind), (now_ms, kind.settled))
     age_s = (now_ms - since_ms) / 1000 if settled == kind.settled else 0.0
     if kind.seconds_each is not None:
         return kind._replace(seconds_each=max(kind.seconds_each, age_s))
@@ -209,20 +213,20 @@ def estimated(kind: KindDemand, learned: Learned, now_ms: int) -> KindDemand:
     return kind._replace(seconds_each=guess_s) if guess_s >= GUESS_MIN_S else kind
 
 
-def _ended_unused(old: Allocation, new: Allocation) -> bool:
+def _has_ended_unused(old: Allocation, new: Allocation) -> bool:
     """Return whether an allocation has just exited as idle without ever having had a job.
 
-    Pools with a short idle timeout are gone before `_untaken` can notice that they are idle.
+    Pools with a short idle timeout are gone before `_find_untaken` can notice that they are idle.
     """
     return old.is_alive and not new.is_alive and new.reason == IDLE and not new.was_busy
 
 
-def _ignored(learned: Learned, refused_keys: Iterable[str], seen: Seen) -> dict[str, tuple[int, int]]:
+def _update_ignored(learned: Learned, refused_keys: Iterable[str], seen: Observation) -> dict[str, tuple[int, int]]:
     """Return the kinds of jobs (queue, task and needs) for which no nodes should be requested for now.
 
     `refused_keys` are the kinds that an idle pool has just failed to take.
     """
-    ignored = {key: entry for key in sorted(map(_key, seen.demand)) if (entry := learned.ignored.get(key))}
+    ignored = {key: entry for key in sorted(map(_key_of, seen.demand)) if (entry := learned.ignored.get(key))}
     for key in sorted(refused_keys):
         until_ms, pause_ms = ignored.get(key, (0, 0))
         if until_ms <= seen.now_ms:
@@ -231,5 +235,5 @@ def _ignored(learned: Learned, refused_keys: Iterable[str], seen: Seen) -> dict[
     return ignored
 
 
-def _key(kind: KindDemand) -> str:
+def _key_of(kind: KindDemand) -> str:
     return repr((kind.queue, kind.task, *kind[2:7]))

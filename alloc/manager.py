@@ -14,12 +14,12 @@ from ..common.errors import PenstockError
 from .allocation import Listed
 from .allocator import Allocator
 
-LIST_S: Final = 20.0
-SUBMIT_S: Final = 60.0
+LIST_TIMEOUT_S: Final = 20.0
+SUBMIT_TIMEOUT_S: Final = 60.0
 ID: Final = re.compile(r"\d[\w.\[\]-]*(;.*)?")  # Matches a job id as sbatch or qsub prints it.
 IDS_MAX: Final = 50  # The most job ids to cancel in one call. Some batch managers are too slow with hundreds.
 # The most batch jobs to query by id in one check, when they are missing from the list of `squeue` or `qstat`.
-ASKED_MAX: Final = 20
+ID_QUERIES_MAX: Final = 20
 PREFIX: Final = "penstock-"  # With a 6-character tag, a job name has 15 characters, the limit of old PBS versions.
 
 # Variables that describe a batch job in which the agent itself may be running, or that change the behaviour of the
@@ -38,9 +38,9 @@ _PASSED_ON: Final = frozenset(
 )
 # After these errors of Slurm and PBS, the controller may have received the request, and may even have carried it out.
 _NO_ANSWER: Final = re.compile(r"timed out|Zero Bytes were|(send|receive|shutdown) failure|End of File", re.IGNORECASE)
-_IN_A_JOB: Final = ("SLURM_JOB_ID", "PBS_JOBID")
+_JOB_ID_VARIABLES: Final = ("SLURM_JOB_ID", "PBS_JOBID")
 # If the agent runs inside a batch job, these variables describe its own node, so allocations must not inherit them.
-_OF_THE_NODE: Final = ("TMPDIR", "CUDA_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES", "GPU_DEVICE_ORDINAL")
+_NODE_VARIABLES: Final = ("TMPDIR", "CUDA_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES", "GPU_DEVICE_ORDINAL")
 
 
 class ManagerFailed(PenstockError):
@@ -64,7 +64,7 @@ class Node(NamedTuple):
 class Run(Protocol):
     """The signature of `run_program`."""
 
-    def __call__(self, argv: Sequence[str], stdin: str = "", timeout_s: float = LIST_S) -> str: ...
+    def __call__(self, argv: Sequence[str], stdin: str = "", timeout_s: float = LIST_TIMEOUT_S) -> str: ...
 
 
 class Manager(ABC):
@@ -86,7 +86,7 @@ class Manager(ABC):
         """Return the script's header lines, which hold the directives for the batch manager."""
 
     @abstractmethod
-    def ends(self, allocator: Allocator) -> str:
+    def end_time_expression(self, allocator: Allocator) -> str:
         """Return a shell expression for the time at which the allocation ends."""
 
     @abstractmethod
@@ -94,7 +94,7 @@ class Manager(ABC):
         """Return the command prefix that starts one pool per node, or a single pool for the "world" layout."""
 
     @abstractmethod
-    def own_nodes(self, run: Run, environment: Mapping[str, str]) -> list[Node]:
+    def list_job_nodes(self, run: Run, environment: Mapping[str, str]) -> list[Node]:
         """Return the nodes of the batch job in which a process with this environment is running."""
 
     def as_step(self, allocator: Allocator, command: str) -> str:
@@ -105,43 +105,43 @@ class Manager(ABC):
         """Return whether a process that the launcher of a `Node` has started may keep other steps waiting."""
         return True
 
-    def most_nodes(self, run: Run, id: str) -> int | None:
+    def query_max_nodes(self, run: Run, id: str) -> int | None:
         """Return how many nodes a pending job could get if all were up, or None if that is unknown."""
         return None
 
-    def own_end(self, run: Run, id: str) -> str:
+    def query_end_time(self, run: Run, id: str) -> str:
         """Return the Unix time at which a running batch job ends, or "" if it is unknown."""
         return ""
 
     def submit(self, script: str, run: Run) -> str:
         """Submit `script` and return the job's id. Raise ManagerFailed if that fails."""
-        output = run([*self.SUBMIT, *self.given(script)], script, SUBMIT_S)
+        output = run([*self.SUBMIT, *self.extract_options(script)], script, SUBMIT_TIMEOUT_S)
         for line in reversed(output.splitlines()):  # The site may print notices before the id.
             if ID.fullmatch(line.strip()):
                 return line.strip().partition(";")[0]  # Slurm may append the name of the Slurm cluster.
         raise ManagerTimedOut(f"{self.SUBMIT[0]} has printed no id: {output.strip()[-200:]!r}")
 
-    def given(self, script: str) -> list[str]:
+    def extract_options(self, script: str) -> list[str]:
         """Return the options in the batch script that must be repeated on the command line of sbatch or qsub."""
         return []
 
-    def listing(self, run: Run, jobs: Jobs) -> dict[str, Listed]:
+    def query_jobs(self, run: Run, jobs: Jobs) -> dict[str, Listed]:
         """Return the state of the given batch jobs, keyed by job name.
 
         A job that is missing from the result has not necessarily ended. The batch manager's job list is often
         incomplete, so only a query for the job's id can confirm its end.
         """
-        listed_jobs = self.listed(run, jobs)
+        listed_jobs = self.list_jobs(run, jobs)
         missing = [(name, id) for name, id in jobs.items() if id and name not in listed_jobs]
-        replies = {name: self.asked(run, name, id) for name, id in missing[:ASKED_MAX]}
+        replies = {name: self.query_job(run, name, id) for name, id in missing[:ID_QUERIES_MAX]}
         return listed_jobs | {name: reply for name, reply in replies.items() if reply}
 
     @abstractmethod
-    def listed(self, run: Run, jobs: Jobs) -> dict[str, Listed]:
+    def list_jobs(self, run: Run, jobs: Jobs) -> dict[str, Listed]:
         """Return the state of those `jobs` that appear in the batch manager's job list, keyed by job name."""
 
     @abstractmethod
-    def asked(self, run: Run, name: str, id: str) -> Listed | None:
+    def query_job(self, run: Run, name: str, id: str) -> Listed | None:
         """Query a single job by id. Return None if the batch manager gives no information about it."""
 
 
@@ -151,7 +151,7 @@ def check_program(name: str) -> None:
         raise ManagerFailed(f"there is no program {name} here", "run the agent where you submit batch jobs")
 
 
-def run_program(argv: Sequence[str], stdin: str = "", timeout_s: float = LIST_S) -> str:
+def run_program(argv: Sequence[str], stdin: str = "", timeout_s: float = LIST_TIMEOUT_S) -> str:
     """Run a command of the batch manager and return its output. Raise ManagerFailed if it fails.
 
     The command runs under `timeout`, which kills it even if this process has died. Otherwise a hanging submission could
@@ -159,7 +159,7 @@ def run_program(argv: Sequence[str], stdin: str = "", timeout_s: float = LIST_S)
     """
     check_program(argv[0])
     command = ["timeout", "--kill-after=5", f"{timeout_s:g}", *argv]
-    environment = passed_on(os.environ)
+    environment = filter_environment(os.environ)
     try:
         result = subprocess.run(command, input=stdin, capture_output=True, text=True, errors="replace", env=environment)
     except OSError as error:  # For example, the user has reached the process limit.
@@ -173,13 +173,13 @@ def run_program(argv: Sequence[str], stdin: str = "", timeout_s: float = LIST_S)
     return result.stdout
 
 
-def passed_on(environment: Mapping[str, str]) -> dict[str, str]:
+def filter_environment(environment: Mapping[str, str]) -> dict[str, str]:
     """Return the environment for the manager's commands, which the allocations inherit.
 
     Penstock's own variables are removed, because they could contain a token.
     """
-    is_in_a_job = any(name in environment for name in _IN_A_JOB)
-    excluded = _OF_THE_NODE if is_in_a_job else ()
+    is_in_a_job = any(name in environment for name in _JOB_ID_VARIABLES)
+    excluded = _NODE_VARIABLES if is_in_a_job else ()
     return {
         name: value
         for name, value in environment.items()

@@ -14,7 +14,7 @@ from .slurm import Slurm
 MANAGERS: Final[Mapping[str, Manager]] = {manager.NAME: manager for manager in (Slurm(), Pbs())}
 
 
-def found_manager() -> str:
+def detect_manager() -> str:
     """Return the name of the batch manager installed on this machine. Raise InvalidArgument if there is none."""
     for name, manager in MANAGERS.items():
         if shutil.which(manager.SUBMIT[0]):

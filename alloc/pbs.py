@@ -20,7 +20,7 @@ from .manager import Jobs, Manager, ManagerFailed, Node, Run
 
 MARGIN_S = 30  # Seconds to allow between the start of the allocation's clock and the start of the script.
 QUEUED: Final = ("Q", "H", "W", "T")
-OVER: Final = ("F", "X")
+FINISHED: Final = ("F", "X")
 # The comment that the PBS scheduler gives a job that requests more resources than exist.
 HOPELESS: Final = "Can Never Run"
 FORGOTTEN: Final = re.compile("Unknown Job Id|Job has finished", re.IGNORECASE)
@@ -48,13 +48,13 @@ class Pbs(Manager):
         # PBS sets OMP_NUM_THREADS to `ncpus`, which every rank would take for its own share.
         return [*lines, "unset OMP_NUM_THREADS"]
 
-    def ends(self, allocator: Allocator) -> str:
+    def end_time_expression(self, allocator: Allocator) -> str:
         return f"$(($(date +%s) + {allocator.time_ms // 1000 - MARGIN_S}))"
 
     def launcher(self, allocator: Allocator) -> list[str]:
         return []  # A PBS allocation has a single node, and the script already runs on it.
 
-    def own_nodes(self, run: Run, environment: Mapping[str, str]) -> list[Node]:
+    def list_job_nodes(self, run: Run, environment: Mapping[str, str]) -> list[Node]:
         lines = Path(environment["PBS_NODEFILE"]).read_text().split()
         cpus = int(environment.get(self.CPUS, "1"))
 
@@ -75,7 +75,7 @@ class Pbs(Manager):
             for name, count in Counter(lines).items()
         ]
 
-    def listed(self, run: Run, jobs: Jobs) -> dict[str, Listed]:
+    def list_jobs(self, run: Run, jobs: Jobs) -> dict[str, Listed]:
         """Return the state of those `jobs` that PBS lists. Details are requested only for these jobs."""
         qselect = ["qselect", "-u", getpass.getuser()]
         alive_ids = {*run(qselect).split()}
@@ -84,18 +84,18 @@ class Pbs(Manager):
             ids += [
                 id for name, stored_id in jobs.items() if stored_id == "" for id in run([*qselect, "-N", name]).split()
             ]
-        return dict(_read(run(["qstat", "-f", *ids]), [*jobs])) if ids else {}
+        return dict(_parse_qstat(run(["qstat", "-f", *ids]), [*jobs])) if ids else {}
 
-    def asked(self, run: Run, name: str, id: str) -> Listed | None:
+    def query_job(self, run: Run, name: str, id: str) -> Listed | None:
         try:
-            return dict(_read(run(["qstat", "-f", id]), [name])).get(name)
+            return dict(_parse_qstat(run(["qstat", "-f", id]), [name])).get(name)
         except ManagerFailed as error:
             if not FORGOTTEN.search(error.message):
                 raise
             return Listed(id, ENDED, is_forgotten=True)
 
 
-def _read(text: str, names: Sequence[str]) -> Iterator[tuple[str, Listed]]:
+def _parse_qstat(text: str, names: Sequence[str]) -> Iterator[tuple[str, Listed]]:
     """Parse the plain output of `qstat -f`, in which long lines continue after a tab.
 
     The JSON output is not usable: it prints values such as 005 as invalid numbers, and only the first of several jobs.
@@ -104,11 +104,11 @@ def _read(text: str, names: Sequence[str]) -> Iterator[tuple[str, Listed]]:
         id, _, lines = part.partition("\n")
         job = dict(re.findall(r"^    (\w+) = (.*)$", lines, re.MULTILINE))
         if (name := job.get("Job_Name", "")) in names and "job_state" in job:
-            yield name, _listed(id.strip(), job["job_state"], job.get("comment", ""))
+            yield name, _parse_state(id.strip(), job["job_state"], job.get("comment", ""))
 
 
-def _listed(id: str, state: str, comment: str) -> Listed:
-    if state in OVER:
+def _parse_state(id: str, state: str, comment: str) -> Listed:
+    if state in FINISHED:
         return Listed(id, ENDED)
     if state in QUEUED:
         return Listed(id, WAITING, comment, is_hopeless=comment.startswith(HOPELESS))

@@ -11,7 +11,7 @@ from ..common.units import age_text, moment_text
 from .allocation import LOST_MS, STARTING, SUBMITTING, WAITING, WORKING
 from .allocator import ACTIVE, PAUSED
 from .decisions import missing_nodes
-from .learned import AllocatorRecords, Seen, misfit
+from .learned import AllocatorRecords, Observation, find_obstacle
 
 SLOW_START_MS = 60_000
 FAILURES = {
@@ -24,16 +24,18 @@ FAILURES = {
 }
 
 
-def reasons(records: AllocatorRecords, seen: Seen, agent: Mapping[str, Any], has_agent: bool) -> list[Reason]:
+def list_reasons(
+    records: AllocatorRecords, seen: Observation, agent: Mapping[str, Any], has_agent: bool
+) -> list[Reason]:
     """Return all reasons why an allocator does not have more nodes, the most actionable first.
 
     `agent` is the status that the most recent agent has stored.
     """
-    return [Reason(code, text) for code, text in _found(records, seen, agent, has_agent)]
+    return [Reason(code, text) for code, text in _find_reasons(records, seen, agent, has_agent)]
 
 
-def _found(
-    records: AllocatorRecords, seen: Seen, agent: Mapping[str, Any], has_agent: bool
+def _find_reasons(
+    records: AllocatorRecords, seen: Observation, agent: Mapping[str, Any], has_agent: bool
 ) -> Iterator[tuple[str, str]]:
     name, settings, learned, allocations = records
     if not has_agent:
@@ -56,8 +58,8 @@ def _found(
         log_hint = f"; `penstock alloc log {name}/{tag}` has its output" if learned.reason != "refused" else ""
         yield learned.reason, f"{FAILURES[learned.reason]}: {note}; {retry_text}{log_hint}"
 
-    yield from _of_jobs(records, seen.demand, seen.now_ms)
-    yield from _of_allocations(records, seen)
+    yield from _find_job_reasons(records, seen.demand, seen.now_ms)
+    yield from _find_allocation_reasons(records, seen)
 
     reachable = [
         allocation for allocation in allocations if allocation.state != WORKING or seen.pools.get(allocation.tag)
@@ -67,18 +69,20 @@ def _found(
         yield "enough", f"the nodes that work are enough for the jobs: {working_nodes}"
 
 
-def _of_jobs(records: AllocatorRecords, demand: Sequence[KindDemand], now_ms: int) -> Iterator[tuple[str, str]]:
+def _find_job_reasons(
+    records: AllocatorRecords, demand: Sequence[KindDemand], now_ms: int
+) -> Iterator[tuple[str, str]]:
     waiting = [kind for kind in demand if kind.ready]
     if not waiting:
         yield "no_work", f"no job waits in {', '.join(records.settings.queue_names)}"
     for kind in waiting:
-        code, text = misfit(kind, records.settings, records.learned, now_ms)
+        code, text = find_obstacle(kind, records.settings, records.learned, now_ms)
         if code:
             task = "" if kind.task is None else f" of the task {kind.task}"
             yield code, f"jobs{task} in {kind.queue} (waiting: {kind.ready}) {text}"
 
 
-def _of_allocations(records: AllocatorRecords, seen: Seen) -> Iterator[tuple[str, str]]:
+def _find_allocation_reasons(records: AllocatorRecords, seen: Observation) -> Iterator[tuple[str, str]]:
     name, settings, _, allocations = records
     alive = [allocation for allocation in allocations if allocation.is_alive]
     for allocation in alive:

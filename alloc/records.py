@@ -27,12 +27,12 @@ from ..client.types.info import PoolInfo
 from ..common.errors import AlreadyExists, InvalidArgument, NotFound, shown
 from ..protocol.access import ALLOCATORS, is_protected
 from .allocation import Allocation, Listed
-from .allocator import Allocator, checked_name
-from .learned import AllocatorRecords, Learned, Seen
+from .allocator import Allocator, check_allocator_name
+from .learned import AllocatorRecords, Learned, Observation
 
 AGENT: Final = "agent"
 # An agent that is started periodically, for example by cron, counts as running for this long after each run.
-CALLED_MS: Final = 300_000
+PERIODIC_AGENT_MS: Final = 300_000
 CHANGES_MAX: Final = 500  # The most row changes in one transaction.
 OUTPUT_MAX: Final = 65_536
 
@@ -73,7 +73,7 @@ class Records:
     def add(self, name: str, settings: Allocator, replace: bool = False) -> None:
         """Store an allocator. Raise AlreadyExists if the name is taken and `replace` is false."""
         self.client.create_table(self.table.name, exist_ok=True)
-        if not replace and self.table.get(f"allocators/{checked_name(name)}"):
+        if not replace and self.table.get(f"allocators/{check_allocator_name(name)}"):
             raise AlreadyExists(f"there is an allocator {name}", "choose another name, or change it with --replace")
         self.table.put(f"allocators/{name}", settings.to_row())
 
@@ -91,7 +91,9 @@ class Records:
         """
         settings_row = learned_row = None
         with suppress(NotFound):  # The table does not exist until the first allocator is added.
-            settings_row, learned_row = self.table.get_many([f"allocators/{checked_name(name)}", f"learned/{name}"])
+            settings_row, learned_row = self.table.get_many(
+                [f"allocators/{check_allocator_name(name)}", f"learned/{name}"]
+            )
         if settings_row is None:
             raise NotFound(f"there is no allocator {name}", "`penstock alloc list` shows their names")
 
@@ -117,12 +119,14 @@ class Records:
         """Return the status row of the most recent agent, and whether an agent is running."""
         row = self.table.get(AGENT)
         status = {} if row is None else dict(row.value)
-        has_run_recently = bool(status) and status["is_called"] and now_ms - status["at_ms"] < CALLED_MS
+        has_run_recently = bool(status) and status["is_called"] and now_ms - status["at_ms"] < PERIODIC_AGENT_MS
         return status, has_run_recently or any(True for _ in self.table.scan(f"{AGENT}/"))
 
-    def seen(self, records: AllocatorRecords, now_ms: int, listing: Mapping[str, Listed] | None = None) -> Seen:
+    def observe(
+        self, records: AllocatorRecords, now_ms: int, listing: Mapping[str, Listed] | None = None
+    ) -> Observation:
         """Return the broker's current view of an allocator's pools and of the jobs in its queues."""
-        return Seen(now_ms, listing, pools_of(records, self.client.pools()), self.demand(records.settings))
+        return Observation(now_ms, listing, pools_of(records, self.client.pools()), self.demand(records.settings))
 
     def demand(self, allocator: Allocator) -> list[KindDemand]:
         """Return the job counts of an allocator's queues, by task and resource needs. Deleted queues are skipped."""

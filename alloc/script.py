@@ -42,7 +42,7 @@ def script_of(
         *allocator.setup.splitlines(),
         f'export PATH="$PATH":{shlex.quote(str(Path(sys.executable).parent))}',
         *(f"export {variable}={shlex.quote(value)}" for variable, value in variables.items()),
-        f"export PENSTOCK_ENDS={manager.ends(allocator)}",
+        f"export PENSTOCK_ENDS={manager.end_time_expression(allocator)}",
         " ".join(["exec", *manager.launcher(allocator), "\\"]),
         f"    penstock pool start --ranks {ranks} {shlex.join(options)}",
     ]

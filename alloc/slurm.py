@@ -21,7 +21,7 @@ DIRECTIVE: Final = "#SBATCH "
 NAMES_MAX: Final = 2_000  # The most job names in one call, because Linux limits a single argument to 128 KiB.
 # The squeue command that lists jobs, with "|" between the fields. Splitting is safe because Penstock's job names never
 # contain "|".
-LISTED: Final = ("squeue", "--all", "-h", "-t", "all", "-o", "%i|%j|%T|%r|%S")
+SQUEUE: Final = ("squeue", "--all", "-h", "-t", "all", "-o", "%i|%j|%T|%r|%S")
 FORGOTTEN: Final = "Invalid job id"  # The error from squeue for a job that ended several minutes ago.
 # srun replaces or removes these variables for its tasks, and an srun that a task starts reads them as its options.
 SET_BY_SRUN: Final = (
@@ -29,8 +29,10 @@ SET_BY_SRUN: Final = (
 )  # fmt: skip
 # sbatch sets these variables, and srun reads them as options. They would give a pool the GPUs of one task, or of the
 # whole job. Removing them is not enough, because a step without a request of its own inherits the job's request.
-OF_GPUS: Final = re.compile(r"SLURM_(GPUS|GPUS_PER_\w+|(CPUS|NTASKS)_PER_(GPU|TRES)|(GPU|TRES)_BIND|TRES_PER_TASK)")
-_UNCHANGED: Final = ("nice", "-n0")  # This prefix does nothing, but env would take a path with "=" for a variable.
+GPU_VARIABLE: Final = re.compile(
+    r"SLURM_(GPUS|GPUS_PER_\w+|(CPUS|NTASKS)_PER_(GPU|TRES)|(GPU|TRES)_BIND|TRES_PER_TASK)"
+)
+_NO_OP_PREFIX: Final = ("nice", "-n0")  # This prefix does nothing, but env would take a path with "=" for a variable.
 
 # The reasons that `squeue` gives for a pending job. The first matching pattern wins. True means that the job would wait
 # forever, which can happen because `sbatch` accepts jobs that exceed a limit. A per-job or per-node limit can never be
@@ -89,8 +91,8 @@ HELD: Final = {
     "RESV_DEL_HOLD": "its reservation was deleted",
     "SPECIAL_EXIT": "it has run, and was put back and held",
 }
-OVER: Final = ("COMPLETED", "FAILED", "LAUNCH_FAILED", "OUT_OF_MEMORY", "RECONFIG_FAIL")
-HOW: Final = {
+FINISHED: Final = ("COMPLETED", "FAILED", "LAUNCH_FAILED", "OUT_OF_MEMORY", "RECONFIG_FAIL")
+END_REASONS: Final = {
     "BOOT_FAIL": NODE_LOST,
     "CANCELLED": CANCELLED,
     "DEADLINE": CANCELLED,
@@ -123,7 +125,7 @@ class Slurm(Manager):
         options += [f"--mem={allocator.memory_bytes >> 20}M"] if allocator.memory_bytes else []
         return [DIRECTIVE + line for line in (*map(shlex.quote, options), shlex.join(allocator.options)) if line]
 
-    def ends(self, allocator: Allocator) -> str:
+    def end_time_expression(self, allocator: Allocator) -> str:
         # Request a Unix timestamp, because users may have set another format and local times can be ambiguous. `tail`
         # skips any site notices.
         return '$(SLURM_TIME_FORMAT=%s squeue -h -j "$SLURM_JOB_ID" -o %e | tail -n 1)'
@@ -141,14 +143,14 @@ class Slurm(Manager):
         # Slurm sends a warning signal either to the steps or to the script. The pool must get it whenever the steps of
         # its jobs do. The script passes it on with scancel, because srun answers SIGTERM by killing its tasks.
         lines = [
-            " ".join([*self.launcher(allocator), *_UNCHANGED, command, "&"]),
+            " ".join([*self.launcher(allocator), *_NO_OP_PREFIX, command, "&"]),
             """trap 'scancel --signal=TERM "$SLURM_JOB_ID" 2>/dev/null || true' TERM; trap '' USR1 USR2""",
             "until wait $!; do status=$?; kill -0 $! 2>/dev/null || exit $status; done",
         ]
         return "\n".join(lines)
 
-    def own_nodes(self, run: Run, environment: Mapping[str, str]) -> list[Node]:
-        names = _hosts_in(run, environment.get("SLURM_JOB_NODELIST", ""))
+    def list_job_nodes(self, run: Run, environment: Mapping[str, str]) -> list[Node]:
+        names = _expand_hosts(run, environment.get("SLURM_JOB_NODELIST", ""))
         counts = re.findall(r"(\d+)(?:\(x(\d+)\))?", environment.get("SLURM_JOB_CPUS_PER_NODE", ""))
         cpus = [int(count) for count, times in counts for _ in range(int(times or 1))]
 
@@ -163,7 +165,7 @@ class Slurm(Manager):
         for name, count in zip(names, chain(cpus, repeat(1)), strict=False):
             launcher = [*srun, f"--nodelist={name}", f"--cpus-per-task={count}"]
             if name in gpus:
-                unset = [f"-u{variable}" for variable in filter(OF_GPUS.fullmatch, environment)]
+                unset = [f"-u{variable}" for variable in filter(GPU_VARIABLE.fullmatch, environment)]
                 # Slurm refuses a --gres above the job's smallest node, and not every site supports --gpus.
                 is_above_smallest = gpus[name] > min(gpus.values())
                 launcher = [
@@ -172,7 +174,7 @@ class Slurm(Manager):
                     *launcher,
                     f"--gpus={gpus[name]}" if is_above_smallest else f"--gres={gres_of(gpus[name])}",
                 ]
-            nodes.append(Node(name, count, [*launcher, *restore, *_UNCHANGED], gpus.get(name)))
+            nodes.append(Node(name, count, [*launcher, *restore, *_NO_OP_PREFIX], gpus.get(name)))
         return nodes
 
     def pools_hold_cpus(self, run: Run) -> bool:
@@ -180,12 +182,12 @@ class Slurm(Manager):
         match = re.search(r"slurm\S* (\d+)\.(\d+)", run(["srun", "--version"]))
         return not match or (int(match[1]), int(match[2])) < (22, 5)
 
-    def own_end(self, run: Run, id: str) -> str:
+    def query_end_time(self, run: Run, id: str) -> str:
         # The id may also name a whole array or heterogeneous job, whose other parts end at other times.
         output = run(["env", "SLURM_TIME_FORMAT=%s", "squeue", "-h", "-j", id, "-o", "%A %e"])
         return match[1] if (match := re.search(rf"(?m)^{re.escape(id)} (\d+)$", output)) else ""
 
-    def most_nodes(self, run: Run, id: str) -> int | None:
+    def query_max_nodes(self, run: Run, id: str) -> int | None:
         partitions = run(["squeue", "-h", "-j", id, "-o", "%P"]).split()
         sizes = []
         if partitions:
@@ -194,7 +196,7 @@ class Slurm(Manager):
                 sizes.append(min(map(int, re.findall(r"\b(?:Total|Max)Nodes=(\d+)", details)), default=0))
         return max(sizes) if sizes and all(sizes) else None  # An empty partition may get dynamic nodes.
 
-    def given(self, script: str) -> list[str]:
+    def extract_options(self, script: str) -> list[str]:
         """Return all #SBATCH options of the script, to repeat them on the command line.
 
         This is needed because variables such as SBATCH_PARTITION override the script, but not the command line.
@@ -202,13 +204,13 @@ class Slurm(Manager):
         header = takewhile(lambda line: line.startswith("#"), script.splitlines())
         return [word for line in header if line.startswith(DIRECTIVE) for word in shlex.split(line[len(DIRECTIVE) :])]
 
-    def listed(self, run: Run, jobs: Jobs) -> dict[str, Listed]:
+    def list_jobs(self, run: Run, jobs: Jobs) -> dict[str, Listed]:
         """Return the state of those `jobs` that squeue lists. A job stays listed for a few minutes after it ends."""
         names = [*jobs]
         listed_jobs = dict[str, Listed]()
         for first in range(0, len(names), NAMES_MAX):
             chunk = names[first : first + NAMES_MAX]
-            listed_jobs |= dict(_read(run([*LISTED, "--me", f"--name={','.join(chunk)}"]), chunk))
+            listed_jobs |= dict(_parse_squeue(run([*SQUEUE, "--me", f"--name={','.join(chunk)}"]), chunk))
 
         if any(job.is_doubtful for job in listed_jobs.values()) and _lacks_accounting(run):
             note = f"it waits for the scheduler ({NO_ACCOUNT} means nothing without accounting)"
@@ -217,9 +219,9 @@ class Slurm(Manager):
             }
         return listed_jobs
 
-    def asked(self, run: Run, name: str, id: str) -> Listed | None:
+    def query_job(self, run: Run, name: str, id: str) -> Listed | None:
         try:
-            return dict(_read(run([*LISTED, "-j", id]), [name])).get(name)
+            return dict(_parse_squeue(run([*SQUEUE, "-j", id]), [name])).get(name)
         except ManagerFailed as error:
             if FORGOTTEN not in error.message:
                 raise
@@ -231,7 +233,7 @@ def gres_of(gpus: int) -> str:
     return f"gpu:{gpus}" if gpus else "none"
 
 
-def _hosts_in(run: Run, hosts: str) -> list[str]:
+def _expand_hosts(run: Run, hosts: str) -> list[str]:
     return (
         [hosts] if re.fullmatch(r"[\w.-]+", hosts) else run(["scontrol", "show", "hostnames", *hosts.split()]).split()
     )
@@ -239,7 +241,9 @@ def _hosts_in(run: Run, hosts: str) -> list[str]:
 
 def _gpus_by_host(run: Run, environment: Mapping[str, str], hosts: Sequence[str]) -> dict[str, int]:
     """Return the job's number of GPUs on each host, or nothing if a step gets all of them without asking."""
-    if not any(OF_GPUS.fullmatch(name) and "GPU" in f"{name} {value}".upper() for name, value in environment.items()):
+    if not any(
+        GPU_VARIABLE.fullmatch(name) and "GPU" in f"{name} {value}".upper() for name, value in environment.items()
+    ):
         return {}
 
     id = environment.get(Slurm.JOB, "")
@@ -250,7 +254,7 @@ def _gpus_by_host(run: Run, environment: Mapping[str, str], hosts: Sequence[str]
         our_job = next((job for job in jobs if job.startswith(f"{id} ")), "")
         for host_list, gres in re.findall(r"(?m)^ +Nodes=(\S+) CPU_IDs=.* GRES=(\S*)", our_job):
             counts = re.findall(r"\bgpu(?::[^:,(]+)?(?::|\(CNT:)(\d+)(?=[(),]|$)", gres)
-            gpus |= dict.fromkeys(_hosts_in(run, host_list), sum(map(int, counts)))
+            gpus |= dict.fromkeys(_expand_hosts(run, host_list), sum(map(int, counts)))
 
     if any(gpus.values()):
         return gpus
@@ -266,44 +270,44 @@ def _lacks_accounting(run: Run) -> bool:
         return False
 
 
-def _read(text: str, names: Sequence[str]) -> Iterator[tuple[str, Listed]]:
+def _parse_squeue(text: str, names: Sequence[str]) -> Iterator[tuple[str, Listed]]:
     """Parse the output of squeue. Skip malformed lines, which are site notices or parts of multi-line job names."""
     our_names = {*names}
     for line in text.splitlines():
         match line.split("|", 4):
             case [job, name, state, reason, start]:
                 if name in our_names:
-                    yield name, _listed(job, state, reason.strip("()").partition(",")[0], start)
+                    yield name, _parse_state(job, state, reason.strip("()").partition(",")[0], start)
             case _:
-                _skip(line)
+                _warn_of_line(line)
 
 
 # The cache ensures that each distinct line is logged only once, although the agent runs squeue repeatedly.
 @lru_cache(maxsize=256)
-def _skip(line: str) -> None:
+def _warn_of_line(line: str) -> None:
     log.warning("ignoring an unexpected line from squeue: %r", line[:200])
 
 
-def _listed(job: str, state: str, reason: str, start: str) -> Listed:
+def _parse_state(job: str, state: str, reason: str, start: str) -> Listed:
     if state in HELD:
         return Listed(job, WAITING, f"{HELD[state]} ({state})", is_hopeless=True)
     if state in BOOTING:
         return Listed(job, WAITING, f"its node is booting ({state})")
     if state in QUEUED:
-        explanation, is_hopeless = _why(reason)
+        explanation, is_hopeless = _explain_reason(reason)
         if is_hopeless or reason == NO_ACCOUNT:
             return Listed(job, WAITING, explanation, is_hopeless, is_doubtful=not is_hopeless)
         return Listed(
             job, WAITING, explanation if start == "N/A" else f"{explanation}; Slurm expects its start at {start}"
         )
 
-    if state not in HOW and state not in OVER:
+    if state not in END_REASONS and state not in FINISHED:
         return Listed(job, STARTING)
-    note = f"Slurm says {state} ({reason})" if state in HOW and reason != "None" else ""
-    return Listed(job, ENDED, note, how=HOW.get(state, ""), failed=state != "COMPLETED")
+    note = f"Slurm says {state} ({reason})" if state in END_REASONS and reason != "None" else ""
+    return Listed(job, ENDED, note, end_reason=END_REASONS.get(state, ""), failed=state != "COMPLETED")
 
 
-def _why(reason: str) -> tuple[str, bool]:
+def _explain_reason(reason: str) -> tuple[str, bool]:
     """Explain a reason code that squeue gives for a pending job, and return whether the job would wait forever."""
     for pattern, explanation, is_hopeless in REASONS:
         if pattern.fullmatch(reason):

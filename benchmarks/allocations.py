@@ -24,7 +24,7 @@ import click
 from penstock.alloc.allocation import ENDED, REFUSED, STARTING, WAITING, Allocation, Listed
 from penstock.alloc.allocator import Allocator
 from penstock.alloc.decisions import decide
-from penstock.alloc.learned import AllocatorRecords, Learned, Seen
+from penstock.alloc.learned import AllocatorRecords, Learned, Observation
 from penstock.client.types.demand import KindDemand
 from penstock.client.types.info import PoolInfo
 
@@ -107,7 +107,7 @@ class Cluster:
     def cancel(self, tag: str) -> None:
         if tag in self._waiting:
             self._waiting.remove(tag)
-            self._ended[tag] = self.now_s, Listed(tag, ENDED, how="cancelled")
+            self._ended[tag] = self.now_s, Listed(tag, ENDED, end_reason="cancelled")
 
     def listing(self) -> dict[str, Listed] | None:
         if self._random.random() < self.faults:
@@ -180,7 +180,7 @@ def play(cluster: Cluster) -> Result:
     while any(work.ready or work.leased for work in cluster.work):
         cluster.run_until(cluster.now_s + TURN_S)
         now_ms = round(cluster.now_s * 1000)
-        seen = Seen(now_ms, cluster.listing(), cluster.pools(), [work.demand for work in cluster.work])
+        seen = Observation(now_ms, cluster.listing(), cluster.pools(), [work.demand for work in cluster.work])
         began_s = time.process_time()
         decision = decide(records, seen)
         decisions_ms.append(1000 * (time.process_time() - began_s))

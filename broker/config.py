@@ -23,7 +23,7 @@ AUTO = "auto"
 CLUSTER_FILE = "cluster.toml"  # `--host` and `--join` write this configuration into the data directory.
 
 
-def _key(default: Any, read: values.Reader, key: str = "", reloadable: bool = False) -> Any:
+def _setting(default: Any, read: values.Reader, key: str = "", reloadable: bool = False) -> Any:
     """Define a setting. `key` is its name in daemon.toml, which defaults to the field's name.
 
     A `reloadable` setting can be changed with SIGHUP, without a restart.
@@ -33,23 +33,23 @@ def _key(default: Any, read: values.Reader, key: str = "", reloadable: bool = Fa
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    id: int = _key(1, Integer(1, NODE_MAX).pack)
-    data: str = _key("./penstock-data", values.text)
-    listen: tuple[str, ...] = _key(("tcp://127.0.0.1:7470",), values.endpoints)
+    id: int = _setting(1, Integer(1, NODE_MAX).pack)
+    data: str = _setting("./penstock-data", values.text)
+    listen: tuple[str, ...] = _setting(("tcp://127.0.0.1:7470",), values.endpoints)
     # The address at which clients on other machines reach the first `listen` endpoint.
-    advertise: str = _key("", values.endpoint)
-    log_level: str = _key("info", OneOf("debug", "info", "warning", "error").pack, reloadable=True)
+    advertise: str = _setting("", values.endpoint)
+    log_level: str = _setting("info", OneOf("debug", "info", "warning", "error").pack, reloadable=True)
 
 
 @dataclass(frozen=True, slots=True)
 class Peer:
     """A node of the cluster. Clients connect to its `client` endpoint, and other nodes to `listen` and `publish`."""
 
-    id: int = _key(0, Integer(1, NODE_MAX).pack)
-    client: str = _key("", values.endpoint)
-    listen: str = _key("", values.endpoint)
-    publish: str = _key("", values.endpoint)
-    public_key: str = _key("", values.public_key)
+    id: int = _setting(0, Integer(1, NODE_MAX).pack)
+    client: str = _setting("", values.endpoint)
+    listen: str = _setting("", values.endpoint)
+    publish: str = _setting("", values.endpoint)
+    public_key: str = _setting("", values.public_key)
 
     @property
     def address(self) -> Address:
@@ -58,25 +58,25 @@ class Peer:
 
 @dataclass(frozen=True, slots=True)
 class Cluster:
-    name: str = _key("penstock", values.text)
-    listen: str = _key("tcp://127.0.0.1:7471", values.endpoint)
-    publish: str = _key("tcp://127.0.0.1:7472", values.endpoint)
-    election_ms: int = _key(1_000, Milliseconds(100).pack, "election_timeout")
-    heartbeat_ms: int = _key(100, Milliseconds(10).pack, "heartbeat")
+    name: str = _setting("penstock", values.text)
+    listen: str = _setting("tcp://127.0.0.1:7471", values.endpoint)
+    publish: str = _setting("tcp://127.0.0.1:7472", values.endpoint)
+    election_ms: int = _setting(1_000, Milliseconds(100).pack, "election_timeout")
+    heartbeat_ms: int = _setting(100, Milliseconds(10).pack, "heartbeat")
     # Whether this node is joining a running cluster. If so, it starts as a learner, which copies the log but cannot
     # vote.
-    join: bool = _key(False, FLAG.pack)
+    join: bool = _setting(False, FLAG.pack)
     peers: tuple[Peer, ...] = ()
     is_generated: bool = False  # Whether the peers come from CLUSTER_FILE.
 
 
 @dataclass(frozen=True, slots=True)
 class Storage:
-    map_size_bytes: int = _key(64 * 2**30, Bytes(2**20).pack, "map_size")
-    max_message_bytes: int = _key(64 * 2**20, Bytes(2**10).pack, "max_message")
-    max_value_bytes: int | None = _key(None, Bytes(2**10).pack, "max_value")
-    durability: str = _key("fsync", OneOf("fsync", "interval").pack)
-    interval_ms: int = _key(20, Milliseconds(1).pack, "interval")
+    map_size_bytes: int = _setting(64 * 2**30, Bytes(2**20).pack, "map_size")
+    max_message_bytes: int = _setting(64 * 2**20, Bytes(2**10).pack, "max_message")
+    max_value_bytes: int | None = _setting(None, Bytes(2**10).pack, "max_value")
+    durability: str = _setting("fsync", OneOf("fsync", "interval").pack)
+    interval_ms: int = _setting(20, Milliseconds(1).pack, "interval")
 
     @property
     def value_limits(self) -> tuple[int, int]:
@@ -93,58 +93,60 @@ class Storage:
 
 @dataclass(frozen=True, slots=True)
 class Security:
-    curve: bool = _key(False, FLAG.pack)  # Whether connections between nodes are encrypted with CURVE.
-    key_file: str = _key("curve.key_secret", values.text)
-    auth: bool | str = _key(AUTO, values.flag_or_auto)  # Whether clients must authenticate as users.
+    curve: bool = _setting(False, FLAG.pack)  # Whether connections between nodes are encrypted with CURVE.
+    key_file: str = _setting("curve.key_secret", values.text)
+    auth: bool | str = _setting(AUTO, values.flag_or_auto)  # Whether clients must authenticate as users.
 
 
 @dataclass
 class Limits:
     """The limits that can be configured. `broker/node/turn_context.py` adds further, internal limits."""
 
-    max_batch: int = _key(100_000, Integer(1, 10**6).pack, reloadable=True)  # The most messages in one append request.
-    session_timeout_ms: int = _key(60_000, Milliseconds(1_000).pack, "session_timeout", reloadable=True)
-    reconnect_timeout_ms: int = _key(1_500, Milliseconds(100).pack, "reconnect_timeout", reloadable=True)
+    max_batch: int = _setting(
+        100_000, Integer(1, 10**6).pack, reloadable=True
+    )  # The most messages in one append request.
+    session_timeout_ms: int = _setting(60_000, Milliseconds(1_000).pack, "session_timeout", reloadable=True)
+    reconnect_timeout_ms: int = _setting(1_500, Milliseconds(100).pack, "reconnect_timeout", reloadable=True)
     # The most blocked requests, such as pulls that wait for messages, that one session may have.
-    parked: int = _key(1_000, Integer(1, 10**4).pack, reloadable=True)
+    parked: int = _setting(1_000, Integer(1, 10**4).pack, reloadable=True)
     # The most blocked requests of all sessions together.
-    parked_total: int = _key(100_000, Integer(1, 10**7).pack, reloadable=True)
-    sessions: int = _key(10_000, Integer(1, 10**6).pack, reloadable=True)
-    queues: int = _key(20_000, Integer(1, 10**7).pack, reloadable=True)  # The most queues and topics in total.
-    groups: int = _key(2_000, Integer(1, 10**6).pack, reloadable=True)  # The most consumer groups per topic.
-    schedules: int = _key(10_000, Integer(1, 10**6).pack, reloadable=True)
+    parked_total: int = _setting(100_000, Integer(1, 10**7).pack, reloadable=True)
+    sessions: int = _setting(10_000, Integer(1, 10**6).pack, reloadable=True)
+    queues: int = _setting(20_000, Integer(1, 10**7).pack, reloadable=True)  # The most queues and topics in total.
+    groups: int = _setting(2_000, Integer(1, 10**6).pack, reloadable=True)  # The most consumer groups per topic.
+    schedules: int = _setting(10_000, Integer(1, 10**6).pack, reloadable=True)
     # The most jobs per second that all schedules together may create.
-    schedule_rate: int = _key(1_000, Integer(1, 10**6).pack, reloadable=True)
+    schedule_rate: int = _setting(1_000, Integer(1, 10**6).pack, reloadable=True)
     # The most messages that one session may have leased at a time.
-    leased_max: int = _key(100_000, Integer(1, 10**7).pack, reloadable=True)
+    leased_max: int = _setting(100_000, Integer(1, 10**7).pack, reloadable=True)
     # The most messages that one queue or consumer group may have leased at a time.
-    in_flight_max: int = _key(200_000, Integer(1, 10**7).pack, reloadable=True)
-    lease_max_ms: int = _key(12 * 3_600_000, Milliseconds(1_000).pack, "lease_max", reloadable=True)
+    in_flight_max: int = _setting(200_000, Integer(1, 10**7).pack, reloadable=True)
+    lease_max_ms: int = _setting(12 * 3_600_000, Milliseconds(1_000).pack, "lease_max", reloadable=True)
     # The `user_` limits apply to each user, if authentication is enabled.
-    user_connections: int = _key(1_000, Integer(1, 10**6).pack, reloadable=True)
+    user_connections: int = _setting(1_000, Integer(1, 10**6).pack, reloadable=True)
     # The most new connections per second for one user.
-    user_connection_rate: int = _key(50, Integer(1, 10**5).pack, reloadable=True)
+    user_connection_rate: int = _setting(50, Integer(1, 10**5).pack, reloadable=True)
     # The most requests per second for one user.
-    user_request_rate: int = _key(10_000, Integer(1, 10**6).pack, reloadable=True)
-    user_sessions: int = _key(1_000, Integer(1, 10**6).pack, reloadable=True)
+    user_request_rate: int = _setting(10_000, Integer(1, 10**6).pack, reloadable=True)
+    user_sessions: int = _setting(1_000, Integer(1, 10**6).pack, reloadable=True)
     # The most queues and topics per user. Admins are exempt.
-    user_queues: int = _key(1_000, Integer(1, 10**7).pack, reloadable=True)
+    user_queues: int = _setting(1_000, Integer(1, 10**7).pack, reloadable=True)
     # The most schedules per user. Admins are exempt.
-    user_schedules: int = _key(1_000, Integer(1, 10**6).pack, reloadable=True)
+    user_schedules: int = _setting(1_000, Integer(1, 10**6).pack, reloadable=True)
     # The percentage of `in_flight_max` that one user may lease from a queue or consumer group.
-    user_share: int = _key(50, Integer(1, 100).pack, reloadable=True)
-    hello_timeout_ms: int = _key(5_000, Milliseconds(100).pack, "hello_timeout", reloadable=True)
+    user_share: int = _setting(50, Integer(1, 100).pack, reloadable=True)
+    hello_timeout_ms: int = _setting(5_000, Milliseconds(100).pack, "hello_timeout", reloadable=True)
     # The most bytes of replies that a client may leave unread before its connection is paused.
-    unread_bytes: int = _key(16 * 2**20, Bytes(2**16).pack, reloadable=True)
-    unread_timeout_ms: int = _key(30_000, Milliseconds(1_000).pack, "unread_timeout", reloadable=True)
+    unread_bytes: int = _setting(16 * 2**20, Bytes(2**16).pack, reloadable=True)
+    unread_timeout_ms: int = _setting(30_000, Milliseconds(1_000).pack, "unread_timeout", reloadable=True)
     # The most bytes of requests that may have arrived without the broker having read them.
-    backlog_bytes: int = _key(2**30, Bytes(2**20).pack, reloadable=True)
+    backlog_bytes: int = _setting(2**30, Bytes(2**20).pack, reloadable=True)
     # The most requests that the broker reads in one iteration of its main loop.
-    heard_max: int = _key(1024, Integer(1, 10**6).pack, reloadable=True)
-    heard_bytes: int = _key(8 * 2**20, Bytes(2**16).pack, reloadable=True)
-    cache_bytes: int = _key(32 * 2**20, Bytes(0).pack, reloadable=True)
-    checkpoint_entries: int = _key(8192, Integer(1, 10**7).pack, reloadable=True)
-    checkpoint_bytes: int = _key(64 * 2**20, Bytes(2**16).pack, reloadable=True)
+    heard_max: int = _setting(1024, Integer(1, 10**6).pack, reloadable=True)
+    heard_bytes: int = _setting(8 * 2**20, Bytes(2**16).pack, reloadable=True)
+    cache_bytes: int = _setting(32 * 2**20, Bytes(0).pack, reloadable=True)
+    checkpoint_entries: int = _setting(8192, Integer(1, 10**7).pack, reloadable=True)
+    checkpoint_bytes: int = _setting(64 * 2**20, Bytes(2**16).pack, reloadable=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,17 +161,17 @@ class Pool:
     - `hosts` says where the MPI ranks run. An empty string means this host.
     """
 
-    queue: tuple[str, ...] = _key((), values.texts)
-    tasks: tuple[str, ...] = _key((), values.texts)
-    allow: tuple[str, ...] = _key((), values.texts)
-    allow_commands: bool = _key(False, FLAG.pack)
-    ranks: int = _key(2, Integer(1, 10**5).pack)
-    memory_bytes: int | None = _key(None, lambda value, key: Memory(1).pack(str(value), key), "memory")
-    gpus: int | None = _key(None, Integer(0, 10**4).pack)
-    jobs_per_process: int | None = _key(None, Integer(1, 10**9).pack)
-    launcher: str = _key("", values.text)
-    hosts: str = _key("", values.text)
-    mpi: str = _key("auto", OneOf("auto", "mpich", "openmpi", "none").pack)
+    queue: tuple[str, ...] = _setting((), values.texts)
+    tasks: tuple[str, ...] = _setting((), values.texts)
+    allow: tuple[str, ...] = _setting((), values.texts)
+    allow_commands: bool = _setting(False, FLAG.pack)
+    ranks: int = _setting(2, Integer(1, 10**5).pack)
+    memory_bytes: int | None = _setting(None, lambda value, key: Memory(1).pack(str(value), key), "memory")
+    gpus: int | None = _setting(None, Integer(0, 10**4).pack)
+    jobs_per_process: int | None = _setting(None, Integer(1, 10**9).pack)
+    launcher: str = _setting("", values.text)
+    hosts: str = _setting("", values.text)
+    mpi: str = _setting("auto", OneOf("auto", "mpich", "openmpi", "none").pack)
 
     @property
     def runs_jobs(self) -> bool:
@@ -186,14 +188,14 @@ class Destination:
     """A section [notify.NAME], which says where notices go. It has exactly one of `email`, `webhook` and `command`."""
 
     name: str = ""
-    email: tuple[str, ...] = _key((), values.mail_addresses)
-    smtp: tuple[str, int] = _key(("localhost", 25), values.mail_server)
-    sender: str = _key("", values.mail_address)
-    user: str = _key("", values.text)
-    password_file: str = _key("", values.text)
-    webhook: str = _key("", values.url)
-    command: tuple[str, ...] = _key((), values.command)
-    ca_file: str = _key("", values.text)
+    email: tuple[str, ...] = _setting((), values.mail_addresses)
+    smtp: tuple[str, int] = _setting(("localhost", 25), values.mail_server)
+    sender: str = _setting("", values.mail_address)
+    user: str = _setting("", values.text)
+    password_file: str = _setting("", values.text)
+    webhook: str = _setting("", values.url)
+    command: tuple[str, ...] = _setting((), values.command)
+    ca_file: str = _setting("", values.text)
 
 
 @dataclass(frozen=True, slots=True)
@@ -224,11 +226,11 @@ class Config:
     def has_users(self) -> bool:
         """Whether clients must authenticate. By default they must if other machines can reach this node."""
         auth = self.security.auth
-        return bool(self.reachable()) if auth == AUTO else bool(auth)
+        return bool(self.reachable_endpoints()) if auth == AUTO else bool(auth)
 
-    def reachable(self) -> list[str]:
+    def reachable_endpoints(self) -> list[str]:
         """Return the client endpoints that other machines can reach."""
-        return [*filter(values.reachable, (*self.node.listen, *(peer.client for peer in self.cluster.peers)))]
+        return [*filter(values.is_reachable, (*self.node.listen, *(peer.client for peer in self.cluster.peers)))]
 
 
 def key_path(config: Config, source: str | Path | None) -> Path:
@@ -244,7 +246,7 @@ def key_path(config: Config, source: str | Path | None) -> Path:
     return path if config.cluster.peers or path.exists() else in_data
 
 
-def reloadable(old: Config, new: Config) -> tuple[list[str], list[str]]:
+def compare_settings(old: Config, new: Config) -> tuple[list[str], list[str]]:
     """Return the settings that differ between two configurations, as two lists.
 
     The settings in the first list can be applied immediately, and those in the second need a restart.

@@ -63,7 +63,7 @@ def parse(text: str, source: str) -> Config:
             else "put strings in quotation marks; `penstock init` writes an example of a daemon.toml",
         ) from error
     try:
-        return _with_home(_config(tables), Path(source).parent)
+        return _expand_home_paths(_parse_config(tables), Path(source).parent)
     except InvalidArgument as error:
         raise InvalidArgument(f"{source}: {error.message}", error.hint) from error
 
@@ -119,25 +119,25 @@ def with_cluster(config: Config, generated: Config) -> Config:
     return config
 
 
-def _config(tables: Mapping[str, Any]) -> Config:
+def _parse_config(tables: Mapping[str, Any]) -> Config:
     sections = [section.name for section in dataclasses.fields(Config)]
     for name, table in tables.items():
         if name not in sections and not isinstance(table, (dict, list)):
             raise InvalidArgument(f"{name} is not in any section", "put it under its section header, such as [node]")
         if name not in sections:
-            raise _unknown(name, sections, "")
+            raise _make_unknown_name_error(name, sections, "")
         if not isinstance(table, dict):
             header = f"{name}.NAME" if name in ("queues", "topics", "notify") else name
             raise values.refuse(name, table, f"write [{header}] and its keys below it")
 
     config = Config(
-        node=_section(Node(), "node", tables.get("node", {})),
-        cluster=_cluster(tables.get("cluster", {})),
-        storage=_section(Storage(), "storage", tables.get("storage", {})),
-        security=_section(Security(), "security", tables.get("security", {})),
-        limits=_section(Limits(), "limits", tables.get("limits", {})),
-        compute=_compute(tables.get("compute", {})),
-        notify=Notify(tuple(_destination(*item) for item in tables.get("notify", {}).items())),
+        node=_parse_section(Node(), "node", tables.get("node", {})),
+        cluster=_parse_cluster(tables.get("cluster", {})),
+        storage=_parse_section(Storage(), "storage", tables.get("storage", {})),
+        security=_parse_section(Security(), "security", tables.get("security", {})),
+        limits=_parse_section(Limits(), "limits", tables.get("limits", {})),
+        compute=_parse_compute(tables.get("compute", {})),
+        notify=Notify(tuple(_parse_destination(*item) for item in tables.get("notify", {}).items())),
     )
 
     if "queues" in tables or "topics" in tables:
@@ -146,12 +146,12 @@ def _config(tables: Mapping[str, Any]) -> Config:
         queues, topics = read_declared(tables)
         config = replace(config, queues=queues, topics=topics)
 
-    config = _with_own_endpoints(config, tables)
+    config = _fill_in_endpoints(config, tables)
     _check(config)
     return config
 
 
-def _with_home(config: Config, directory: Path) -> Config:
+def _expand_home_paths(config: Config, directory: Path) -> Config:
     """Expand `~` in the paths of a configuration whose file is in `directory`."""
     data = expand_home(config.node.data, "node.data", Path(), directory)
     key_file = expand_home(config.security.key_file, "security.key_file", directory)
@@ -175,7 +175,7 @@ def _with_home(config: Config, directory: Path) -> Config:
     return replace(config, node=node, security=security, notify=Notify(destinations))
 
 
-def _with_own_endpoints(config: Config, tables: Mapping[str, Any]) -> Config:
+def _fill_in_endpoints(config: Config, tables: Mapping[str, Any]) -> Config:
     """Fill in the endpoints that [node] and [cluster] omit, using this node's own [[cluster.peer]] entry.
 
     This lets all nodes use the same list of peers.
@@ -189,17 +189,17 @@ def _with_own_endpoints(config: Config, tables: Mapping[str, Any]) -> Config:
     return replace(config, node=node, cluster=replace(config.cluster, **endpoints))
 
 
-def _cluster(table: Mapping[str, Any]) -> Cluster:
+def _parse_cluster(table: Mapping[str, Any]) -> Cluster:
     """Parse the [cluster] section, which has one [[cluster.peer]] entry for every node, including this node."""
     rows = table.get("peer", [])
     if not isinstance(rows, list) or not all(isinstance(row, dict) for row in rows):
         raise values.refuse("cluster.peer", rows, "write [[cluster.peer]] and its keys below it")
-    cluster = _section(Cluster(), "cluster", {key: value for key, value in table.items() if key != "peer"})
+    cluster = _parse_section(Cluster(), "cluster", {key: value for key, value in table.items() if key != "peer"})
 
     peers: list[Peer] = []
     for number, row in enumerate(rows, 1):
         name = f"cluster.peer (number {number})"
-        peer = _section(Peer(), name, row)
+        peer = _parse_section(Peer(), name, row)
         missing = [key for key in ("id", "client", "listen", "publish") if not getattr(peer, key)]
         if missing:
             raise InvalidArgument(f"{name} has no {', '.join(missing)}", "give id, client, listen and publish")
@@ -227,18 +227,18 @@ def _check_endpoints(peer: Peer, others: list[Peer], name: str) -> None:
         used_endpoints.add(endpoint)
 
 
-def _section(defaults: Section, name: str, table: Mapping[str, Any]) -> Section:
+def _parse_section(defaults: Section, name: str, table: Mapping[str, Any]) -> Section:
     settings = [setting for setting in dataclasses.fields(defaults) if "read" in setting.metadata]  # type: ignore[arg-type]
     fields = {setting.metadata["key"] or setting.name: setting for setting in settings}
     parsed: dict[str, Any] = {}
     for key, value in table.items():
         if key not in fields:
-            raise _unknown(key, list(fields), name)
+            raise _make_unknown_name_error(key, list(fields), name)
         parsed[fields[key].name] = fields[key].metadata["read"](value, f"{name}.{key}")
     return replace(defaults, **parsed)  # type: ignore[type-var]
 
 
-def _unknown(key: str, valid_names: list[str], section: str) -> InvalidArgument:
+def _make_unknown_name_error(key: str, valid_names: list[str], section: str) -> InvalidArgument:
     path = f"{section}.{key}" if section else f"[{key}]"
     from difflib import get_close_matches  # Imported late to keep startup fast.
 
@@ -247,7 +247,7 @@ def _unknown(key: str, valid_names: list[str], section: str) -> InvalidArgument:
     return InvalidArgument(f"{path}: unknown {'key' if section else 'section'}", hint)
 
 
-def _compute(table: Mapping[str, Any]) -> Compute:
+def _parse_compute(table: Mapping[str, Any]) -> Compute:
     """Parse the [compute] section, which provides the defaults for every [[compute.pool]].
 
     [compute] itself defines the first pool if it has tasks, or allows functions or commands.
@@ -255,21 +255,21 @@ def _compute(table: Mapping[str, Any]) -> Compute:
     pool_tables = table.get("pool", [])
     if not isinstance(pool_tables, list) or not all(isinstance(pool_table, dict) for pool_table in pool_tables):
         raise values.refuse("compute.pool", pool_tables, "write [[compute.pool]] and its keys below it")
-    first_pool = _section(Pool(), "compute", {key: value for key, value in table.items() if key != "pool"})
+    first_pool = _parse_section(Pool(), "compute", {key: value for key, value in table.items() if key != "pool"})
     if first_pool.queue and not first_pool.runs_jobs:
         raise InvalidArgument("compute.queue needs compute.tasks", "say which modules have the tasks of this queue")
 
     pools = [first_pool] if first_pool.runs_jobs else []
     defaults = replace(first_pool, queue=(), tasks=(), allow=(), allow_commands=False)
     for number, pool_table in enumerate(pool_tables, 1):
-        pool = _section(defaults, f"compute.pool (number {number})", pool_table)
+        pool = _parse_section(defaults, f"compute.pool (number {number})", pool_table)
         if not pool.runs_jobs:
             raise InvalidArgument(f"compute.pool (number {number}) has no tasks", 'give tasks = ["module", ...]')
         pools.append(pool)
     return Compute(tuple(pools))
 
 
-def _destination(name: str, table: Any) -> Destination:
+def _parse_destination(name: str, table: Any) -> Destination:
     """Parse a section [notify.NAME]."""
     section = f"notify.{name}"
     if not isinstance(table, dict):
@@ -277,7 +277,7 @@ def _destination(name: str, table: Any) -> Destination:
             f"{section} is not a section", 'write [notify.me], and email = "you@example.org" below it'
         )
 
-    destination = _section(Destination(Name().pack(name, "the name of a destination")), section, table)
+    destination = _parse_section(Destination(Name().pack(name, "the name of a destination")), section, table)
     if sum(map(bool, (destination.email, destination.webhook, destination.command))) != 1:
         raise InvalidArgument(f"[{section}] needs exactly one of email, webhook and command", "use a section for each")
     if destination.ca_file and not (destination.email or destination.webhook.startswith("https:")):
@@ -291,7 +291,7 @@ def _destination(name: str, table: Any) -> Destination:
 
 def _check(config: Config) -> None:
     """Raise InvalidArgument for settings that are valid on their own but contradict each other."""
-    reachable = config.reachable()
+    reachable = config.reachable_endpoints()
     if reachable and not config.has_users:
         raise InvalidArgument(
             f"security.auth is false, and node.listen is {reachable[0]!r}: other machines can reach it",
@@ -381,7 +381,7 @@ def _check_keys(config: Config) -> None:
                 "set security.curve = true, or remove the keys",
             )
         for endpoint in (peer.listen, peer.publish):
-            if values.reachable(endpoint) and not curve:
+            if values.is_reachable(endpoint) and not curve:
                 raise InvalidArgument(
                     f"cluster.peer {peer.id} is at {endpoint}: other machines can reach it, and the nodes have no keys",
                     "let `penstock init --nodes HOST1,HOST2,HOST3` write the configuration of all nodes, with keys",

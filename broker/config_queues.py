@@ -16,7 +16,7 @@ from ..protocol.queue_options import (
     TOPIC,
     Options,
     check_fairness,
-    check_free,
+    check_not_reserved,
     check_options,
     check_result_queue,
     pack_options,
@@ -43,31 +43,31 @@ def read_declared(tables: Mapping[str, Any]) -> tuple[Declared, Declared]:
 def _read_section(kind: str, name: str, table: Any) -> Create:
     section = f"{kind}s.{name}"
     options = dict[str, Any]()
-    with _naming(section):
+    with _prefix_errors(section):
         if not isinstance(table, dict):
             raise InvalidArgument("this is not a section", f"write [{kind}s.orders], and the options below it")
         if subsections := [key for key, value in table.items() if isinstance(value, dict)]:
             raise InvalidArgument(
                 f"{subsections[0]} is a section", f'put a name with dots in quotes: [{kind}s."eu.orders"]'
             )
-        check_free(Name().pack(name, "the name"), "the name")
+        check_not_reserved(Name().pack(name, "the name"), "the name")
 
     for key, value in table.items():
-        with _naming(f"{section}.{key}"):
+        with _prefix_errors(f"{section}.{key}"):
             if key not in (valid_names := [option.user_name for option in OPTIONS.values() if kind in option.of]):
                 matches = get_close_matches(key, valid_names, 1, cutoff=0.8)
                 hint = f"did you mean {matches[0]}?" if matches else f"the options are {', '.join(valid_names)}"
                 raise InvalidArgument(f"a {kind} has no such option", hint)
             options |= check_options(pack_options({key: None if value == NO_LIMIT else value}), kind)
 
-    with _naming(section):
+    with _prefix_errors(section):
         check_result_queue(name, Options(**options))
         check_fairness(Options(**options))
     return Create(name, kind, options, True)
 
 
 @contextmanager
-def _naming(key: str) -> Iterator[None]:
+def _prefix_errors(key: str) -> Iterator[None]:
     try:
         yield
     except InvalidArgument as error:

@@ -94,6 +94,6 @@ def flag_or_auto(value: Any, key: str) -> bool | str:
     raise refuse(key, value, 'give true, false or "auto"')
 
 
-def reachable(endpoint: str) -> bool:
+def is_reachable(endpoint: str) -> bool:
     """Return whether other machines can reach this endpoint."""
     return parse(endpoint).is_reachable

@@ -34,7 +34,7 @@ def full_session(fields: Fields) -> Fields:
         id, secret, client, last,
         [(sequence, answer, *(crc or (0,))) for sequence, answer, *crc in answers],
         [(sequence, (answer, queue, *(crc or (0,)))) for sequence, (answer, queue, *crc) in calls],
-        cancelled, *_filled(optional, False, 0),
+        cancelled, *_fill_defaults(optional, False, 0),
     )  # fmt: skip
 
 
@@ -43,7 +43,7 @@ def full_lease(fields: Fields) -> Fields:
 
     The preview release did not store running jobs, and `shared_by` is omitted if the lease is not shared.
     """
-    return *fields[:6], *_filled(fields[6:], (), None)
+    return *fields[:6], *_fill_defaults(fields[6:], (), None)
 
 
 def full_answer(fields: Fields) -> Fields:
@@ -51,7 +51,7 @@ def full_answer(fields: Fields) -> Fields:
 
     The checksum is None if an earlier release stored the reply without it.
     """
-    return *fields[:2], *_filled(fields[2:], None)
+    return *fields[:2], *_fill_defaults(fields[2:], None)
 
 
 def has_counts(outcomes: Fields) -> bool:
@@ -64,11 +64,11 @@ def has_retried(job_records: Fields) -> bool:
     return len(job_records) > 2
 
 
-def acked_in(outcomes: Fields) -> tuple[bytes, bytes]:
+def read_acked_ranges(outcomes: Fields) -> tuple[bytes, bytes]:
     """Return the packed ranges of acked jobs from a queue's row. Until 0.2.0 they were not stored."""
     packed: tuple[bytes, bytes] = outcomes[3] if len(outcomes) > 3 else (b"", b"")
     return packed
 
 
-def _filled(fields: Fields, *defaults: Any) -> Fields:
+def _fill_defaults(fields: Fields, *defaults: Any) -> Fields:
     return *fields, *defaults[len(fields) :]

@@ -22,15 +22,15 @@ from importlib.util import find_spec
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
-from ..common.moved import stored_name
+from ..common.moved import get_stored_name
 from .code import modules
-from .code.constants import ATOMS, LOOK_UPS, names_in_strings, referenced
+from .code.constants import ATOMS, LOOK_UPS, find_query_variables, names_in_strings
 from .code.hints import EVALUATORS, find_hinted_globals, read_annotations
 from .code.modules import Source, Sources, attributes_of, codes_in, script
 from .code.surroundings import imports_of
 from .declarations import drop_random_hash, has_factory, is_generated, list_declarations
 from .objects import definitions, namesakes
-from .objects.digests import Digester, Doubt, digest_of_atoms, hashed
+from .objects.digests import Digester, Doubt, combine_digests, digest_of_atoms
 
 # Code that uses one of these names can reach code or variables that nothing else names.
 _OPAQUE_BUILTINS: Final = frozenset({"eval", "exec", "globals", "__import__"})
@@ -82,17 +82,17 @@ class Scope(NamedTuple):
         return names & self.hinted
 
 
-def loaded_sources(names: Collection[str]) -> Sources:
+def read_loaded_sources(names: Collection[str]) -> Sources:
     """Return the sources from which this process has imported the named modules."""
     return modules.sources_of({name: sys.modules[name] for name in names if name in sys.modules})
 
 
 def digest_of_parts(parts: Parts) -> bytes:
-    return hashed("parts", [hashed(name, [digest]) for name, digest in sorted(parts.items())])
+    return combine_digests("parts", [combine_digests(name, [digest]) for name, digest in sorted(parts.items())])
 
 
 @contextmanager
-def doubting(subject: str) -> Iterator[None]:
+def doubt_on_error(subject: str) -> Iterator[None]:
     """Turn any exception of the block into a Doubt about `subject`. Pickling methods can raise anything."""
     try:
         yield
@@ -125,22 +125,24 @@ class Fingerprint:
         self.digest = digest_of_parts(self.parts)
         self.function = function
         self._scope, self._sentinels, self._unread = scope, walker.sentinels, walker.unread_globals()
-        self._of_arguments: dict[object, bytes] = {}  # the digests of the classes and functions in arguments
+        self._argument_digests: dict[object, bytes] = {}  # the digests of the classes and functions in arguments
         self.argument_code: dict[object, bytes] = {}  # the same for the arguments of the latest call
 
     def of_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any], needs_unordered: bool = True) -> Digests:
         """Return the digests of a call's arguments. Raises Doubt."""
         self.argument_code = {}
         names = [*kwargs] if len(kwargs) > 1 and self._sees_order_of_keywords else sorted(kwargs)
-        digest, is_plain, has_order = self._of_flat((len(args), *args, *names, *map(kwargs.get, names)), False)
+        digest, is_plain, has_order = self._digest_flat((len(args), *args, *names, *map(kwargs.get, names)), False)
         if not needs_unordered or not (has_order or (kwargs and names != sorted(names))):
             return Digests(digest, is_plain, digest)
         names.sort()
-        return Digests(digest, is_plain, self._of_flat((len(args), *args, *names, *map(kwargs.get, names)), True)[0])
+        return Digests(
+            digest, is_plain, self._digest_flat((len(args), *args, *names, *map(kwargs.get, names)), True)[0]
+        )
 
     def of_brought_classes(self, classes: Collection[type]) -> bytes:
         """Return a digest of the classes in the results of a call's parents, if it may evaluate their annotations."""
-        return b"".join(sorted(map(self._of_code, filter(self._scope.select_hinted, classes))))
+        return b"".join(sorted(map(self._digest_code, filter(self._scope.select_hinted, classes))))
 
     @cached_property
     def _sees_order_of_keywords(self) -> bool:
@@ -152,28 +154,28 @@ class Fingerprint:
         except (TypeError, ValueError, NameError):  # The function has no signature, as `dict` has none.
             return True
 
-    def _of_flat(self, flat: tuple[Any, ...], ignores_order: bool) -> tuple[bytes, bool, bool]:
+    def _digest_flat(self, flat: tuple[Any, ...], ignores_order: bool) -> tuple[bytes, bool, bool]:
         if not self._unread and (digest := digest_of_atoms(flat)) is not None:
             return digest, True, False
-        walker = _ArgumentWalker(self._of_code, self._sentinels, ignores_order)
-        with doubting("an argument"):
+        walker = _ArgumentWalker(self._digest_code, self._sentinels, ignores_order)
+        with doubt_on_error("an argument"):
             digest = walker.digest(flat)
         if not self._scope.is_versioned and not self._scope.task_module and any(map(_is_class_with_factory, flat)):
-            digest = hashed("markers", [digest])  # The code can call a class that it gets, without naming it.
+            digest = combine_digests("markers", [digest])  # The code can call a class that it gets, without naming it.
         # Such a global is not sent with the call, so the worker has whatever value an earlier call has left there.
-        if queried_names := self._unread.intersection(referenced(walker.queries)):
+        if queried_names := self._unread.intersection(find_query_variables(walker.queries)):
             raise Doubt(f"a query in its arguments reads the global {min(queried_names)}")
         return digest, walker.is_plain, walker.has_order
 
     def forget_arguments(self) -> None:
         """Drop the cached digests of classes and functions in arguments, because the user's code has run since."""
-        self._of_arguments.clear()
+        self._argument_digests.clear()
 
-    def _of_code(self, value: FunctionType | type | ModuleType) -> bytes:
-        if value not in self._of_arguments:
-            self._of_arguments[value] = Fingerprint(value, self._scope, "an argument", self._written).digest
-        self.argument_code[value] = self._of_arguments[value]
-        return self._of_arguments[value]
+    def _digest_code(self, value: FunctionType | type | ModuleType) -> bytes:
+        if value not in self._argument_digests:
+            self._argument_digests[value] = Fingerprint(value, self._scope, "an argument", self._written).digest
+        self.argument_code[value] = self._argument_digests[value]
+        return self._argument_digests[value]
 
 
 class _ArgumentWalker(Digester):
@@ -201,7 +203,9 @@ class _CodeWalker(Digester):
         self.sends_definitions = not scope.task_module
         self._package = _name_of(sys.modules.get(scope.task_module)).partition(".")[0] if scope.task_module else ""
         self._parts: Parts = {}
-        self._waiting: deque[tuple[dict[str, Any], str]] = deque()  # globals still to visit, as (namespace, name)
+        self._pending_globals: deque[tuple[dict[str, Any], str]] = (
+            deque()
+        )  # globals still to visit, as (namespace, name)
         self._visited: set[tuple[int, str]] = set()
         self._labels: dict[int, str] = {}  # by the id of a namespace
         self._loaded: dict[str, str] = {}  # the labels of the user's modules that were reached, by their names
@@ -216,21 +220,21 @@ class _CodeWalker(Digester):
             self._names |= _ANY_ATTRIBUTE
         if type(value) is FunctionType and not self._is_argument:
             self._named.add(value.__name__)
-        with doubting(label_of_value):
+        with doubt_on_error(label_of_value):
             self._parts[label_of_value] = self.digest(value)
         if not self._scope.is_versioned:
             while (
-                self._waiting
+                self._pending_globals
                 or self._add_attributes()
                 or self._add_settings()
                 or self._add_queried()
                 or self._add_signatures()
                 or self._add_declarations()
             ):
-                namespace, name = self._waiting.popleft()
+                namespace, name = self._pending_globals.popleft()
                 label = f"the value of {name} in {self._label(namespace)}"
-                with doubting(label):
-                    self._parts[label] = self.digest(modules.resolved(namespace, name))
+                with doubt_on_error(label):
+                    self._parts[label] = self.digest(modules.resolve_global(namespace, name))
             self._add_sources()
         return self._parts
 
@@ -245,39 +249,39 @@ class _CodeWalker(Digester):
             namespace = attributes_of(value)
             # A package without `__init__.py` has no code of its own, but the user's modules may be its attributes.
             if not self._reach(namespace) and (namespace.get("__file__") or "__path__" not in namespace):
-                return hashed(f"module {stored_name(str(namespace.get('__name__')))}", ())
+                return combine_digests(f"module {get_stored_name(str(namespace.get('__name__')))}", ())
             self._modules.append(namespace)
-            return hashed(f"module {self._label(namespace)}", ())
+            return combine_digests(f"module {self._label(namespace)}", ())
 
         home = attributes_of(sys.modules.get(value.__module__))
         is_static = isinstance(value, type) and not value.__flags__ & _HEAP_TYPE
         is_own = bool(home) and self._reach(home)
-        if is_static or (not is_own and _found_in(home, value.__qualname__) is value):
+        if is_static or (not is_own and _resolve_qualname(home, value.__qualname__) is value):
             if (name := f"{value.__module__}:{value.__qualname__}") in _IMPORTERS and not self._scope.is_versioned:
                 raise Doubt(f"the code uses {value.__qualname__}, so it may run any other code")
             self._packages.add(str(value.__module__).partition(".")[0])
-            return hashed(name, ())
+            return combine_digests(name, ())
 
         name = f"{self._label(home) if is_own else value.__module__}:{value.__qualname__}"
         if isinstance(value, type):
-            return namesakes.note(value, self._of_class(value, name))
+            return namesakes.record_class(value, self._digest_class(value, name))
         if definitions.is_dispatcher(value):  # Its closure has a cache, and its module is part of `name`.
             implementations, attributes = definitions.dispatcher_state(value)
             return self.of_all(name, implementations, [item for item in attributes.items() if item[0] != "__module__"])
-        return self._of_function(value, name)
+        return self._digest_function(value, name)
 
-    def _of_class(self, cls: type, name: str) -> bytes:
+    def _digest_class(self, cls: type, name: str) -> bytes:
         if self._scope.is_versioned:
-            return hashed(name, ())
+            return combine_digests(name, ())
         if self.sends_definitions and cls.__module__ == "__main__":
             self._classes.append(cls)
         attributes = sorted((key, value) for key, value in vars(cls).items() if not _UNSTABLE.match(key))
         return self.of_all(name, type(cls), cls.__bases__, attributes)
 
-    def _of_function(self, function: FunctionType, name: str) -> bytes:
+    def _digest_function(self, function: FunctionType, name: str) -> bytes:
         code = function.__code__
         namespace = function.__globals__
-        cells = [_contents(cell) for cell in function.__closure__ or ()]
+        cells = [_read_cell(cell) for cell in function.__closure__ or ()]
         values = self.of_all(name, cells, function.__defaults__, function.__kwdefaults__, vars(function))
         if self._scope.is_versioned and code.co_name != "<lambda>":
             return values
@@ -286,7 +290,7 @@ class _CodeWalker(Digester):
             self._follow(code, namespace)
             if self.sends_definitions and function.__module__ == "__main__" and "." not in function.__qualname__:
                 self._functions.append(function)
-        return hashed(name, [values, _digest_of_bytecode(drop_random_hash(code))])
+        return combine_digests(name, [values, _digest_of_bytecode(drop_random_hash(code))])
 
     def _follow(self, code: CodeType, namespace: dict[str, Any]) -> None:
         """Record the globals, attributes and imports that one of the user's functions uses."""
@@ -316,7 +320,7 @@ class _CodeWalker(Digester):
         is_special = name.startswith("__") and name.endswith("__") and name != "__getattr__"
         if name in namespace and not is_special and (id(namespace), name) not in self._visited:
             self._visited.add((id(namespace), name))
-            self._waiting.append((namespace, name))
+            self._pending_globals.append((namespace, name))
 
     def _add_attributes(self) -> bool:
         """Visit the attributes of the user's modules that the code may read, and return whether any are new."""
@@ -324,39 +328,39 @@ class _CodeWalker(Digester):
         for namespace in self._modules:
             for name in sorted(namespace if is_any else namespace.keys() & {*self._names, "__getattr__"}):
                 self._visit(namespace, name)
-        return bool(self._waiting)
+        return bool(self._pending_globals)
 
     def _add_queried(self) -> bool:
         """Visit the globals that strings such as "x > @LIMIT" refer to, and return whether any are new."""
         for namespace in self._queried:
-            for name in sorted(referenced(self.queries)):
+            for name in sorted(find_query_variables(self.queries)):
                 self._visit(namespace, name)
-        return bool(self._waiting)
+        return bool(self._pending_globals)
 
     def _add_declarations(self) -> bool:
         """Add the declarations of the script's classes, and return whether they have led to further globals."""
         while self._classes:
             cls = self._classes.pop(0)
-            with doubting(label := f"the declaration of {cls.__qualname__}"):
+            with doubt_on_error(label := f"the declaration of {cls.__qualname__}"):
                 if hinted := self._scope.select_hinted(cls):
                     self.written.add("get_type_hints")  # The evaluator may be in code that this walk does not reach.
                     # The fields of a pydantic model already count with their evaluated annotations.
                     self._visit_hinted(() if "__pydantic_fields__" in vars(cls) else hinted)
                 if declarations := list_declarations(cls, self.written, self._had_copies):
                     self._parts[label] = self.of_all("", self._parts.get(label), declarations)
-        return bool(self._waiting)
+        return bool(self._pending_globals)
 
     def _add_signatures(self) -> bool:
         """Add the annotations of the functions that an evaluator may get, and return whether they lead to globals."""
         while self._functions and self.written & (EVALUATORS - {"TypeAdapter"}):
             name = (function := self._functions.pop(0)).__name__
-            is_only_called = name in self._named and not any(name in _passed_globals(code) for code in self._codes)
+            is_only_called = name in self._named and not any(name in _find_passed_globals(code) for code in self._codes)
             if not is_only_called or function.__globals__.get(name) is not function:
-                with doubting(label := f"the declaration of {name}"):
+                with doubt_on_error(label := f"the declaration of {name}"):
                     if annotations := [*read_annotations(function).items()]:
                         self._parts[label] = self.of_all("", self._parts.get(label), annotations)
                         self._visit_hinted(find_hinted_globals(function))  # Another call may have sent them.
-        return bool(self._waiting)
+        return bool(self._pending_globals)
 
     def _visit_hinted(self, names: Collection[str]) -> None:
         """Visit the globals that annotations name, except those that cannot be sent."""
@@ -369,14 +373,14 @@ class _CodeWalker(Digester):
 
     def _add_settings(self) -> bool:
         """Visit the globals that the user's modules pass to calls when they are imported, as in `random.seed(SEED)`."""
-        for name, source in sorted(loaded_sources(self._loaded.keys() - {self._scope.task_module}).items()):
+        for name, source in sorted(read_loaded_sources(self._loaded.keys() - {self._scope.task_module}).items()):
             namespace = attributes_of(sys.modules[name])
             used = _names_in_calls(source.text)
             self._names |= {"argv"}.intersection(used)
             for variable in used:
                 if type(namespace.get(variable, self)) in ATOMS:
                     self._visit(namespace, variable)
-        return bool(self._waiting)
+        return bool(self._pending_globals)
 
     def _reach(self, namespace: dict[str, Any]) -> bool:
         """Record that code from this namespace is used, and return whether it is the user's own code."""
@@ -415,22 +419,22 @@ class _CodeWalker(Digester):
             source = script() if name == "__main__" else sources.get(name)
             if source is None:
                 raise Doubt(f"the source of {label} cannot be read")
-            roots[label] = Source(source.path, _normalized(source.text))
+            roots[label] = Source(source.path, _normalize_source(source.text))
 
         # The functions of modules that are imported only when the job runs were not visited, so search their text.
-        late_sources = modules.reachable({}, self._imported, sources, self._package)
+        late_sources = modules.collect_reachable({}, self._imported, sources, self._package)
         for name, source in sorted(late_sources.items()):
-            if match := _OPAQUE_IMPORT.search(_normalized(source.text)):
+            if match := _OPAQUE_IMPORT.search(_normalize_source(source.text)):
                 raise Doubt(f"the module {name} uses {match[1].decode()}, so it may run any code")
 
         loads_pickles = _UNPICKLERS & (self._packages | self._imported) or "read_pickle" in self._names
         reached = (
             late_sources
-            | modules.reachable(roots, (), sources, self._package)
+            | modules.collect_reachable(roots, (), sources, self._package)
             | (sources if loads_pickles and self._scope.has_bundle else {})
         )
         for name, source in reached.items():
-            self._parts[f"the module {name}"] = sha256(_normalized(source.text)).digest()
+            self._parts[f"the module {name}"] = sha256(_normalize_source(source.text)).digest()
 
         uses_argv = not self._names.isdisjoint({"argv", "parse_args", "parse_known_args"})
         if self._scope.has_argv and (
@@ -490,7 +494,7 @@ def _is_class_with_factory(value: Any) -> bool:
     return issubclass(type(value), type) and value.__module__ == "__main__" and has_factory(value)
 
 
-def _found_in(namespace: Mapping[str, Any], qualname: str) -> object:
+def _resolve_qualname(namespace: Mapping[str, Any], qualname: str) -> object:
     first, *attributes = qualname.split(".")
     value = namespace.get(first)
     for name in attributes:
@@ -498,7 +502,7 @@ def _found_in(namespace: Mapping[str, Any], qualname: str) -> object:
     return value
 
 
-def _contents(cell: Any) -> tuple[Any, ...]:
+def _read_cell(cell: Any) -> tuple[Any, ...]:
     try:
         return (cell.cell_contents,)
     except ValueError:  # The variable has no value yet.
@@ -516,7 +520,7 @@ def _names_in(code: CodeType) -> tuple[tuple[str, ...], frozenset[str]]:
 
 
 @lru_cache(maxsize=10_000)
-def _passed_globals(code: CodeType) -> frozenset[str]:
+def _find_passed_globals(code: CodeType) -> frozenset[str]:
     """Return the globals that a function loads without calling them. For a call, the lowest bit of `arg` is set."""
     loads = (
         instruction
@@ -532,31 +536,31 @@ def _digest_of_bytecode(code: CodeType) -> bytes:
     signature = code.co_argcount, code.co_posonlyargcount, code.co_kwonlyargcount, code.co_flags
     names = code.co_names, code.co_varnames, code.co_freevars, code.co_cellvars
     text = ascii((sys.implementation.cache_tag, signature, names, code.co_code, code.co_exceptiontable))
-    return hashed(text, map(_digest_of_constant, code.co_consts))
+    return combine_digests(text, map(_digest_of_constant, code.co_consts))
 
 
 def _digest_of_constant(value: Any) -> bytes:
     if isinstance(value, CodeType):
         return _digest_of_bytecode(value)
     if isinstance(value, tuple):
-        return hashed("tuple", map(_digest_of_constant, value))
+        return combine_digests("tuple", map(_digest_of_constant, value))
     if isinstance(value, frozenset):
-        return hashed("set", sorted(map(_digest_of_constant, value)))
-    return hashed(hex(value) if type(value) is int else ascii(value), ())
+        return combine_digests("set", sorted(map(_digest_of_constant, value)))
+    return combine_digests(hex(value) if type(value) is int else ascii(value), ())
 
 
 @lru_cache(maxsize=10_000)
-def _normalized(text: bytes) -> bytes:
+def _normalize_source(text: bytes) -> bytes:
     """Return a module's source without comments, layout and the block under `if __name__ == "__main__":`."""
     try:
         tree = ast.parse(text)
-        tree.body = [statement for node in tree.body for statement in _when_imported(node)]
+        tree.body = [statement for node in tree.body for statement in _drop_main_guard(node)]
         return ast.unparse(tree).encode(errors="backslashreplace")
     except (SyntaxError, ValueError, RecursionError):
         return text
 
 
-def _when_imported(node: ast.stmt) -> list[ast.stmt]:
+def _drop_main_guard(node: ast.stmt) -> list[ast.stmt]:
     match node:
         case ast.If(ast.Compare(ast.Name("__name__"), [ast.Eq()], [ast.Constant("__main__")]), _, otherwise):
             return otherwise

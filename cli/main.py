@@ -219,10 +219,10 @@ def _main(arguments: Sequence[str] | None) -> int:
     # Skip the garbage collection at exit, which would take a quarter of a short command's run time.
     atexit.register(gc.freeze)
     _skip_first_collections()
-    output.prepare()
+    output.prepare_streams()
 
     try:
-        with _repeating_lost_signals(received_signals):
+        with _repeat_lost_signals(received_signals):
             code = run(arguments)
     except BrokenPipeError:  # The pipe on stderr is closed too.
         _drop_output(sys.stdout, sys.stderr)
@@ -245,7 +245,7 @@ def _is_printed_at_exit(error: BaseException) -> bool:
 
 
 @contextmanager
-def _repeating_lost_signals(received: Sequence[int]) -> Iterator[None]:
+def _repeat_lost_signals(received: Sequence[int]) -> Iterator[None]:
     """Send a signal again if its SystemExit was raised in a finalizer, where Python ignores all exceptions."""
     old_hook = sys.unraisablehook
     timers: list[threading.Timer] = []
@@ -309,12 +309,12 @@ def _print_usage_error(error: click.ClickException, arguments: Sequence[str] | N
 def _print_last_error(error: Exception, arguments: Sequence[str] | None) -> None:
     """Print the error that ends the command."""
     with redirect_stderr(_choose_error_stream(arguments)):
-        print_error(error, _json_asked(arguments))
+        print_error(error, _is_json_requested(arguments))
 
 
 def _choose_error_stream(arguments: Sequence[str] | None) -> TextIO:
     """Return stderr, or a stream that marks lines as errors if stderr is the journal of a broker or a pool."""
-    if "JOURNAL_STREAM" not in os.environ or _json_asked(arguments):
+    if "JOURNAL_STREAM" not in os.environ or _is_json_requested(arguments):
         return sys.stderr
     from .common.journal import choose_error_stream  # Imported late to keep startup fast.
 
@@ -325,7 +325,7 @@ class UsageError(PenstockError):
     """Raised when the command line is invalid."""
 
 
-def _json_asked(arguments: Sequence[str] | None) -> bool:
+def _is_json_requested(arguments: Sequence[str] | None) -> bool:
     """Return whether JSON output was requested. Reads the raw arguments, since click may fail before it parses them."""
     argv = list(sys.argv[1:] if arguments is None else arguments)
     end = argv.index("--") if "--" in argv else len(argv)

@@ -20,12 +20,14 @@ if TYPE_CHECKING:
     from .types.users import ClientInfo
 
 LATE_S: Final = 60.0  # a queue gets an alert once a message has waited this many seconds
-FULL: Final = 0.95  # A queue counts as full at this fraction of its size limit, because the next batch may not fit.
-LOW_ROOM: Final = 1 << 30  # a node gets an alert when it has fewer bytes of disk space left for messages
+FULL_FRACTION: Final = (
+    0.95  # A queue counts as full at this fraction of its size limit, because the next batch may not fit.
+)
+LOW_DISK_BYTES: Final = 1 << 30  # a node gets an alert when it has fewer bytes of disk space left for messages
 MANY_LEASED: Final = 10_000  # a client gets an alert when it has leased this many messages
 # The alert for a full queue names a client that submitted more than this fraction of the queue's newest jobs.
-MOST: Final = 0.5
-WAITS: Final = "has not started yet; after --join, it waits for a third host"
+DOMINANT_FRACTION: Final = 0.5
+NOT_STARTED_TEXT: Final = "has not started yet; after --join, it waits for a third host"
 # The values of `Alert.kind`, besides "queue" and "topic".
 CLUSTER = "cluster"
 SCHEDULE = "schedule"
@@ -52,7 +54,7 @@ def is_late(counts: QueueCounts) -> bool:
     return counts.ready > 0 and (counts.oldest_s or 0) > LATE_S
 
 
-def unfinished(counts: QueueCounts) -> int:
+def count_unfinished(counts: QueueCounts) -> int:
     return counts.ready + counts.delayed + counts.waiting + counts.leased
 
 
@@ -71,7 +73,7 @@ def may_wait(cluster: ClusterInfo, member: MemberInfo) -> bool:
     return len(cluster.members) == 2 and not (member.voter or member.match or cluster.answers(member))
 
 
-def of_cluster(cluster: ClusterInfo) -> list[Alert]:
+def find_cluster_alerts(cluster: ClusterInfo) -> list[Alert]:
     alerts = []
     command = "penstock node list"
     if cluster.primary is None:
@@ -80,20 +82,20 @@ def of_cluster(cluster: ClusterInfo) -> list[Alert]:
     for member in cluster.members:
         name = f"Node {name_node(member)}"
         if may_wait(cluster, member):
-            alerts.append(Alert(CLUSTER, name, WAITS, False, command))
+            alerts.append(Alert(CLUSTER, name, NOT_STARTED_TEXT, False, command))
         elif not cluster.answers(member):
             duration = "" if member.heard_ms is None else f" for {age_text(member.heard_ms / 1000)}"
             alerts.append(Alert(CLUSTER, name, f"down{duration}", True, command))
-        elif member.room_bytes is not None and member.room_bytes < LOW_ROOM:
+        elif member.room_bytes is not None and member.room_bytes < LOW_DISK_BYTES:
             free_space = size_text(member.room_bytes)
             alerts.append(Alert(CLUSTER, name, f"only {free_space} left for messages", True, "penstock cluster status"))
 
-    if risk := risk_of(cluster):
+    if risk := describe_risk(cluster):
         alerts.append(Alert(CLUSTER, "Cluster", risk, True, "penstock cluster status"))
     return alerts
 
 
-def risk_of(cluster: ClusterInfo) -> str:
+def describe_risk(cluster: ClusterInfo) -> str:
     """Return a warning with a remedy if losing one more node would stop the replicated broker, and "" otherwise.
 
     A single node that was never part of a replicated broker gets no warning.
@@ -107,31 +109,32 @@ def risk_of(cluster: ClusterInfo) -> str:
     if missing:
         reason = f"{len(voters) - len(missing)} of {len(voters)} nodes with a vote answer"
     else:
-        reason = f"only {_nodes(voters)} {'has' if len(voters) == 1 else 'have'} a vote"
+        reason = f"only {_format_nodes(voters)} {'has' if len(voters) == 1 else 'have'} a vote"
 
     learners = [member for member in cluster.members if not member.voter]
     silent = [member for member in learners if not cluster.answers(member)]
     if any(may_wait(cluster, member) for member in silent):
-        remedy = f"{_nodes(silent)} {WAITS}"
+        remedy = f"{_format_nodes(silent)} {NOT_STARTED_TEXT}"
     elif silent:
         remedy = (
-            f"{_nodes(silent)} would get one, but the primary does not reach {'it' if len(silent) == 1 else 'them'}"
+            f"{_format_nodes(silent)} would get one, but the primary does not reach "
+            f"{'it' if len(silent) == 1 else 'them'}"
         )
     elif learners:
-        remedy = f"{_nodes(learners)} will get one after copying the log"
+        remedy = f"{_format_nodes(learners)} will get one after copying the log"
     elif missing:
-        remedy = f"start {_nodes(missing)}, or replace {'it' if len(missing) == 1 else 'them'}"
+        remedy = f"start {_format_nodes(missing)}, or replace {'it' if len(missing) == 1 else 'them'}"
     else:
         remedy = "add a node"
     return f"one more loss stops it: {reason}; {remedy}"
 
 
-def _nodes(members: Sequence[MemberInfo]) -> str:
+def _format_nodes(members: Sequence[MemberInfo]) -> str:
     numbers = ", ".join(map(name_node, members))
     return f"node {numbers}" if len(members) == 1 else f"nodes {numbers}"
 
 
-def of_queues(rows: Iterable[QueueCounts], stuck: Container[str] = ()) -> list[Alert]:
+def find_queue_alerts(rows: Iterable[QueueCounts], stuck: Container[str] = ()) -> list[Alert]:
     """Return alerts for queues and topics. Alerts about dead jobs come first, and then the longest waits.
 
     `stuck` names those that get an alert whatever their counts are. `add_cause` adds the reason.
@@ -142,10 +145,13 @@ def of_queues(rows: Iterable[QueueCounts], stuck: Container[str] = ()) -> list[A
         if counts.dead or is_late(counts) or (counts.paused and counts.ready) or counts.name in stuck
     ]
     troubled.sort(key=lambda counts: (not counts.dead, -(counts.oldest_s or 0), counts.name))
-    return [Alert(counts.kind, counts.name, _words(counts), counts.dead > 0, _command(counts)) for counts in troubled]
+    return [
+        Alert(counts.kind, counts.name, _describe_counts(counts), counts.dead > 0, _suggest_command(counts))
+        for counts in troubled
+    ]
 
 
-def of_schedules(stopped: Iterable[str]) -> list[Alert]:
+def find_schedule_alerts(stopped: Iterable[str]) -> list[Alert]:
     """Return alerts for the schedules that have paused themselves. `stopped` has their names."""
     return [
         Alert(SCHEDULE, f"Schedule {name}", "has paused itself", True, f"penstock schedule show {name}")
@@ -153,7 +159,7 @@ def of_schedules(stopped: Iterable[str]) -> list[Alert]:
     ]
 
 
-def of_pools(pools: Iterable[PoolInfo]) -> list[Alert]:
+def find_pool_alerts(pools: Iterable[PoolInfo]) -> list[Alert]:
     """Return alerts for the hosts on which a task keeps failing, although it works elsewhere."""
     return [
         Alert(POOL, f"Host {host}", f"keeps failing jobs of {queue}, while other hosts complete them", True,
@@ -162,7 +168,7 @@ def of_pools(pools: Iterable[PoolInfo]) -> list[Alert]:
     ]  # fmt: skip
 
 
-def of_handlers(pools: Iterable[PoolInfo]) -> list[Alert]:
+def find_handler_alerts(pools: Iterable[PoolInfo]) -> list[Alert]:
     """Return alerts for the handlers that cannot start, or that wait for the queue to which they send."""
     return [
         Alert(POOL, f"Handler {handler.name} on {pool.host}", handler.problem, True, "penstock pool list")
@@ -172,7 +178,7 @@ def of_handlers(pools: Iterable[PoolInfo]) -> list[Alert]:
     ]
 
 
-def of_clients(clients: Iterable[ClientInfo]) -> list[Alert]:
+def find_client_alerts(clients: Iterable[ClientInfo]) -> list[Alert]:
     """Return alerts for clients that hold so many messages that other consumers may starve, worst first."""
     hoarders = sorted((client for client in clients if client.leased >= MANY_LEASED), key=lambda client: -client.leased)
     return [
@@ -182,21 +188,25 @@ def of_clients(clients: Iterable[ClientInfo]) -> list[Alert]:
     ]  # fmt: skip
 
 
-def filled(alert: Alert, newest: Sequence[JobRow]) -> Alert:
+def add_main_submitter(alert: Alert, newest: Sequence[JobRow]) -> Alert:
     """Return the alert for a full queue, extended by the name of the client that submitted most of the `newest` jobs.
 
     The alert is unchanged if no single client submitted most of them.
     """
     counts = Counter(job.submitter for job in newest if job.submitter)
     ((submitter, count),) = counts.most_common(1) or ((None, 0),)
-    return alert if count <= MOST * len(newest) else alert._replace(text=f"{alert.text}, mostly by {submitter}")
+    return (
+        alert
+        if count <= DOMINANT_FRACTION * len(newest)
+        else alert._replace(text=f"{alert.text}, mostly by {submitter}")
+    )
 
 
 def is_full(info: QueueInfo | TopicInfo) -> bool:
-    return isinstance(info, QueueInfo) and (info.fullness or 0) >= FULL
+    return isinstance(info, QueueInfo) and (info.fullness or 0) >= FULL_FRACTION
 
 
-def explained(alert: Alert, info: QueueInfo | TopicInfo, pools: Sequence[PoolInfo] = (), now_ms: int = 0) -> Alert:
+def add_cause(alert: Alert, info: QueueInfo | TopicInfo, pools: Sequence[PoolInfo] = (), now_ms: int = 0) -> Alert:
     """Return a queue's alert, extended by the cause.
 
     The queue may be full, be held up by a key, have no consumer, or have only busy workers.
@@ -234,16 +244,16 @@ def explained(alert: Alert, info: QueueInfo | TopicInfo, pools: Sequence[PoolInf
     )
 
 
-def _words(counts: QueueCounts) -> str:
+def _describe_counts(counts: QueueCounts) -> str:
     parts = [f"{count_text(counts.dead)} dead"] if counts.dead else []
     if counts.paused and counts.ready:
         parts.append(f"paused with {count_text(counts.ready)} ready")
     elif is_late(counts):
         parts.append(f"{count_text(counts.ready)} ready, oldest {age_text(counts.oldest_s or 0)}")
-    return ", ".join(parts) or f"{count_text(unfinished(counts))} unfinished"
+    return ", ".join(parts) or f"{count_text(count_unfinished(counts))} unfinished"
 
 
-def _command(counts: QueueCounts) -> str:
+def _suggest_command(counts: QueueCounts) -> str:
     if counts.kind != QUEUE:
         return f"penstock group list {counts.name}"
     if counts.dead:

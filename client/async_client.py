@@ -16,7 +16,7 @@ from . import types
 from .audit import AuditReading
 from .base_client import BaseClient
 from .client import Client
-from .connection.async_methods import AsyncClosing, AsyncMethods, awaited, like, opened
+from .connection.async_methods import AsyncClosing, AsyncMethods, copy_docstring, make_async, make_opening
 from .connection.base_connection import Consistency
 from .connection.steps import Steps
 from .jobs.async_jobs import AsyncCompleted, AsyncJob, AsyncJobArray, AsyncSchedules
@@ -76,23 +76,23 @@ class AsyncClient(
 
     # -- queues and topics -----------------------------------------------------------------------------------------
 
-    create_queue = awaited(Client.create_queue)
-    create_topic = awaited(Client.create_topic)
-    configure = awaited(Client.configure)
-    list_queues = awaited(Client.list_queues)
-    list_topics = awaited(Client.list_topics)
-    list_tables = awaited(Client.list_tables)
-    overview = awaited(Client.overview, AsyncOverview)
-    describe = awaited(Client.describe)
-    delete = awaited(Client.delete)
-    purge = awaited(Client.purge)
-    trim = awaited(Client.trim)
-    move = awaited(Client.move)
-    pause = awaited(Client.pause)
-    resume = awaited(Client.resume)
-    peek = awaited(Client.peek, list[AsyncMessage])
+    create_queue = make_async(Client.create_queue)
+    create_topic = make_async(Client.create_topic)
+    configure = make_async(Client.configure)
+    list_queues = make_async(Client.list_queues)
+    list_topics = make_async(Client.list_topics)
+    list_tables = make_async(Client.list_tables)
+    overview = make_async(Client.overview, AsyncOverview)
+    describe = make_async(Client.describe)
+    delete = make_async(Client.delete)
+    purge = make_async(Client.purge)
+    trim = make_async(Client.trim)
+    move = make_async(Client.move)
+    pause = make_async(Client.pause)
+    resume = make_async(Client.resume)
+    peek = make_async(Client.peek, list[AsyncMessage])
 
-    @like(Client.replay)
+    @copy_docstring(Client.replay)
     def replay(
         self,
         topic: str,
@@ -102,39 +102,39 @@ class AsyncClient(
         wait: Duration | None = 0,
         consistency: Consistency = "primary",
     ) -> AsyncIterator[AsyncMessage]:
-        return self._replayed(self._replay(topic, start, stop, wait, consistency), consistency)
+        return self._iterate_replay(self._replay(topic, start, stop, wait, consistency), consistency)
 
-    async def _replayed(self, replay: Replay, consistency: Consistency) -> AsyncIterator[AsyncMessage]:
+    async def _iterate_replay(self, replay: Replay, consistency: Consistency) -> AsyncIterator[AsyncMessage]:
         await self._run(replay.begin(), replay.start_consistency)
-        while not replay.over:
-            for message in await self._run(replay.more(), consistency):
+        while not replay.is_over:
+            for message in await self._run(replay.read_page(), consistency):
                 yield message
 
-    create_group = awaited(Client.create_group)
-    seek_group = awaited(Client.seek_group)
-    retry_group = awaited(Client.retry_group)
-    list_groups = awaited(Client.list_groups)
-    describe_group = awaited(Client.describe_group)
-    delete_group = awaited(Client.delete_group)
-    status = awaited(Client.status)
-    watch = opened(Client.watch, AsyncWatch)
-    pools = awaited(Client.pools)
+    create_group = make_async(Client.create_group)
+    seek_group = make_async(Client.seek_group)
+    retry_group = make_async(Client.retry_group)
+    list_groups = make_async(Client.list_groups)
+    describe_group = make_async(Client.describe_group)
+    delete_group = make_async(Client.delete_group)
+    status = make_async(Client.status)
+    watch = make_opening(Client.watch, AsyncWatch)
+    pools = make_async(Client.pools)
 
     # -- the cluster -----------------------------------------------------------------------------------------------
 
-    cluster = awaited(Client.cluster)
-    cluster_add = awaited(Client.cluster_add)
-    cluster_remove = awaited(Client.cluster_remove)
-    cluster_transfer = awaited(Client.cluster_transfer)
-    snapshot_node = awaited(Client.snapshot_node)
-    crash_node = awaited(Client.crash_node)
+    cluster = make_async(Client.cluster)
+    cluster_add = make_async(Client.cluster_add)
+    cluster_remove = make_async(Client.cluster_remove)
+    cluster_transfer = make_async(Client.cluster_transfer)
+    snapshot_node = make_async(Client.snapshot_node)
+    crash_node = make_async(Client.crash_node)
 
     # -- tables ----------------------------------------------------------------------------------------------------
 
-    create_table = awaited(Client.create_table, AsyncTable)
-    answered = awaited(Client.answered)
+    create_table = make_async(Client.create_table, AsyncTable)
+    answered = make_async(Client.answered)
 
-    @like(Client.fold)
+    @copy_docstring(Client.fold)
     async def fold(
         self,
         topic: str,
@@ -155,24 +155,24 @@ class AsyncClient(
                         if isawaitable(result):
                             await result
                     except BaseException as error:
-                        folding.failed(error)
+                        folding.on_error(error)
                 await self._run(folding.commit())
             await self._run(folding.trim())
         finally:
             await self._run(folding.close())
         return folding.count
 
-    hold = opened(Client.hold, AsyncHold)
+    hold = make_opening(Client.hold, AsyncHold)
 
-    @like(Client.table)
+    @copy_docstring(Client.table)
     def table(self, name: str) -> AsyncTable:
         return AsyncTable(self._connection, name)
 
-    @like(Client.transaction)
+    @copy_docstring(Client.transaction)
     def transaction(self, once: str | None = None) -> AsyncTransaction:
         return AsyncTransaction(self._connection, once)
 
-    @like(Client.transact)
+    @copy_docstring(Client.transact)
     async def transact(self, function: Callable[[AsyncTransaction], Any], once: str | None = None) -> Any:
         if once is not None and await self.answered(once) is not None:
             return None
@@ -187,27 +187,27 @@ class AsyncClient(
 
     # -- messages and jobs -----------------------------------------------------------------------------------------
 
-    producer = opened(Client.producer, AsyncProducer)
-    consumer = opened(Client.consumer, AsyncConsumer)
-    lease_messages = awaited(Client.lease_messages)
-    settle = awaited(Client.settle)
-    submit = awaited(Client.submit, AsyncJob)
-    submit_many = awaited(Client.submit_many, AsyncJobArray)
-    submit_command = awaited(Client.submit_command, AsyncJob[CommandResult])
-    submit_commands = awaited(Client.submit_commands, AsyncJobArray)
-    call = awaited(Client.call)
-    search_jobs = awaited(Client.search_jobs)
-    jobs = awaited(Client.jobs, AsyncJobArray)
-    count_jobs = awaited(Client.count_jobs)
-    demand = awaited(Client.demand)
-    retry_dead = awaited(Client.retry_dead, AsyncJobArray)
-    drain = awaited(Client.drain)
-    whoami = awaited(Client.whoami)
-    verify_audit = awaited(Client.verify_audit)
-    logout = awaited(Client.logout)
-    close = awaited(Client.close)
+    producer = make_opening(Client.producer, AsyncProducer)
+    consumer = make_opening(Client.consumer, AsyncConsumer)
+    lease_messages = make_async(Client.lease_messages)
+    settle = make_async(Client.settle)
+    submit = make_async(Client.submit, AsyncJob)
+    submit_many = make_async(Client.submit_many, AsyncJobArray)
+    submit_command = make_async(Client.submit_command, AsyncJob[CommandResult])
+    submit_commands = make_async(Client.submit_commands, AsyncJobArray)
+    call = make_async(Client.call)
+    search_jobs = make_async(Client.search_jobs)
+    jobs = make_async(Client.jobs, AsyncJobArray)
+    count_jobs = make_async(Client.count_jobs)
+    demand = make_async(Client.demand)
+    retry_dead = make_async(Client.retry_dead, AsyncJobArray)
+    drain = make_async(Client.drain)
+    whoami = make_async(Client.whoami)
+    verify_audit = make_async(Client.verify_audit)
+    logout = make_async(Client.logout)
+    close = make_async(Client.close)
 
-    @like(Client.audit)
+    @copy_docstring(Client.audit)
     def audit(
         self,
         *,
@@ -217,27 +217,27 @@ class AsyncClient(
         limit: int | None = None,
         key: str | None = None,
     ) -> AsyncIterator[types.AuditRecord]:
-        return self._audited(AuditReading(user, ops, since, limit, key))
+        return self._iterate_audit(AuditReading(user, ops, since, limit, key))
 
-    async def _audited(self, reading: AuditReading) -> AsyncIterator[types.AuditRecord]:
+    async def _iterate_audit(self, reading: AuditReading) -> AsyncIterator[types.AuditRecord]:
         while not reading.over:
             for record in await self._run(reading.more()):
                 yield record
 
-    @like(Client.job)
+    @copy_docstring(Client.job)
     def job(self, job_id: str) -> AsyncJob:
         return self._one_job(*parse_id(job_id))
 
-    @like(Client.job_array)
+    @copy_docstring(Client.job_array)
     def job_array(self, array_id: str) -> AsyncJobArray:
         return self._array(*parse_array_id(array_id))
 
-    @like(Client.as_completed)
+    @copy_docstring(Client.as_completed)
     def as_completed(self, jobs: Iterable[AsyncJob], timeout: Duration | None = None) -> AsyncCompleted:
         check = jobs._check_exist() if isinstance(jobs, AsyncJobArray) else None
         return AsyncCompleted(self._connection, jobs, timeout, check)
 
-    @like(Client.map)
+    @copy_docstring(Client.map)
     def map(
         self,
         function: Callable[..., Any],
@@ -248,9 +248,11 @@ class AsyncClient(
         **options: Unpack[ArrayOptions],
     ) -> AsyncIterator[Any]:
         check_job_names(options, ARRAY, Client.map)
-        return self._mapped(self._map(function, iterables, queue, pickled, options), timeout)
+        return self._iterate_map_results(self._map(function, iterables, queue, pickled, options), timeout)
 
-    async def _mapped(self, submit_steps: Steps[AsyncJobArray], timeout: Duration | None) -> AsyncIterator[Any]:
+    async def _iterate_map_results(
+        self, submit_steps: Steps[AsyncJobArray], timeout: Duration | None
+    ) -> AsyncIterator[Any]:
         jobs = await self._run(submit_steps)
         reading = jobs._in_order(timeout)
         try:

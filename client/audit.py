@@ -11,7 +11,7 @@ from ..protocol.users.audit import Report, Verifier
 from .connection.steps import Steps
 from .session.request import Request
 from .types.audit import AuditRecord
-from .types.checks import how_many, several
+from .types.checks import check_count, check_list
 from .types.moments import past_ms
 
 
@@ -27,11 +27,11 @@ class AuditReading:
         key: str | None = None,
     ) -> None:
         self.over = False
-        self._wanted: dict[str, Any] = {} if user is None else {"user": user}
-        self._wanted |= {} if key is None else {"key": key}
-        self._wanted |= {} if ops is None else {"ops": several(ops, "ops", "operations")}
+        self._filters: dict[str, Any] = {} if user is None else {"user": user}
+        self._filters |= {} if key is None else {"key": key}
+        self._filters |= {} if ops is None else {"ops": check_list(ops, "ops", "operations")}
         self._since = {} if since is None else {"since_ms": past_ms(since, "since")}
-        self._limit = None if limit is None else how_many(limit, "limit")
+        self._limit = None if limit is None else check_count(limit, "limit")
         # the numbers of the first record, of the next record to read, and of the last record plus one
         self.first = self._next = self._end = 0
         self.newest = ""  # the hash of the newest record
@@ -46,35 +46,35 @@ class AuditReading:
             self._next = self.first
 
         if self._limit is not None:
-            return (yield from self._newest(self._limit))
+            return (yield from self._read_newest(self._limit))
 
         first = self._next
         self._next = min(self._next + ITEMS_MAX, self._end)
         self.over = self._next == self._end
-        return (yield from self._between(first, self._next))
+        return (yield from self._read_range(first, self._next))
 
-    def _newest(self, limit: int) -> Steps[list[AuditRecord]]:
+    def _read_newest(self, limit: int) -> Steps[list[AuditRecord]]:
         """Return the newest `limit` matching records, reading the log backwards."""
         records: list[AuditRecord] = []
         end = self._end
         while end > self._next and len(records) < limit:
             first = max(self._next, end - ITEMS_MAX)
-            records = (yield from self._between(first, end)) + records
+            records = (yield from self._read_range(first, end)) + records
             end = first
         self.over = True
         return records[max(0, len(records) - limit) :]
 
-    def _between(self, first: int, end: int) -> Steps[list[AuditRecord]]:
+    def _read_range(self, first: int, end: int) -> Steps[list[AuditRecord]]:
         if first == end:
             return []
-        reply = yield Request("audit", {"first": first, "limit": end - first, **self._wanted})
+        reply = yield Request("audit", {"first": first, "limit": end - first, **self._filters})
         return [*map(AuditRecord.from_line, reply.body["lines"])]
 
 
 def verify(expected: Iterable[str]) -> Steps[Report]:
     """Read the whole audit log, and return a report on whether its records are unmodified."""
     reading = AuditReading()
-    hashes = several(expected, "expected", "hashes")
+    hashes = check_list(expected, "expected", "hashes")
     verifier: Verifier | None = None
     while not reading.over:
         records = yield from reading.more()

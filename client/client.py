@@ -68,7 +68,7 @@ from .users import Users
 if TYPE_CHECKING:
     from .audit import AuditReading
 
-FOR_ASYNCIO = "for `async def`, use the client of connect_async()"
+ASYNCIO_HINT = "for `async def`, use the client of connect_async()"
 
 
 class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray, Schedules, Watch, Users], Closing):
@@ -310,12 +310,12 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
             NotFound: The topic does not exist.
             InvalidArgument: An argument is invalid.
         """
-        return self._replayed(self._replay(topic, start, stop, wait, consistency), consistency)
+        return self._iterate_replay(self._replay(topic, start, stop, wait, consistency), consistency)
 
-    def _replayed(self, replay: Replay, consistency: Consistency) -> Iterator[Message]:
+    def _iterate_replay(self, replay: Replay, consistency: Consistency) -> Iterator[Message]:
         self._run(replay.begin(), replay.start_consistency)
-        while not replay.over:
-            yield from self._run(replay.more(), consistency)
+        while not replay.is_over:
+            yield from self._run(replay.read_page(), consistency)
 
     def create_group(self, topic: str, group: str, start: Start = "earliest", *, exist_ok: bool = False) -> GroupInfo:
         """Create a consumer group of a topic, and return its description.
@@ -678,7 +678,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         while not is_done:
             transaction = Transaction(self._connection, once)
             result = function(transaction)
-            refuse_coroutine(result, "the function of transact", FOR_ASYNCIO)
+            refuse_coroutine(result, "the function of transact", ASYNCIO_HINT)
             is_done = self._run(transaction._try_commit(next(attempts)))
         return None if transaction.repeated else result
 
@@ -727,9 +727,9 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
                     try:
                         result = function(folding.transaction, message)
                     except BaseException as error:
-                        folding.failed(error)
+                        folding.on_error(error)
                     else:
-                        refuse_coroutine(result, "the function of fold", FOR_ASYNCIO)
+                        refuse_coroutine(result, "the function of fold", ASYNCIO_HINT)
                 self._run(folding.commit())
             self._run(folding.trim())
         finally:
@@ -742,7 +742,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         The result is `None` if no such request was carried out within the last 24 hours. The reply to a transaction has
         the keys `version`, `sums` and `offsets`.
         """
-        return self._run(operations.answered(once))
+        return self._run(operations.fetch_stored_reply(once))
 
     def hold(self, lease: Duration = "5s") -> Hold:
         """Return a `Hold`, a lease that the client renews in the background until you release it.
@@ -1078,9 +1078,9 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
             InvalidArgument: The function or an argument cannot be sent.
         """
         check_job_names(options, ARRAY, Client.map)
-        return self._mapped(self._run(self._map(function, iterables, queue, pickled, options)), timeout)
+        return self._iterate_map_results(self._run(self._map(function, iterables, queue, pickled, options)), timeout)
 
-    def _mapped(self, jobs: JobArray, timeout: Duration | None) -> Iterator[Any]:
+    def _iterate_map_results(self, jobs: JobArray, timeout: Duration | None) -> Iterator[Any]:
         reading = jobs._in_order(timeout)
         try:
             while not reading.over:
@@ -1139,9 +1139,9 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         """
         from .audit import AuditReading
 
-        return self._audited(AuditReading(user, ops, since, limit, key))
+        return self._iterate_audit(AuditReading(user, ops, since, limit, key))
 
-    def _audited(self, reading: AuditReading) -> Iterator[types.AuditRecord]:
+    def _iterate_audit(self, reading: AuditReading) -> Iterator[types.AuditRecord]:
         while not reading.over:
             yield from self._run(reading.more())
 

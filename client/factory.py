@@ -15,14 +15,14 @@ import penstock
 from ..common.errors import InvalidArgument
 from ..common.units import Duration, duration_ms
 from ..protocol import wire
-from .connection.async_methods import Opening, like
-from .trace_choice import chosen_tracing
+from .connection.async_methods import Opening, copy_docstring
+from .trace_choice import choose_tracing
 from .types.guesses import explain_keywords
 
 if TYPE_CHECKING:
     from .connection.base_connection import BaseConnection
 
-SELECTOR_LOOP = "use a selector loop: asyncio.Runner(loop_factory=asyncio.SelectorEventLoop).run(main())"
+SELECTOR_LOOP_HINT = "use a selector loop: asyncio.Runner(loop_factory=asyncio.SelectorEventLoop).run(main())"
 
 
 class Redirect:
@@ -93,8 +93,8 @@ def connect(
     from .connection.connection import Connection
     from .login.keys import remember, resolve
 
-    hello, retry_for_ms = _checked(retry_for, read_only, name)
-    traces = chosen_tracing(tracing)
+    hello, retry_for_ms = _check_options(retry_for, read_only, name)
+    traces = choose_tracing(tracing)
 
     if (test := redirect) is not None and test.applies(endpoint, token):
         test.connections.append(connection := Connection(test.endpoints, hello, retry_for_ms))
@@ -113,7 +113,7 @@ def connect(
 
 
 @explain_keywords
-@like(connect)
+@copy_docstring(connect)
 def connect_async(
     endpoint: str | Sequence[str] | None = None,
     user: str | None = None,
@@ -135,10 +135,10 @@ def connect_async(
     async def open_client() -> AsyncClient:
         # Windows uses ProactorEventLoop by default, which cannot watch sockets.
         if isinstance(asyncio.get_running_loop(), getattr(asyncio, "ProactorEventLoop", ())):
-            raise InvalidArgument("this event loop cannot watch sockets", SELECTOR_LOOP)
+            raise InvalidArgument("this event loop cannot watch sockets", SELECTOR_LOOP_HINT)
 
-        hello, retry_for_ms = _checked(retry_for, read_only, name)
-        traces = chosen_tracing(tracing)
+        hello, retry_for_ms = _check_options(retry_for, read_only, name)
+        traces = choose_tracing(tracing)
         if (test := redirect) is not None and test.applies(endpoint, token):
             test.connections.append(connection := AsyncConnection(test.endpoints, hello, retry_for_ms))
         else:
@@ -159,15 +159,15 @@ def connect_async(
     return Opening(open_client)
 
 
-def _checked(retry_for: Duration | None, read_only: bool, name: str | None) -> tuple[dict[str, Any], int]:
+def _check_options(retry_for: Duration | None, read_only: bool, name: str | None) -> tuple[dict[str, Any], int]:
     """Return the arguments of the `hello` request, and `retry_for` in milliseconds.
 
     Raises InvalidArgument, or LimitReached if this process has too few file descriptors left for a client.
     """
     from ..common.sockets.open_files import check_free_files
-    from .connection.base_connection import FILES
+    from .connection.base_connection import FILES_PER_CLIENT
 
-    check_free_files(FILES)
+    check_free_files(FILES_PER_CLIENT)
     if name is not None and not isinstance(name, str):
         raise InvalidArgument(f"name is of type {type(name).__name__}", "give a string")
 

@@ -9,7 +9,7 @@ READY_S: Final = 1.0  # a node that takes more seconds than this to answer is no
 REFUSES_RESULTS: Final = "the storage is too full for more results, so pools hold theirs and start no further jobs"
 
 
-def problems_in(status: Mapping[str, Any]) -> list[str]:
+def find_problems(status: Mapping[str, Any]) -> list[str]:
     """Return the reasons why a node cannot serve clients, given its `Client.status`. A healthy node has none."""
     problems = []
     if status["primary"] is None:

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from ..protocol.access import DEAD_SUFFIX
 from ..protocol.queue_options import QUEUE
-from .connection.async_methods import AsyncMethods, awaited
+from .connection.async_methods import AsyncMethods, make_async
 from .connection.base_connection import BaseConnection
 from .connection.steps import Steps
 from .connection.sync_methods import SyncMethods
@@ -84,7 +84,7 @@ class BaseOverview:
         self._after = ""  # the cursor to send with the next refresh
         self._rows: dict[str, _Row] = {}
         # queues whose `oldest_s` or rates must be recomputed even if the broker reports no change
-        self._unsteady: set[str] = set()
+        self._time_dependent: set[str] = set()
 
     @property
     def queues(self) -> dict[str, QueueCounts]:
@@ -99,7 +99,7 @@ class BaseOverview:
     def totals(self) -> QueueCounts:
         """The sums over all queues and topics, with the age of the oldest message. `name` and `kind` are empty."""
         if self._totals is None:
-            self._totals = summed(self._queues.values())
+            self._totals = sum_counts(self._queues.values())
         return self._totals
 
     @property
@@ -107,7 +107,7 @@ class BaseOverview:
         """The time of the last refresh by the broker's clock, in seconds since 1970."""
         return self._at_ms / 1000
 
-    def _done(self) -> dict[str, int]:
+    def _done_counts(self) -> dict[str, int]:
         """Return how many messages of each queue are done. Programs may unpack `QueueCounts`, so it cannot grow."""
         return {name: self._rows[name].done for name in self._queues if name in self._rows}
 
@@ -131,9 +131,9 @@ class BaseOverview:
             args = {"after": body["next"], "until": body["until"]}
 
         self._after = args["after"]
-        self._take(changed, is_whole, at_ms)
+        self._apply_rows(changed, is_whole, at_ms)
 
-    def _take(self, changed: list[Any], is_whole: bool, at_ms: int) -> None:
+    def _apply_rows(self, changed: list[Any], is_whole: bool, at_ms: int) -> None:
         """Update the statistics from the broker's rows: a complete set if `is_whole`, otherwise only the changes."""
         previous_rows = self._rows
         self._rows = {} if is_whole else {**self._rows}
@@ -155,18 +155,18 @@ class BaseOverview:
                     [self._origin_of(related) for related in (_parent(name), name + DEAD_SUFFIX) if related in rows]
                 )
 
-        time_dependent = self._unsteady
-        self._unsteady = set()
+        time_dependent = self._time_dependent
+        self._time_dependent = set()
         for name in time_dependent - origins:
             if (counts := queues.get(name)) is not None:
                 age_s = _age_s(rows[name], at_ms)
                 queues[name] = QueueCounts._make((*counts[:-3], 0.0, 0.0, age_s))
                 if age_s is not None:
-                    self._unsteady.add(name)
+                    self._time_dependent.add(name)
 
         elapsed_s = (at_ms - self._at_ms) / 1000 if previous_rows else 0.0
         for name in origins:
-            self._count(name, previous_rows, at_ms, elapsed_s, queues)
+            self._recount(name, previous_rows, at_ms, elapsed_s, queues)
 
         self._queues = queues
         self._at_ms = at_ms
@@ -178,7 +178,7 @@ class BaseOverview:
             name = parent
         return name
 
-    def _count(
+    def _recount(
         self, name: str, previous_rows: Mapping[str, _Row], at_ms: int, elapsed_s: float, queues: dict[str, QueueCounts]
     ) -> None:
         """Recompute the statistics of the queue or topic `name` in `queues`, including its dead letters."""
@@ -202,7 +202,7 @@ class BaseOverview:
                     settled_rate, age_s,
                 )  # fmt: skip
                 if age_s is not None or published_rate or settled_rate:
-                    self._unsteady.add(name)
+                    self._time_dependent.add(name)
             queues[counts.name] = counts
             name += DEAD_SUFFIX
 
@@ -216,14 +216,14 @@ def _age_s(row: _Row, at_ms: int) -> float | None:
     return None if row.oldest_at_ms is None else max(0, at_ms - row.oldest_at_ms) / 1000
 
 
-def summed(rows: Iterable[QueueCounts]) -> QueueCounts:
+def sum_counts(rows: Iterable[QueueCounts]) -> QueueCounts:
     """Return the sums of these statistics, with the age of the oldest message and an empty name and kind."""
     columns = [*zip(*rows, strict=True)] or [()] * len(QueueCounts._fields)
     oldest_s = max((age_s for age_s in columns[-1] if age_s is not None), default=None)
     return QueueCounts._make(("", "", False, *map(sum, columns[3:-1]), oldest_s))
 
 
-def matcher(pattern: str) -> Callable[[str], bool]:
+def make_name_filter(pattern: str) -> Callable[[str], bool]:
     """Return a case-insensitive name filter. `pattern` is a substring, or a whole name with the wildcards * and ?."""
     if "*" in pattern or "?" in pattern:
         match = re.compile(translate(pattern), re.IGNORECASE).match
@@ -252,4 +252,4 @@ class Overview(SyncMethods, BaseOverview):
 class AsyncOverview(AsyncMethods, BaseOverview):
     """The asyncio version of `Overview`. Await `refresh`, from one asyncio task at a time."""
 
-    refresh = awaited(Overview.refresh)
+    refresh = make_async(Overview.refresh)

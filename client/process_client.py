@@ -57,16 +57,16 @@ class Defaults:
         self.settings: Mapping[str, Any] | Client = {}
         self.outbox: Outbox | None = None
         self.test_clocks: list[Callable[[], float]] = []  # The clocks of the open test brokers, in seconds.
-        self._forget()
-        after_fork_in_child(self._forget)
+        self._reset()
+        after_fork_in_child(self._reset)
         atexit.register(self.close)
 
-    def _forget(self) -> None:
+    def _reset(self) -> None:
         self._lock = threading.Lock()
         self._client: Connecting | None = None
-        self._of_loops: dict[asyncio.AbstractEventLoop, tuple[object, asyncio.Future[AsyncClient], object]] = {}
+        self._clients_by_loop: dict[asyncio.AbstractEventLoop, tuple[object, asyncio.Future[AsyncClient], object]] = {}
 
-    def _key(self) -> object:
+    def _settings_key(self) -> object:
         return self.settings, *map(os.environ.get, _VARIABLES)
 
     def client(self) -> Client:
@@ -76,7 +76,7 @@ class Defaults:
         """
         notice_fork()
         settings = self.settings
-        key = self._key()
+        key = self._settings_key()
         if isinstance(settings, Client):
             return settings
 
@@ -105,14 +105,14 @@ class Defaults:
 
         notice_fork()
         loop = asyncio.get_running_loop()
-        key = self._key()
-        entry = self._of_loops.get(loop)
+        key = self._settings_key()
+        entry = self._clients_by_loop.get(loop)
         if entry is None or entry[0] != key or _is_broken(entry[1]):
-            for other_loop in [*self._of_loops]:
+            for other_loop in [*self._clients_by_loop]:
                 if other_loop.is_closed():
-                    self._of_loops.pop(other_loop, None)
-            generator = _kept_open(self.settings)
-            entry = self._of_loops[loop] = key, asyncio.ensure_future(anext(generator)), generator
+                    self._clients_by_loop.pop(other_loop, None)
+            generator = _keep_client_open(self.settings)
+            entry = self._clients_by_loop[loop] = key, asyncio.ensure_future(anext(generator)), generator
         return await asyncio.shield(entry[1])
 
     def change(self, settings: Mapping[str, Any] | Client, client: Connecting | None = None) -> Callable[[], None]:
@@ -161,7 +161,7 @@ def _close(connecting: Future[Client]) -> None:
             log.debug("closing the default client: %s", error)
 
 
-async def _kept_open(settings: Mapping[str, Any] | Client) -> AsyncGenerator[AsyncClient]:
+async def _keep_client_open(settings: Mapping[str, Any] | Client) -> AsyncGenerator[AsyncClient]:
     """Yield an AsyncClient, and close it when this generator is closed.
 
     An event loop closes its unfinished generators when it shuts down, so the client lives as long as the loop.

@@ -18,7 +18,7 @@ VARIABLE = "PENSTOCK_TRACING"
 log = logging.getLogger("penstock")
 
 
-def chosen_tracing(requested: bool | None) -> Tracing | None:
+def choose_tracing(requested: bool | None) -> Tracing | None:
     """Return a Tracing object, or None if tracing is off. If `requested` is None, PENSTOCK_TRACING decides.
 
     Raises InvalidArgument, or NotFound if OpenTelemetry is not installed. If only the variable asks for tracing, a
@@ -26,7 +26,7 @@ def chosen_tracing(requested: bool | None) -> Tracing | None:
     """
     if requested is not None and not isinstance(requested, bool):
         raise InvalidArgument(f"tracing is {shown(requested)}", "give True or False")
-    if not (_is_asked_for() if requested is None else requested):
+    if not (_is_enabled_by_variable() if requested is None else requested):
         return None
 
     try:
@@ -48,14 +48,14 @@ def tracing_of_pool() -> Tracing | None:
 
     This sets up the OpenTelemetry SDK, unless the user's tasks module has already done so.
     """
-    tracing = chosen_tracing(None)
+    tracing = choose_tracing(None)
     if tracing is not None and (reason := tracing.set_up_sdk()):
         _warn(f"the pool makes no traces: {reason}")
         return None
     return tracing
 
 
-def _is_asked_for() -> bool:
+def _is_enabled_by_variable() -> bool:
     value = os.environ.get(VARIABLE, "")
     if value not in ("", "0", "1"):
         raise InvalidArgument(f"{VARIABLE} is {shown(value)}", "set it to 1 or 0")

@@ -43,7 +43,7 @@ from .types.headers import TRACE, TRACE_STATE, Header, Headers, trace_id
 
 P = ParamSpec("P")
 R = TypeVar("R")
-Sender = tuple[str, str]  # a message's (traceparent, tracestate)
+TraceContext = tuple[str, str]  # a message's (traceparent, tracestate)
 
 W3C = TraceContextTextMapPropagator()
 # The W3C syntax of `tracestate`. The header is untrusted, and OpenTelemetry would log every invalid value.
@@ -72,7 +72,7 @@ class Traced(Protocol):
     def headers(self) -> Mapping[str, Any] | None: ...
 
 
-def harmless(function: Callable[P, R]) -> Callable[P, R | None]:
+def logging_errors(function: Callable[P, R]) -> Callable[P, R | None]:
     """Wrap a function so that it logs any exception and returns None instead of raising it."""
 
     @wraps(function)
@@ -99,7 +99,7 @@ class OpenSpan:
         W3C.inject(carrier, trace.set_span_in_context(self.span, Context()))
         return carrier
 
-    @harmless
+    @logging_errors
     def fail(self, kind: str, text: str, error: BaseException | None = None) -> None:
         """Mark the span as failed."""
         if error is not None:
@@ -107,7 +107,7 @@ class OpenSpan:
         self.span.set_attribute("error.type", kind)
         self.span.set_status(Status(StatusCode.ERROR, f"{kind}: {text}"))
 
-    @harmless
+    @logging_errors
     def end(self, error: PenstockError | None = None) -> None:
         if error is not None:
             self.fail(error.code, str(error))
@@ -137,12 +137,14 @@ class SendSpan(OpenSpan):
             self.span.set_attribute("messaging.batch.message_count", count)
         if self._header:
             old_headers = [None] * len(bodies) if headers is None else headers
-            payload = wire.pack_payload(bodies, [*old_headers[:first], *map(self._with, old_headers[first:])])
+            payload = wire.pack_payload(
+                bodies, [*old_headers[:first], *map(self._add_trace_headers, old_headers[first:])]
+            )
             if len(payload) <= size_max:  # drop the trace headers rather than exceed the size limit
                 return payload
         return wire.pack_payload(bodies, headers)
 
-    def _with(self, header: Header) -> Header:
+    def _add_trace_headers(self, header: Header) -> Header:
         if not header:
             return self._header
         return header if TRACE in header else {**header, **self._header}
@@ -155,9 +157,9 @@ class SettleSpans:
         self._tracer = tracer
         self._name = f"{operation} {queue}"
         self._attributes = _attributes(queue, operation, "settle")
-        self._spans: dict[Sender, OpenSpan] = {}
+        self._spans: dict[TraceContext, OpenSpan] = {}
 
-    @harmless
+    @logging_errors
     def add(self, headers: Sequence[Header]) -> None:
         """Start a span in each trace that these message headers name, unless that trace already has one."""
         for header in headers:
@@ -178,13 +180,15 @@ class ProcessSpan(OpenSpan):
     1970.
     """
 
-    def __init__(self, span: Span, waits: Mapping[Sender | None, int], began_ns: int, make_wait: Callable[..., Span]):
+    def __init__(
+        self, span: Span, waits: Mapping[TraceContext | None, int], began_ns: int, make_wait: Callable[..., Span]
+    ):
         super().__init__(span)
         self._waits = waits
         self._began_ns = began_ns
         self._make_wait = make_wait
 
-    @harmless
+    @logging_errors
     def end(self, error: PenstockError | None = None) -> None:
         super().end(error)
         # Create the `wait` spans only at the end. If this process dies earlier, it has exported neither the `wait` span
@@ -234,11 +238,11 @@ class Tracing:
         """Export the finished spans, waiting at most FLUSH_S. Call this before the process exits."""
         export = getattr(trace.get_tracer_provider(), "force_flush", None)
         if export is not None:
-            thread = threading.Thread(target=harmless(export), name="penstock traces", daemon=True)
+            thread = threading.Thread(target=logging_errors(export), name="penstock traces", daemon=True)
             thread.start()
             thread.join(self.FLUSH_S)
 
-    @harmless
+    @logging_errors
     def send(self, queue: str, operation: str = "send") -> SendSpan:
         """Start the span for sending messages to this queue, in the current context."""
         attributes = _attributes(queue, operation, "send")
@@ -248,7 +252,7 @@ class Tracing:
         """Return an object that collects the tracing spans for one ack or other settlement in this queue."""
         return SettleSpans(self._tracer, operation, queue)
 
-    @harmless
+    @logging_errors
     def begin(self, jobs: Sequence[Traced], rank: int | None = None, began_ns: int | None = None) -> ProcessSpan:
         """Start the span for an attempt of these jobs. `rank` and `began_ns` default to this process's rank and now."""
         began_ns = began_ns or time.time_ns()
@@ -278,7 +282,7 @@ class Tracing:
             began_ns,
         )
 
-        waits: dict[Sender | None, int] = {}
+        waits: dict[TraceContext | None, int] = {}
         for job in jobs:
             # a retried job gets no `wait` span, since the start of its wait is unknown
             if not job.failures and job.timestamp:
@@ -302,7 +306,7 @@ class Tracing:
         finally:
             _process.reset(token)
 
-    def failed(self, error: BaseException) -> None:
+    def mark_failed(self, error: BaseException) -> None:
         """Mark the current `process` span as failed, for an error that is caught inside its block."""
         span = _process.get()
         if span is not None:
@@ -314,11 +318,11 @@ class Tracing:
 
         `headers` identify the parent, which is the job's `process` span.
         """
-        with _inside(self._member(sender_of(headers))):
+        with _inside(self._start_rank_span(sender_of(headers))):
             yield
 
-    @harmless
-    def _member(self, process: Sender | None) -> OpenSpan:
+    @logging_errors
+    def _start_rank_span(self, process: TraceContext | None) -> OpenSpan:
         attributes: dict[str, AttributeValue] = {"penstock.rank": self.rank or 0, "host.name": self._host}
         parent = Context() if process is None else _context_of(process)
         return OpenSpan(self._tracer.start_span(f"rank {self.rank}", parent, attributes=attributes))
@@ -341,7 +345,7 @@ def _inside(span: OpenSpan | None) -> Iterator[None]:
         span.end()
 
 
-def sender_of(headers: Mapping[str, Any] | None) -> Sender | None:
+def sender_of(headers: Mapping[str, Any] | None) -> TraceContext | None:
     """Return a message's trace context from its headers, or None if it is missing or invalid."""
     if not headers or trace_id(headers) is None:
         return None
@@ -351,13 +355,13 @@ def sender_of(headers: Mapping[str, Any] | None) -> Sender | None:
 
 
 @lru_cache(1024)  # cached, because all jobs of an array have the same trace context
-def _context_of(sender: Sender) -> Context:
+def _context_of(sender: TraceContext) -> Context:
     traceparent, state = sender
     return W3C.extract({TRACE: traceparent, **({TRACE_STATE: state} if state else {})}, Context())
 
 
 @cache
-def _names_of_system() -> tuple[str, ...]:
+def _system_attribute_names() -> tuple[str, ...]:
     """Return the span attribute names that identify the messaging system. OpenTelemetry's newer name is opt-in."""
     opt_ins = os.environ.get("OTEL_SEMCONV_STABILITY_OPT_IN", "").replace(" ", "").split(",")
     if "messaging/dup" in opt_ins:
@@ -367,7 +371,7 @@ def _names_of_system() -> tuple[str, ...]:
 
 def _attributes(queue: str, operation: str = "", kind: str = "") -> dict[str, AttributeValue]:
     """Return span attributes that follow OpenTelemetry's conventions for messaging."""
-    attributes: dict[str, AttributeValue] = {**dict.fromkeys(_names_of_system(), "penstock")}
+    attributes: dict[str, AttributeValue] = {**dict.fromkeys(_system_attribute_names(), "penstock")}
     attributes["messaging.destination.name"] = queue
     return attributes | ({"messaging.operation.name": operation, "messaging.operation.type": kind} if operation else {})
 

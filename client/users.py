@@ -16,11 +16,11 @@ from ..protocol.refusal_texts import describe_missing
 from ..protocol.users.addresses import Token
 from ..protocol.users.passwords import check_password, password_keys
 from .connection import operations
-from .connection.async_methods import AsyncMethods, awaited
+from .connection.async_methods import AsyncMethods, make_async
 from .connection.base_connection import BaseConnection
 from .connection.steps import Steps, Wait
 from .connection.sync_methods import SyncMethods
-from .login.keys import known_address
+from .login.keys import get_known_address
 from .session.request import Request
 
 if TYPE_CHECKING:
@@ -36,19 +36,19 @@ class BaseUsers:
     def _add(self, name: str, password: str | None, roles: Iterable[str]) -> Steps[UserInfo]:
         from .types.users import UserInfo
 
-        public = None if password is None else (yield from self._public_key(name, password))
-        reply = yield Request("user_set", {"name": name, "create": True, "roles": _texts(roles, "roles")})
+        public = None if password is None else (yield from self._derive_public_key(name, password))
+        reply = yield Request("user_set", {"name": name, "create": True, "roles": _check_strings(roles, "roles")})
         if public is not None:
             yield Request("key_add", {"public": public, "kind": PASSWORD, "user": name})
         return UserInfo.from_body(reply.body)
 
     def _set_password(self, name: str, password: str) -> Steps[tuple[str, ...]]:
-        public = yield from self._public_key(name, password)
+        public = yield from self._derive_public_key(name, password)
         reply = yield Request("key_add", {"public": public, "kind": PASSWORD, "user": name})
         tokens: tuple[str, ...] = reply.body["tokens"]
         return tokens
 
-    def _public_key(self, name: str, password: str) -> Steps[bytes]:
+    def _derive_public_key(self, name: str, password: str) -> Steps[bytes]:
         """Derive a user's public key from a password. This takes half a second, so it runs in a separate thread."""
         check_password(password)
         identity = yield from operations.ask("whoami")
@@ -81,7 +81,7 @@ class BaseUsers:
         reply = yield Request("user_set", {"name": name, **changes})
         return UserInfo.from_body(reply.body)
 
-    def _without(self, op: str, name: str) -> Steps[tuple[str, ...]]:
+    def _remove(self, op: str, name: str) -> Steps[tuple[str, ...]]:
         """Remove a user or a role, and return the names of the schedules that stop as a result."""
         reply = yield Request(op, {"name": name})
         return tuple(reply.body.get("stopped_schedules", ()))
@@ -105,7 +105,7 @@ class BaseUsers:
     def _set_role(self, name: str, grants: Iterable[str]) -> Steps[RoleInfo]:
         from .types.users import RoleInfo
 
-        reply = yield Request("role_set", {"name": name, "grants": _texts(grants, "grants")})
+        reply = yield Request("role_set", {"name": name, "grants": _check_strings(grants, "grants")})
         return RoleInfo.from_body(reply.body)
 
     def _tokens(self, user: str | None) -> Steps[list[TokenInfo]]:
@@ -119,10 +119,10 @@ class BaseUsers:
             raise InvalidArgument("the token has no name", "give it a name, so that it can be revoked later")
 
         keys = new_keys()
-        address = known_address(self._connection)
+        address = get_known_address(self._connection)
         args: dict[str, Any] = {"public": raw(keys.public), "kind": TOKEN, "name": name}
         args |= {} if user is None else {"user": user}
-        args |= {} if scope is None else {"scope": _texts(scope, "scope")}
+        args |= {} if scope is None else {"scope": _check_strings(scope, "scope")}
         if ttl is not None:
             args["expires_ms"] = round(time.time() * 1000) + duration_ms(ttl, "ttl")
 
@@ -182,7 +182,7 @@ class Users(SyncMethods, BaseUsers):
         The user's schedules stop if the user loses the right to push to their queues, and resume when the right
         returns. Raises `NotFound` for an unknown user or role, and `InvalidArgument` if no admin would be left.
         """
-        return self._run(self._change(name, roles=_texts(roles, "roles")))
+        return self._run(self._change(name, roles=_check_strings(roles, "roles")))
 
     def set_password(self, name: str, password: str) -> tuple[str, ...]:
         """Set a user's password, which ends all of the user's logins.
@@ -213,7 +213,7 @@ class Users(SyncMethods, BaseUsers):
         Returns the names of up to 100 schedules that have stopped as a result; `Schedules.give` restarts them. Raises
         `NotFound` for an unknown user, and `InvalidArgument` for the last admin.
         """
-        return self._run(self._without("user_remove", name))
+        return self._run(self._remove("user_remove", name))
 
     def roles(self) -> list[RoleInfo]:
         """Return all roles, starting with the built-in roles."""
@@ -233,7 +233,7 @@ class Users(SyncMethods, BaseUsers):
         Returns the names of up to 100 schedules that have stopped because their owners lost the right to push. Raises
         `NotFound` for an unknown role, and `InvalidArgument` for a built-in role.
         """
-        return self._run(self._without("role_remove", name))
+        return self._run(self._remove("role_remove", name))
 
     def tokens(self, user: str | None = None) -> list[TokenInfo]:
         """Return the tokens of a user. By default, return your own tokens, or all tokens if you are an admin.
@@ -323,28 +323,28 @@ class Users(SyncMethods, BaseUsers):
 class AsyncUsers(AsyncMethods, BaseUsers):
     """The asyncio version of `Users`, available as `AsyncClient.users`. Await its methods."""
 
-    add = awaited(Users.add)
-    list = awaited(Users.list)
-    get = awaited(Users.get)
-    set_roles = awaited(Users.set_roles)
-    set_password = awaited(Users.set_password)
-    log_out = awaited(Users.log_out)
-    disable = awaited(Users.disable)
-    enable = awaited(Users.enable)
-    remove = awaited(Users.remove)
-    roles = awaited(Users.roles)
-    set_role = awaited(Users.set_role)
-    remove_role = awaited(Users.remove_role)
-    tokens = awaited(Users.tokens)
-    add_token = awaited(Users.add_token)
-    revoke_token = awaited(Users.revoke_token)
-    has_passwords = awaited(Users.has_passwords)
-    allow_passwords = awaited(Users.allow_passwords)
-    clients = awaited(Users.clients)
-    kick_client = awaited(Users.kick_client)
+    add = make_async(Users.add)
+    list = make_async(Users.list)
+    get = make_async(Users.get)
+    set_roles = make_async(Users.set_roles)
+    set_password = make_async(Users.set_password)
+    log_out = make_async(Users.log_out)
+    disable = make_async(Users.disable)
+    enable = make_async(Users.enable)
+    remove = make_async(Users.remove)
+    roles = make_async(Users.roles)
+    set_role = make_async(Users.set_role)
+    remove_role = make_async(Users.remove_role)
+    tokens = make_async(Users.tokens)
+    add_token = make_async(Users.add_token)
+    revoke_token = make_async(Users.revoke_token)
+    has_passwords = make_async(Users.has_passwords)
+    allow_passwords = make_async(Users.allow_passwords)
+    clients = make_async(Users.clients)
+    kick_client = make_async(Users.kick_client)
 
 
-def _texts(items: Iterable[str], name: str) -> list[str]:
+def _check_strings(items: Iterable[str], name: str) -> list[str]:
     """Return `items` as a list. A single string is rejected, because it would turn into a list of letters."""
     if isinstance(items, str):
         raise InvalidArgument(f"{name} is a string", f"give a list: [{items!r}]")

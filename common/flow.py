@@ -28,16 +28,16 @@ class Flow:
     """The progress of one connection between the last two calls of `update`, at `since_ms` and `updated_ms`."""
 
     def __init__(self, now_ms: int) -> None:
-        self.since_ms = self.looked_ms = now_ms
+        self.since_ms = self.updated_ms = now_ms
         self.is_arriving = self.is_leaving = False
         self.is_quiet = False  # True if not a single byte has arrived.
         self._counts = ByteCounts()
 
-    def look(self, counts: ByteCounts, now_ms: int) -> None:
+    def update(self, counts: ByteCounts, now_ms: int) -> None:
         previous = self._counts
         self._counts = counts
-        self.since_ms = self.looked_ms
-        self.looked_ms = now_ms
+        self.since_ms = self.updated_ms
+        self.updated_ms = now_ms
 
         min_bytes = max(BULK_BYTES, SLOWEST_BYTES_PER_MS * (now_ms - self.since_ms))
         self.is_arriving = counts.received - previous.received >= min_bytes

@@ -79,7 +79,7 @@ NEW_NAMES: Final = {
 _OLD_NAMES: Final = {new: old for old, new in NEW_NAMES.items()}
 
 
-def stored_name(module: str) -> str:
+def get_stored_name(module: str) -> str:
     """Return the name that stands for a module in pickles and fingerprints."""
     return _OLD_NAMES.get(module, module)
 

@@ -21,7 +21,7 @@ PRIORITIES = {logging.CRITICAL: "<2>", logging.ERROR: "<3>", logging.WARNING: "<
 # A pool sets this variable for its ranks, which cannot detect the journal if a launcher forwards their output.
 TO_JOURNAL = "PENSTOCK_POOL_JOURNAL"
 LINES_MAX = 10_000  # The maximum number of buffered lines. Further lines are dropped.
-END_S = 1.0  # How long an exiting process waits for its last log lines to be written.
+FLUSH_TIMEOUT_S = 1.0  # How long an exiting process waits for its last log lines to be written.
 
 
 class _Formatter(logging.Formatter):
@@ -38,23 +38,23 @@ class BackgroundHandler(logging.Handler):
         super().__init__()
         self._stream = stream
         self._lines: Queue[str] = Queue(LINES_MAX)
-        self._left_out = 0
+        self._dropped_count = 0
         self._is_journal = is_journal(stream)
         Thread(target=self._write, name="penstock log", daemon=True).start()
 
     def emit(self, record: logging.LogRecord) -> None:
         line = self.format(record)
-        if self._left_out:
-            line += f"\n    {self._left_out} earlier lines were dropped because stderr was not being read"
+        if self._dropped_count:
+            line += f"\n    {self._dropped_count} earlier lines were dropped because stderr was not being read"
         try:
             self._lines.put_nowait(add_priority(line, record.levelno) if self._is_journal else line)
-            self._left_out = 0
+            self._dropped_count = 0
         except Full:
-            self._left_out += 1
+            self._dropped_count += 1
 
     def flush(self) -> None:
         """Wait up to END_S until all lines are written. Python calls this when the process exits."""
-        end_s = time.monotonic() + END_S
+        end_s = time.monotonic() + FLUSH_TIMEOUT_S
         while self._lines.unfinished_tasks and time.monotonic() < end_s:
             time.sleep(0.001)
 
@@ -108,10 +108,10 @@ def log_to_stderr(level: str, process_name: str = "") -> None:
             existing_handler.addFilter(lambda record: record.name.partition(".")[0] != "penstock")
     logger.addHandler(handler)
     logger.setLevel(level.upper())
-    enable_own_loggers()
+    enable_penstock_loggers()
 
 
-def enable_own_loggers() -> None:
+def enable_penstock_loggers() -> None:
     """Re-enable Penstock's loggers, because `logging.config.dictConfig` disables all existing loggers by default."""
     for name, logger in logging.getLogger().manager.loggerDict.copy().items():
         if name.partition(".")[0] == "penstock" and isinstance(logger, logging.Logger):

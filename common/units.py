@@ -40,37 +40,41 @@ UNIT_BYTES = {
     "Ki": 2**10, "Mi": 2**20, "Gi": 2**30, "Ti": 2**40,  # The spelling of Kubernetes.
 }  # fmt: skip
 
-_UNITS_DOWN = ("d", "h", "m", "s", "ms")
-_MS = UNIT_MS | {
+_UNITS_DESCENDING = ("d", "h", "m", "s", "ms")
+_MS_BY_UNIT = UNIT_MS | {
     alias + plural: UNIT_MS[unit] for unit, aliases in UNIT_WORDS.items() for alias in aliases for plural in ("", "s")
 }
-_BYTES = {unit.lower(): size for unit, size in UNIT_BYTES.items()} | {"byte": 1, "bytes": 1}
+_BYTES_BY_UNIT = {unit.lower(): size for unit, size in UNIT_BYTES.items()} | {"byte": 1, "bytes": 1}
 
-_BETWEEN = " _'\u2019"  # The thousands separators. A point or comma is not accepted, as it could be a decimal mark.
-_NUMBER = rf"(?:\d{{1,3}}(?:[{_BETWEEN}]\d{{3}})+|\d+)(?:[.,]\d+)?"  # Matches numbers such as 1 000 or 1,5.
+_THOUSANDS_SEPARATORS = (
+    " _'\u2019"  # The thousands separators. A point or comma is not accepted, as it could be a decimal mark.
+)
+_NUMBER = (
+    rf"(?:\d{{1,3}}(?:[{_THOUSANDS_SEPARATORS}]\d{{3}})+|\d+)(?:[.,]\d+)?"  # Matches numbers such as 1 000 or 1,5.
+)
 _AMOUNT = re.compile(_NUMBER)
-_UNCLEAR = re.compile(r"[1-9]\d{0,2},\d{3}")  # 1,500 means 1500 in English, but 1.5 in German.
+_AMBIGUOUS = re.compile(r"[1-9]\d{0,2},\d{3}")  # 1,500 means 1500 in English, but 1.5 in German.
 _PART = re.compile(rf"({_NUMBER}) ?([^\W\d_]+)[ ,]*(?:and )?")
 _ISO = re.compile(r"P(?=\d|T\d)(?:(\d+)W)?(?:(\d+)D)?(?:T(?=\d)(?:(\d+)H)?(?:(\d+)M)?(?:(\d+(?:[.,]\d+)?)S)?)?")
 # Matches durations as batch systems and Python's timedelta print them.
 _CLOCK = re.compile(r"(?:(\d+)(?:-| ?days?,? ))?(\d+):([0-5]\d):([0-5]\d(?:\.\d+)?)")
 _SIZE = re.compile(rf"({_NUMBER}) ?([^\W\d_]+)?")
 _RATE = re.compile(rf"({_NUMBER}) ?(?:/|per ) ?(.+)")
-_LIKE_DURATION: Final = "give for example 500ms, 10s, 1h30m or 7d; a plain number is in seconds"
-_LIKE_SIZE: Final = "give for example 1000, 64MiB or 1GB; a plain number is in bytes"
+_DURATION_HINT: Final = "give for example 500ms, 10s, 1h30m or 7d; a plain number is in seconds"
+_SIZE_HINT: Final = "give for example 1000, 64MiB or 1GB; a plain number is in bytes"
 
 
-def plain(text: str) -> str:
+def normalize_text(text: str) -> str:
     """Normalize a string that may have been pasted from a web page, a word processor or a phone.
 
     This replaces non-breaking spaces, full-width digits and long dashes with ASCII, and removes invisible characters.
     """
     if not text.isascii():
-        text = "".join(map(_plain_character, text))
+        text = "".join(map(_normalize_character, text))
     return " ".join(text.split())
 
 
-def _plain_character(character: str) -> str:
+def _normalize_character(character: str) -> str:
     if character.isdecimal():
         return str(unicodedata.decimal(character))
     if "\uff01" <= character <= "\uff5e":  # The full-width forms of ASCII characters.
@@ -83,7 +87,7 @@ def _plain_character(character: str) -> str:
     return "-" if character == "\u2212" else character  # U+2212 is the mathematical minus sign.
 
 
-def refusal(value: object, name: str, kind: str, reason: str, hint: str) -> InvalidArgument:
+def make_invalid_value_error(value: object, name: str, kind: str, reason: str, hint: str) -> InvalidArgument:
     """Return the error for a value that is not a valid duration, size or other `kind`.
 
     `name` is the name of the value, or "" if the code that displays the error adds the name. `reason` is an optional
@@ -103,21 +107,21 @@ def duration_ms(value: Duration, name: str = "duration") -> int:
     InvalidArgument if it is invalid. `name` is the argument's name for the error message.
     """
     reason = ""
-    hint = _LIKE_DURATION
+    hint = _DURATION_HINT
     if isinstance(value, str):
         try:
             return read_duration(value)
         except ValueError as error:
             reason = str(error)
     else:
-        seconds = _seconds(value)
+        seconds = _to_seconds(value)
         if seconds is not None and 0 <= seconds < SECONDS_MAX:
             return round(seconds * 1000)
         hint = 'give seconds as a number, a string such as "500ms", "10s", "1h30m", "7d", or a timedelta'
-    raise refusal(value, name, "duration", reason, hint)
+    raise make_invalid_value_error(value, name, "duration", reason, hint)
 
 
-def _seconds(value: object) -> float | None:
+def _to_seconds(value: object) -> float | None:
     if isinstance(value, timedelta):
         return value.total_seconds()
     return value if isinstance(value, (int, float)) and not isinstance(value, bool) else None
@@ -126,26 +130,26 @@ def _seconds(value: object) -> float | None:
 @lru_cache(maxsize=1024)  # Cached because every message may have a delay.
 def read_duration(written: str) -> int:
     """Parse a duration string into milliseconds. Raises ValueError with the reason, which may be empty."""
-    text = plain(written)
+    text = normalize_text(written)
     if text[:1] == "-":
         raise ValueError("it is negative")
 
     if _AMOUNT.fullmatch(text):
-        total_ms = _amount(text) * 1000
+        total_ms = _parse_amount(text) * 1000
     elif clock := _CLOCK.fullmatch(text.lower()):
         days, hours, minutes, seconds = (Decimal(part or 0) for part in clock.groups())
         total_ms = (((days * 24 + hours) * 60 + minutes) * 60 + seconds) * 1000
     elif text[:1] in ("P", "p"):
-        total_ms = _iso_ms(text.upper())
+        total_ms = _parse_iso_ms(text.upper())
     else:
-        total_ms = _sum_ms(text)
+        total_ms = _parse_parts_ms(text)
 
     if total_ms >= SECONDS_MAX * 1000:
         raise ValueError("it is too long")
     return round(total_ms)
 
 
-def _sum_ms(text: str) -> Decimal:
+def _parse_parts_ms(text: str) -> Decimal:
     """Parse a duration with one or more parts, such as "1h 30min", into milliseconds."""
     position = 0
     total_ms = Decimal(0)
@@ -159,10 +163,10 @@ def _sum_ms(text: str) -> Decimal:
         unit = part[2] if part[2] == "M" else part[2].lower()
         if unit == "M":
             raise ValueError("M could be minutes or months; write m or min for minutes")
-        if unit not in _MS:
-            raise ValueError(_no_unit_ms(part[2]))
+        if unit not in _MS_BY_UNIT:
+            raise ValueError(_explain_bad_unit(part[2]))
 
-        total_ms += _amount(part[1]) * _MS[unit]
+        total_ms += _parse_amount(part[1]) * _MS_BY_UNIT[unit]
         position = part.end()
 
     if not text:
@@ -170,13 +174,13 @@ def _sum_ms(text: str) -> Decimal:
     return total_ms
 
 
-def _no_unit_ms(unit: str) -> str:
+def _explain_bad_unit(unit: str) -> str:
     if unit.lower() in ("y", "yr", "yrs", "year", "years", "mo", "mon", "month", "months"):
         return "months and years have no fixed length; write days, such as 30d or 365d"
     return f"{shown(unit)} is not a unit; the units are {', '.join(UNIT_MS)}"
 
 
-def _iso_ms(text: str) -> Decimal:
+def _parse_iso_ms(text: str) -> Decimal:
     """Parse an ISO 8601 duration, such as PT1H30M, into milliseconds."""
     parts = _ISO.fullmatch(text)
     if parts is None:
@@ -185,17 +189,17 @@ def _iso_ms(text: str) -> Decimal:
     return sum((number * UNIT_MS[unit] for number, unit in zip(numbers, "wdhms", strict=True)), Decimal(0))
 
 
-def _amount(text: str) -> Decimal:
-    if _UNCLEAR.fullmatch(text):
+def _parse_amount(text: str) -> Decimal:
+    if _AMBIGUOUS.fullmatch(text):
         whole, _, fraction = text.partition(",")
         raise ValueError(f"{text} could be {whole}{fraction} or {whole}.{fraction}")
-    return Decimal(re.sub(f"[{_BETWEEN}]", "", text).replace(",", "."))
+    return Decimal(re.sub(f"[{_THOUSANDS_SEPARATORS}]", "", text).replace(",", "."))
 
 
 def duration_text(ms: int) -> str:
     """Format a duration as a string such as "1h30m", which `duration_ms` parses back to the same value."""
     parts = []
-    for unit in _UNITS_DOWN:
+    for unit in _UNITS_DESCENDING:
         if amount := ms // UNIT_MS[unit]:
             parts.append(f"{amount}{unit}")
             ms -= amount * UNIT_MS[unit]
@@ -227,7 +231,7 @@ def moment_ms(value: datetime | float, name: str) -> int:
             return round(value)
         if 0 < value < MOMENT_SECONDS.start:
             hint += "; for a time relative to now, add time.time()"
-    raise refusal(value, name, "time", "", hint)
+    raise make_invalid_value_error(value, name, "time", "", hint)
 
 
 def datetime_of(at_ms: int) -> datetime:
@@ -255,11 +259,11 @@ def size_bytes(value: int | str, name: str = "size") -> int:
         return value
 
     reason = ""
-    if isinstance(value, str) and (match := _SIZE.fullmatch(plain(value))):
+    if isinstance(value, str) and (match := _SIZE.fullmatch(normalize_text(value))):
         number = match[1]
         unit = match[2] or "B"
         try:
-            size = _amount(number) * _BYTES[unit.lower()]
+            size = _parse_amount(number) * _BYTES_BY_UNIT[unit.lower()]
             if unit.lower() not in ("b", "byte", "bytes") or size == int(size):
                 return round(size)
             reason = "it must be a whole number of bytes"
@@ -267,7 +271,7 @@ def size_bytes(value: int | str, name: str = "size") -> int:
             reason = f"{shown(unit)} is not a unit; the units are {', '.join(UNIT_BYTES)}"
         except ValueError as error:
             reason = str(error)
-    raise refusal(value, name, "size", reason, _LIKE_SIZE)
+    raise make_invalid_value_error(value, name, "size", reason, _SIZE_HINT)
 
 
 def rate_of(value: str, name: str = "rate") -> tuple[int, int]:
@@ -276,11 +280,11 @@ def rate_of(value: str, name: str = "rate") -> tuple[int, int]:
     Raises InvalidArgument if it is invalid. `name` is the argument's name for the error message.
     """
     reason = ""
-    match = _RATE.fullmatch(plain(value)) if isinstance(value, str) else None
+    match = _RATE.fullmatch(normalize_text(value)) if isinstance(value, str) else None
     if match is not None:
         period = match[2] if match[2][0].isdigit() else "1" + match[2]
         try:
-            number = _amount(match[1])
+            number = _parse_amount(match[1])
             period_ms = 0 if _AMOUNT.fullmatch(period) else read_duration(period)
             if number == int(number) and 1 <= number <= RATE_MAX and 0 < period_ms <= RATE_PERIOD_MAX_MS:
                 return int(number), period_ms
@@ -290,7 +294,7 @@ def rate_of(value: str, name: str = "rate") -> tuple[int, int]:
     hint = (
         f'give a string such as "100/s", "10/m" or "3/10s": the count may be up to {RATE_MAX}, the period up to a day'
     )
-    raise refusal(value, name, "rate", reason, hint)
+    raise make_invalid_value_error(value, name, "rate", reason, hint)
 
 
 # -- short formats for display, with the largest suitable unit and few digits ------------------------------------------
@@ -298,12 +302,12 @@ def rate_of(value: str, name: str = "rate") -> tuple[int, int]:
 
 def count_text(count: int) -> str:
     """Format a count as "99,999", "125k" or "1.2M"."""
-    return f"{count:,}" if count < 100_000 else _short(count)
+    return f"{count:,}" if count < 100_000 else _format_short(count)
 
 
 def rate_text(per_second: float) -> str:
     """Format a rate per second as "0", "0.4", "104" or "1.7k"."""
-    return "0" if per_second < 0.05 else _short(per_second)
+    return "0" if per_second < 0.05 else _format_short(per_second)
 
 
 def size_text(size: int) -> str:
@@ -328,7 +332,7 @@ def age_text(seconds: float) -> str:
     return f"{seconds / 86_400:,.0f} d"
 
 
-def _short(amount: float) -> str:
+def _format_short(amount: float) -> str:
     unit = ""
     for larger_unit in "kMG":
         if amount < 999.5:

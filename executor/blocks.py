@@ -30,11 +30,11 @@ from .futures.loading import exception_of
 from .futures.reader import FutureReader
 
 # With one of these options, each call needs a job of its own.
-OF_SINGLE_JOBS: Final = frozenset({"time_limit", "max_failures", "ttl", "ranks"})
+SINGLE_JOB_OPTIONS: Final = frozenset({"time_limit", "max_failures", "ttl", "ranks"})
 NUMBERS: Final = frozenset({type(None), bool, int, float})
 
 
-def _nothing(first: int) -> list[JobFuture]:
+def _submit_nothing(first: int) -> list[JobFuture]:
     return []
 
 
@@ -50,30 +50,30 @@ class BlockFuture(JobFuture):
     """The future of a block. `submit_singles` submits its calls from a given number on, and returns their futures."""
 
     _call_class = _BlockCall
-    rest: Sequence[JobFuture] = ()  # the futures of the calls that the block has left to single jobs
+    single_futures: Sequence[JobFuture] = ()  # the futures of the calls that the block has left to single jobs
 
     def __init__(self, count: int, submit_singles: Callable[[int], list[JobFuture]], *arguments: Any) -> None:
         super().__init__(*arguments)
         self.count = count
-        self._singles = submit_singles
+        self._submit_singles = submit_singles
 
     def set_result(self, result: Any) -> None:
         if len(result[0]) < self.count and not self._call.is_withdrawn and not self.done():
-            self.rest = self._singles(len(result[0]))
-        self._singles = _nothing  # It refers to the arguments of all calls.
+            self.single_futures = self._submit_singles(len(result[0]))
+        self._submit_singles = _submit_nothing  # It refers to the arguments of all calls.
         super().set_result(result)
 
     def results(self, timeout: float | None) -> Iterable[Any]:
         """Wait for the block, and return the results of the calls that it has run. A failed call raises in its turn."""
         results, packed, errors = self.result(timeout)
-        is_complete = len(results) + len(self.rest) == self.count
+        is_complete = len(results) + len(self.single_futures) == self.count
         return (
             results
             if is_complete and not packed and not errors
-            else self._decoded(results, packed, errors, is_complete)
+            else self._decode_results(results, packed, errors, is_complete)
         )
 
-    def _decoded(
+    def _decode_results(
         self, results: list[Any], packed: dict[int, bytes], errors: dict[int, bytes], is_complete: bool
     ) -> Iterator[Any]:
         call = self._call
@@ -89,7 +89,7 @@ class BlockFuture(JobFuture):
 
 
 class _NotPlain(Exception):
-    """Interrupts a `_PlainPickler`."""
+    """Interrupts a `_BuiltinPickler`."""
 
 
 class _PlainPickler(pickle.Pickler):
@@ -148,13 +148,13 @@ class Blocks:
                 if values.lost_zones.count != zone_count:
                     self._warn_of_zones(zone_count)
             else:
-                items.append(args if NUMBERS.issuperset(map(type, args)) else self._pickled(args, used_values))
+                items.append(args if NUMBERS.issuperset(map(type, args)) else self._pickle_arguments(args, used_values))
 
     def _warn_of_zones(self, zone_count: int) -> None:
         function = self._function.func if isinstance(self._function, partial) else self._function
         values.lost_zones.warn_since(zone_count, f"an argument of {name_of(function)}")
 
-    def _pickled(self, args: tuple[Any, ...], used_values: list[str]) -> bytes | list[Any]:
+    def _pickle_arguments(self, args: tuple[Any, ...], used_values: list[str]) -> bytes | list[Any]:
         with suppress(_NotPlain, RecursionError):
             _PlainPickler(file := io.BytesIO(), pickle.HIGHEST_PROTOCOL).dump((args, {}))
             if file.tell() < LARGE_BYTES:
@@ -174,13 +174,13 @@ class Blocks:
         )
         used_values += new_values
         if used_values or self._has_code:
-            header = self._maker.program.listing(template.header or {}, used_values)
+            header = self._maker.program.add_value_ids(template.header or {}, used_values)
             template = template._replace(header=header | ({TASK: VERSIONED_CALL} if self._has_code else {}))
         template = template._replace(
             header=self._maker.with_name(template.header, self._spec, self._function, self._prepared)
         )
 
-        make_future = partial(BlockFuture, len(items), partial(self._singles, body, template, items))
+        make_future = partial(BlockFuture, len(items), partial(self._submit_singles, body, template, items))
         zone_count = values.lost_zones.count
         # After one crash, the calls become single jobs. More attempts would only repeat the calls before the crash.
         job = template._replace(body=values.pack({**body, "block": True}), args={**template.args, "max_failures": 1})
@@ -188,7 +188,9 @@ class Blocks:
             self._warn_of_zones(zone_count)
         return self._reader.submit(job, self._maker.options.pickled_results, begun, None, make_future)
 
-    def _singles(self, body: dict[str, Any], template: PackedJob, items: list[Any], first: int) -> list[JobFuture]:
+    def _submit_singles(
+        self, body: dict[str, Any], template: PackedJob, items: list[Any], first: int
+    ) -> list[JobFuture]:
         """Submit the calls of a block from the number `first` on as single jobs. This needs no lock of the executor."""
         futures = []
         for item in items[first:]:
@@ -203,8 +205,8 @@ class Blocks:
 
     def _release(self, used_values: list[str], block: Any) -> None:
         """Release the stored values of a block once its single jobs, if it has any, are done too."""
-        for future in block.rest[-1:]:
+        for future in block.single_futures[-1:]:
             # Each job holds its values at the broker, and the last job is sent after all others.
             future.add_done_callback(lambda _: self._maker.release(used_values))
-        if not block.rest:
+        if not block.single_futures:
             self._maker.release(used_values)

@@ -33,12 +33,12 @@ from ..capture.code.surroundings import warn_of_unsent_variables
 from ..capture.state.evaluators import EvaluatorSearch
 from ..capture.state.ranks import check_mpi_call
 from ..capture.state.sending import StateSender
-from ..client.code.program import Program, Wishes, may_take_code
+from ..client.code.program import BundleSettings, Program, may_take_code
 from ..client.connection.connection import Connection
-from ..client.connection.operations import pool_offers
+from ..client.connection.operations import list_pool_offers
 from ..client.connection.steps import Deadline, within
 from ..client.jobs.array_order import warn_of_fortran_order
-from ..client.jobs.functions import VERSIONED_CALL, function_job, other_python, unpicklable
+from ..client.jobs.functions import VERSIONED_CALL, function_job, make_pickling_error, make_python_mismatch_error
 from ..client.jobs.inputs import CLASSES, Inputs
 from ..client.jobs.spec import JobSpec, PackedJob
 from ..client.large.parts import has_values
@@ -57,15 +57,17 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("penstock")
 
-ASK_S: Final = 2.0  # the seconds between requests for the list of pools, until a pool can run this Python's pickles
-CLOSE_S: Final = 5.0
-HEADER_S: Final = 0.02  # how long the calls of one `map` share a header
+POOL_QUERY_INTERVAL_S: Final = (
+    2.0  # the seconds between requests for the list of pools, until a pool can run this Python's pickles
+)
+CLOSE_TIMEOUT_S: Final = 5.0
+HEADER_REUSE_S: Final = 0.02  # how long the calls of one `map` share a header
 # The broker keeps this many bytes of arguments for a call that is done, unless its whole body is much larger.
 KEPT_BYTES = 230
 KEPT_BODY_BYTES = 12 << 10
 NO_HEADER: Final[Mapping[str, str]] = {}
 # The job for a call, and a function to call with its future once the call has finished.
-Made = tuple[PackedJob, Callable[[Any], object] | None]
+JobAndCallback = tuple[PackedJob, Callable[[Any], object] | None]
 
 
 class CallOptions(NamedTuple):
@@ -74,7 +76,7 @@ class CallOptions(NamedTuple):
     `wishes` is None if the executor does not send the program's code.
     """
 
-    wishes: Wishes | None
+    wishes: BundleSettings | None
     is_pickled: bool
     pickled_results: bool
     delay_s: float
@@ -98,7 +100,7 @@ class Prepared(NamedTuple):
 
 
 @cache
-def _pickling() -> ModuleType:
+def _import_pickling() -> ModuleType:
     from ..capture.objects import pickling  # imported here because cloudpickle is slow to import
 
     return pickling
@@ -117,42 +119,55 @@ class CallMaker:
         self._connection = connection
         self._queue = queue
         self.options = options
-        self._wishes = options.wishes or Wishes()
+        self._wishes = options.wishes or BundleSettings()
         self.program = Program(connection, queue, self._wishes)
         self._namespace = options.namespace or os.urandom(6).hex()
-        self._values = SharedValues(connection, self.program.kept, options.delay_s, may_wait)
+        self._values = SharedValues(connection, self.program.code_store, options.delay_s, may_wait)
         self._state_values: dict[str, list[str]] = {}  # for each stored part of the state, the parts that it names
-        self._with_values: tuple[object, list[str], Mapping[str, str]] = None, [], NO_HEADER  # the cache of `_listing`
+        self._values_header_cache: tuple[object, list[str], Mapping[str, str]] = (
+            None,
+            [],
+            NO_HEADER,
+        )  # the cache of `_add_value_list`
         self._lock = threading.RLock()
         self._offers: list[PoolOffer] = []
         # what the offers say about the pools
         self._has_only_old_pools = False
         self._may_take_code = True
         self._are_pools_here = options.is_local  # whether all known pools run on this host
-        self._runs: set[str] = {CALL, VERSIONED_CALL} if options.is_local else set()
-        self._ask_s = self._variables_s = 0.0
+        self._offered_tasks: set[str] = {CALL, VERSIONED_CALL} if options.is_local else set()
+        self._next_pool_query_s = self._next_variable_check_s = 0.0
         self._has_warned = False
         self.latest_roots: Mapping[object, Any] = {}  # the functions and classes that the latest call has sent
         self._copies_generator = False  # whether the latest call has sent a copy of a random generator
-        self._checked: object = None  # the roots of the latest MPI call, and the number of notebook cells before it
-        self.state = StateSender(self._keep, self._wishes.sends_state, self._wishes.inherited)
+        self._last_mpi_check: object = (
+            None  # the roots of the latest MPI call, and the number of notebook cells before it
+        )
+        self.state = StateSender(self._store_state_part, self._wishes.sends_state, self._wishes.inherited)
         self._evaluators = EvaluatorSearch()
         # The findings of the latest call, the time until which its header may be used again, and that header.
-        self._of_map: tuple[object, float, Mapping[str, str]] = None, 0.0, NO_HEADER
-        self._with_state: tuple[object, str, Mapping[str, str]] = None, "", NO_HEADER  # the cache of `_add_state`
-        self._start: Findings | None = None  # the modules and code that were found while pickling the initializer
-        # The cache of `_constant`: the size of `sys.modules`, the objects that the function depends on, and its pickle.
-        self._latest: tuple[int, list[object], Prepared | None] = 0, [], None
+        self._map_header_cache: tuple[object, float, Mapping[str, str]] = None, 0.0, NO_HEADER
+        self._state_header_cache: tuple[object, str, Mapping[str, str]] = (
+            None,
+            "",
+            NO_HEADER,
+        )  # the cache of `_add_state`
+        self._initializer_findings: Findings | None = (
+            None  # the modules and code that were found while pickling the initializer
+        )
+        # The cache of `_get_cached_pickle`: the size of `sys.modules`, the objects that the function depends on, and
+        # its pickle.
+        self._function_cache: tuple[int, list[object], Prepared | None] = 0, [], None
         # The spec, task and headers of the latest call, and a job with these, so that they are packed only once.
-        self._packed: tuple[JobSpec, str, Mapping[str, str], PackedJob] | None = None
+        self._template_cache: tuple[JobSpec, str, Mapping[str, str], PackedJob] | None = None
         # Nobody can look at the jobs of a temporary broker.
         self._describer = Describer() if options.is_study or not options.is_local else None
-        self._named: tuple[object, bytes, Any] = None, b"", None  # the cache of `with_name`
+        self._name_header_cache: tuple[object, bytes, Any] = None, b"", None  # the cache of `with_name`
 
     def make(
         self, spec: JobSpec, function: Any, prepared: Prepared | None, args: Sequence[Any], kwargs: Mapping[str, Any],
         inputs: Inputs | None = None,
-    ) -> Made:  # fmt: skip
+    ) -> JobAndCallback:  # fmt: skip
         """Return the job for a call. Raises InvalidArgument if the call cannot be sent."""
         used_values: list[str] = []
         user_kwargs = kwargs
@@ -175,17 +190,19 @@ class CallMaker:
                 header = self.with_name(header, spec, function, prepared)
             else:
                 header = {**(header or {}), CALLED: describe(function, args, user_kwargs, count_supplied(spec))}
-        return PackedJob(packed, header, template.args), partial(self.finished, used_values) if used_values else None
+        return PackedJob(packed, header, template.args), partial(
+            self.on_call_done, used_values
+        ) if used_values else None
 
     def with_name(self, header: Any, spec: JobSpec, function: Any, prepared: Prepared | None) -> Any:
         """Add the description of a function to the headers of calls whose bodies show their arguments."""
         if self._describer is None:
             return header
-        description = self._describer.shared(
+        description = self._describer.describe_function(
             function, prepared and prepared.used, self.options.is_pickled, count_supplied(spec)
         )
-        if (cached := self._named)[0] is not header or cached[1] != description:
-            cached = self._named = header, description, {**header, CALLED: description}
+        if (cached := self._name_header_cache)[0] is not header or cached[1] != description:
+            cached = self._name_header_cache = header, description, {**header, CALLED: description}
         return cached[2]
 
     def body_of(
@@ -198,9 +215,9 @@ class CallMaker:
         with self._lock:
             try:
                 if options.wishes is not None:
-                    self._look_around()
+                    self._refresh()
                 if options.wishes is not None and options.is_pickled and not self.program.is_refused:
-                    task, body, header = self._pickled(function, args, kwargs, prepared, is_final, used_values)
+                    task, body, header = self._pickle_call(function, args, kwargs, prepared, is_final, used_values)
                 else:
                     task, body = function_job(
                         function, args, kwargs, options.is_pickled, is_final, options.pickled_results
@@ -208,7 +225,7 @@ class CallMaker:
                     if not options.is_pickled and spec.uses_mpi:
                         warn_of_fortran_order(body["function"], [args, kwargs])
                     has_bundle = options.wishes is not None and not options.is_pickled
-                    header = self._header([body["function"].partition(":")[0]], False) if has_bundle else NO_HEADER
+                    header = self._make_header([body["function"].partition(":")[0]], False) if has_bundle else NO_HEADER
                     if header:
                         wrapped = getattr(function, "func", function)
                         self.state.update({id(wrapped): wrapped})
@@ -221,17 +238,22 @@ class CallMaker:
             if self.state.digest and header:
                 header = self._add_state(header)
             if used_values:
-                header = self._listing(header, used_values)
+                header = self._add_value_list(header, used_values)
             if spec.headers.get(AS_TASK) and spec.uses_mpi:  # Only calls with equal targets share a batch.
                 header = {**header, TARGET: digest_of(values.pack([body["function"], self.state.digest]))}
 
             if (
-                (cached := self._packed) is None
+                (cached := self._template_cache) is None
                 or cached[0] is not spec
                 or cached[1] != task
                 or cached[2] is not header
             ):
-                cached = self._packed = spec, task, header, spec.with_headers(header)._replace(task=task).pack(b"")
+                cached = self._template_cache = (
+                    spec,
+                    task,
+                    header,
+                    spec.with_headers(header)._replace(task=task).pack(b""),
+                )
                 if options.is_study:
                     cached[3].args[SAVED_VALUES] = DISCARD
         return body, cached[3]
@@ -240,14 +262,14 @@ class CallMaker:
         """Give the warnings about an MPI function whose calls are not sent, because their results are reused."""
         if spec.uses_mpi and spec.options.get("ranks") != 1 and self.options.is_pickled:
             with self._lock:
-                self._dump(function, findings := self._findings(), None)
+                self._dump(function, findings := self._new_findings(), None)
                 self._copies_generator = findings.copies_generator
                 self._check_ranks(spec, findings.roots)
 
     def _check_ranks(self, spec: JobSpec, roots: Mapping[object, Any]) -> None:
-        if (signature := (roots.keys(), len(script_texts()))) != self._checked:
+        if (signature := (roots.keys(), len(script_texts()))) != self._last_mpi_check:
             check_mpi_call(roots.values(), self._wishes.sends_state and not spec.headers.get(AS_TASK))
-            self._checked = signature
+            self._last_mpi_check = signature
         if self._copies_generator:
             warn_once(
                 "all ranks get copies of one random generator in this MPI call, and draw the same numbers from it: "
@@ -256,20 +278,24 @@ class CallMaker:
         if self.state.digest:
             self.state.expect_ranks()
 
-    def _listing(self, header: Mapping[str, str], used_values: list[str]) -> Mapping[str, str]:
-        if self._with_values[0] is not header or self._with_values[1] != used_values:
-            self._with_values = header, [*used_values], self.program.listing(header, used_values)
-        return self._with_values[2]
+    def _add_value_list(self, header: Mapping[str, str], used_values: list[str]) -> Mapping[str, str]:
+        if self._values_header_cache[0] is not header or self._values_header_cache[1] != used_values:
+            self._values_header_cache = header, [*used_values], self.program.add_value_ids(header, used_values)
+        return self._values_header_cache[2]
 
     def _add_state(self, header: Mapping[str, str]) -> Mapping[str, str]:
-        if self._with_state[0] is not header or self._with_state[1] != self.state.digest:
+        if self._state_header_cache[0] is not header or self._state_header_cache[1] != self.state.digest:
             state_path = os.path.join(self._wishes.secrets, self.state.digest)
             parts = self._state_values.get(self.state.digest, [])
-            self._with_state = header, self.state.digest, self.program.listing({**header, STATE: state_path}, parts)
-        return self._with_state[2]
+            self._state_header_cache = (
+                header,
+                self.state.digest,
+                self.program.add_value_ids({**header, STATE: state_path}, parts),
+            )
+        return self._state_header_cache[2]
 
-    def _keep(self, data: Any) -> str:
-        digest = self._connection.run(self.program.keep(data, self.options.delay_s))
+    def _store_state_part(self, data: Any) -> str:
+        digest = self._connection.run(self.program.store_state(data, self.options.delay_s))
         if not self._wishes.secrets:  # A description has the hashes of its parts, which have the hashes of theirs.
             nested_parts = [
                 parts for name, parts in self._state_values.items() if type(data) is bytes and name.encode() in data
@@ -277,7 +303,7 @@ class CallMaker:
             self._state_values[digest] = [digest, *chain.from_iterable(nested_parts)]
         return digest
 
-    def finished(self, used_values: Sequence[str], future: Any) -> None:
+    def on_call_done(self, used_values: Sequence[str], future: Any) -> None:
         """Release the stored values of a call. With an older broker, a failed call keeps them for a retry."""
         if has_values(self._connection) or future.cancelled() or future.exception() is None:
             self.release(used_values)
@@ -291,22 +317,25 @@ class CallMaker:
             if self.options.wishes is None or not self.options.is_pickled:
                 return None
 
-            self._look_around()
-            findings = self._findings()
+            self._refresh()
+            findings = self._new_findings()
             used_values = list[str]()
             pickled = self._dump(function, findings, None)
-            self._header(findings.modules, findings.has_code)
+            self._make_header(findings.modules, findings.has_code)
             if self.program.is_refused or self._has_only_old_pools:
                 return None
 
-            self.state.update(findings.roots | (self._start.roots if self._start else {}), is_forced=True)
+            self.state.update(
+                findings.roots | (self._initializer_findings.roots if self._initializer_findings else {}),
+                is_forced=True,
+            )
             return Prepared(pickled, self._values.pack(pickled, used_values, at_once=True), findings, used_values)
 
     def sources(self, names: Collection[str]) -> Sources:
         """Return the modules of the bundle that pickled calls run with, after adding the modules in `names`."""
         with self._lock:
-            self._look_around()
-            return self.program.look(names).modules
+            self._refresh()
+            return self.program.refresh_bundle(names).modules
 
     def state_parts(self, function: Any, mark: object) -> tuple[dict[str, bytes], frozenset[str]]:
         """Return the result of `StateSender.parts_of` for a function and the initializer."""
@@ -319,21 +348,21 @@ class CallMaker:
         """Make later calls run in new worker processes."""
         with self._lock:
             self.program.renew()
-            self._of_map = None, 0.0, NO_HEADER
+            self._map_header_cache = None, 0.0, NO_HEADER
 
     def sends_code(self) -> bool:
         """Return whether pickled calls run this program's modules, rather than the pool's own files."""
         with self._lock:
             if self.options.wishes is not None and not self.options.is_local:
-                self._header((), False)  # Only storing the bundle shows whether the broker refuses it.
+                self._make_header((), False)  # Only storing the bundle shows whether the broker refuses it.
             return self.options.wishes is not None and not self.program.is_refused
 
     def takes_blocks(self) -> bool:
         """Return whether all pools can run blocks of this executor's calls."""
         options = self.options
         with self._lock:
-            self._look_around()
-            if options.is_pickled and not (VERSIONED_CALL in self._runs and self.sends_code()):
+            self._refresh()
+            if options.is_pickled and not (VERSIONED_CALL in self._offered_tasks and self.sends_code()):
                 return False
             return options.is_local or (bool(self._offers) and all(offer.runs_blocks for offer in self._offers))
 
@@ -347,57 +376,63 @@ class CallMaker:
     def close(self, has_failures: bool) -> None:
         """Release the bundles and large values of this executor. If the broker is unreachable, it does so later."""
         with self._lock, suppress(PenstockError):
-            self._connection.run(within(Deadline(CLOSE_S), self.program.kept.close(keeps_rows=has_failures)))
+            self._connection.run(
+                within(Deadline(CLOSE_TIMEOUT_S), self.program.code_store.close(keeps_rows=has_failures))
+            )
 
-    def why_never(self) -> InvalidArgument | None:
+    def find_version_mismatch(self) -> InvalidArgument | None:
         """Return an error if all of the queue's pools that run pickled calls have another Python version.
 
         Otherwise return None.
         """
-        offers = self._connection.run(pool_offers(self._queue))
+        offers = self._connection.run(list_pool_offers(self._queue))
         tasks = {without_suffix(task) for offer in offers for queue, task in offer.runs if queue == self._queue}
         other_versions = sorted(task.removeprefix(f"{CALL}.") for task in tasks if task.startswith(f"{CALL}."))
-        return other_python(None, other_versions) if other_versions and VERSIONED_CALL not in tasks else None
+        return (
+            make_python_mismatch_error(None, other_versions) if other_versions and VERSIONED_CALL not in tasks else None
+        )
 
-    def _look_around(self) -> None:
+    def _refresh(self) -> None:
         now_s = time.monotonic()
-        if not self.program.kept.is_claimed:
+        if not self.program.code_store.is_claimed:
             self._claim_again()
 
-        if now_s >= self._variables_s and not self.options.is_local:
-            self._variables_s = now_s + ASK_S / 10
+        if now_s >= self._next_variable_check_s and not self.options.is_local:
+            self._next_variable_check_s = now_s + POOL_QUERY_INTERVAL_S / 10
             warn_of_unsent_variables(self._wishes.env)
 
-        if VERSIONED_CALL not in self._runs and now_s >= self._ask_s:
+        if VERSIONED_CALL not in self._offered_tasks and now_s >= self._next_pool_query_s:
             with suppress(PenstockError):  # calls can be submitted even while the broker is down
-                self._offers = self._connection.run(within(Deadline(ASK_S), pool_offers(self._queue)))
-            self._runs = {task for offer in self._offers for queue, task in offer.runs if queue == self._queue}
+                self._offers = self._connection.run(
+                    within(Deadline(POOL_QUERY_INTERVAL_S), list_pool_offers(self._queue))
+                )
+            self._offered_tasks = {task for offer in self._offers for queue, task in offer.runs if queue == self._queue}
             are_old = bool(self._offers) and not any(offer.runs for offer in self._offers)
             self._has_only_old_pools = are_old and not self._wishes.is_isolated
             self._may_take_code = may_take_code(self._offers, self._queue)
             self._are_pools_here = {offer.info.host for offer in self._offers} == {socket.gethostname()}
-            self._ask_s = time.monotonic() + ASK_S
+            self._next_pool_query_s = time.monotonic() + POOL_QUERY_INTERVAL_S
 
-        if self.options.initializer is not None and self._start is None:
-            findings = self._findings()
+        if self.options.initializer is not None and self._initializer_findings is None:
+            findings = self._new_findings()
             pickled = self._dump(self.options.initializer, findings, None)
             packed = self._values.pack(pickled, used_values := list[str](), at_once=True, is_code=True)
             self.program.initializer = values.pack(packed)
             self.program.initial_values = used_values
-            self._start = findings
+            self._initializer_findings = findings
 
     def _claim_again(self) -> None:
         """Claim the stored values in a new session, and arrange to store again what the broker has lost."""
-        lost = {*self._connection.run(self.program.kept.claim_again())}
-        self._of_map = None, 0.0, NO_HEADER
+        lost = {*self._connection.run(self.program.code_store.claim_again())}
+        self._map_header_cache = None, 0.0, NO_HEADER
         if not lost.isdisjoint(self.program.initial_values):
-            self._start = None
+            self._initializer_findings = None
         if not lost.isdisjoint(self._state_values):
             self._state_values = {}
             self.state.store_again()
 
-    def _findings(self) -> Findings:
-        findings: Findings = _pickling().Findings(
+    def _new_findings(self) -> Findings:
+        findings: Findings = _import_pickling().Findings(
             not self._are_pools_here, self.options.writes_mapped, self._wishes.sends_state
         )
         return findings
@@ -413,26 +448,26 @@ class CallMaker:
         try:
             return dump_function(value, findings) if kwargs is None else dump_arguments(value, kwargs, findings)
         except Exception as error:  # pickling runs user code, which can raise anything
-            raise unpicklable(error) from error
+            raise make_pickling_error(error) from error
 
-    def _constant(self, function: Callable[..., Any]) -> Prepared | None:
+    def _get_cached_pickle(self, function: Callable[..., Any]) -> Prepared | None:
         """Return the cached pickle of a function that depends only on immutable values, or None for other functions."""
         constants = constants_of(function)
         if constants is None:
             return None
-        module_count, cached_constants, prepared = self._latest
+        module_count, cached_constants, prepared = self._function_cache
         if (
             module_count != len(sys.modules)
             or len(cached_constants) != len(constants)
             or not all(map(is_, cached_constants, constants))
         ):
-            findings = self._findings()
+            findings = self._new_findings()
             pickled = self._dump(function, findings, None)
             prepared = None if pickled.is_large else Prepared(pickled, self._values.pack(pickled, []), findings, [])
-            self._latest = len(sys.modules), constants, prepared
+            self._function_cache = len(sys.modules), constants, prepared
         return prepared
 
-    def _pickled(
+    def _pickle_call(
         self,
         function: Any,
         args: Sequence[Any],
@@ -444,20 +479,24 @@ class CallMaker:
         """Return the task, body and header of a pickled call. `used_values` gets the hashes of its stored values."""
         options = self.options
         is_map_call = prepared is not None
-        arguments = _pickling().dump_atoms(args, kwargs)  # This also imports cloudpickle, which `_constant` needs.
-        prepared = prepared or self._constant(function)
+        arguments = _import_pickling().dump_atoms(
+            args, kwargs
+        )  # This also imports cloudpickle, which `_get_cached_pickle` needs.
+        prepared = prepared or self._get_cached_pickle(function)
 
-        if prepared is not None and arguments is not None and self._start is None:  # Nothing new can be found.
+        if (
+            prepared is not None and arguments is not None and self._initializer_findings is None
+        ):  # Nothing new can be found.
             findings = prepared.findings
             pickled = prepared.pickled
             roots = {} if is_map_call else prepared.findings.roots
         else:
-            findings = self._findings()
+            findings = self._new_findings()
             pickled = self._dump(function, findings, None) if prepared is None else prepared.pickled
             if prepared is not None:
                 findings.evaluates_hints = prepared.findings.evaluates_hints
             arguments = arguments or self._dump(args, findings, kwargs)
-            for other_findings in filter(None, (prepared and prepared.findings, self._start)):
+            for other_findings in filter(None, (prepared and prepared.findings, self._initializer_findings)):
                 findings.modules |= other_findings.modules
                 findings.has_code |= other_findings.has_code
                 findings.has_cache |= other_findings.has_cache
@@ -466,10 +505,14 @@ class CallMaker:
             roots = findings.roots
 
         # The calls of a `map` run the code from its start, so a moment without looking at the modules does no harm.
-        if not is_map_call or self._of_map[0] is not findings or time.monotonic() > self._of_map[1]:
-            reuse_s = 0.0 if self._wishes.env or self._wishes.files else HEADER_S
-            self._of_map = findings, time.monotonic() + reuse_s, self._header(findings.modules, findings.has_code)
-        header = self._of_map[2]
+        if not is_map_call or self._map_header_cache[0] is not findings or time.monotonic() > self._map_header_cache[1]:
+            reuse_s = 0.0 if self._wishes.env or self._wishes.files else HEADER_REUSE_S
+            self._map_header_cache = (
+                findings,
+                time.monotonic() + reuse_s,
+                self._make_header(findings.modules, findings.has_code),
+            )
+        header = self._map_header_cache[2]
 
         make_old_format = partial(function_job, function, args, kwargs, True, is_final, options.pickled_results)
         if self.program.is_refused or self._has_only_old_pools:
@@ -493,14 +536,14 @@ class CallMaker:
 
         task = VERSIONED_CALL if findings.has_code or self.state.has_code else CALL
         needs_new_pool = pickled.is_large or arguments.is_large or findings.has_cache
-        if task in self._runs or self._wishes.is_isolated or needs_new_pool:
+        if task in self._offered_tasks or self._wishes.is_isolated or needs_new_pool:
             return task, body | {"final": is_final, "pickled_results": options.pickled_results}, header
         return *make_old_format(body), header
 
-    def _header(self, modules: Any, has_code: bool) -> Mapping[str, str]:
+    def _make_header(self, modules: Any, has_code: bool) -> Mapping[str, str]:
         program = self.program
         options = self.options
-        bundle = program.look(modules, has_code)
+        bundle = program.refresh_bundle(modules, has_code)
         if not (program.has_modules or options.is_pickled):
             return NO_HEADER
 

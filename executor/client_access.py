@@ -55,10 +55,10 @@ class QueueAccess:
 
     def with_code(self, spec: JobSpec) -> JobSpec:
         """Upload the code of a task with `bundle=True`, and return the spec with headers that refer to the code."""
-        return self.connection.run(self._client._with_code(spec)) if "bundle" in spec.features else spec
+        return self.connection.run(self._client._upload_code(spec)) if "bundle" in spec.features else spec
 
-    def stored_results(self) -> StoredResults:
-        return self._client._stored_results(self.name)
+    def open_stored_results(self) -> StoredResults:
+        return self._client._get_stored_results(self.name)
 
 
 class TaskAccess:

@@ -21,7 +21,7 @@ _COUNTS: Final = {
     "nodes": ("nodes", 1), "cpus": ("cpus", 1), "node_ranks": ("ranks", 1), "node_gpus": ("gpus", 0),
     "min_nodes": ("min_nodes", 0), "max_nodes": ("max_nodes", 1), "waiting": ("waiting", 1),
 }  # fmt: skip
-NOT_OF_CLUSTER: Final = {
+UNSUPPORTED_OPTION_HINTS: Final = {
     "max_workers": "give node_ranks for the workers of a node, and max_nodes for the nodes",
     "layout": "leave it out: a call with more ranks than a node has gets several nodes",
     **dict.fromkeys(("tasks", "folder"), "leave it out: the calls bring their code, and run in your working directory"),
@@ -31,11 +31,11 @@ NOT_OF_CLUSTER: Final = {
         for name in ("partition", "account", "qos", "constraint", "reservation")
     },
 }
-START_ONCE: Final = (
+START_ONCE_HINT: Final = (
     "start the script only once, with a plain `python script.py` in the batch script: Executor.cluster then uses all "
     "nodes, and executor.options(ranks=N) starts MPI"
 )
-_COPIES: Final = ("OMPI_COMM_WORLD_SIZE", "PMI_SIZE", "SLURM_STEP_NUM_TASKS")
+_COPY_COUNT_VARIABLES: Final = ("OMPI_COMM_WORLD_SIZE", "PMI_SIZE", "SLURM_STEP_NUM_TASKS")
 
 
 class Nodes(NamedTuple):
@@ -49,7 +49,7 @@ class Nodes(NamedTuple):
     is_in_job: bool = False
     ranks: int = 0
 
-    def needed_for(self, needs: Needs) -> int:
+    def count_nodes_for(self, needs: Needs) -> int:
         """Return the number of nodes that one call occupies, or 1 while the size of a node is unknown."""
         if self.room.ranks is None:
             return 1
@@ -57,7 +57,7 @@ class Nodes(NamedTuple):
         count = -(-max(1, needs.ranks) // max(1, self.room.ranks // shares_per_rank))
         return min(count, self.most) if shares_per_rank == 1 and needs.ranks <= self.ranks else count
 
-    def misfit(self, needs: Needs, limit_ms: int) -> InvalidArgument | None:
+    def find_misfit(self, needs: Needs, limit_ms: int) -> InvalidArgument | None:
         """Return the error for a call that can never run on these nodes, or None."""
         room = self.room
         is_in_job = self.is_in_job
@@ -79,7 +79,7 @@ class Nodes(NamedTuple):
                     f"a call needs {name}={need_text}, and a node can give it {available_text}", hint
                 )
 
-        if (nodes := self.needed_for(needs)) > self.most:
+        if (nodes := self.count_nodes_for(needs)) > self.most:
             limit_text = f"this batch job has {self.most}" if is_in_job else f"max_nodes is {self.most}"
             return InvalidArgument(
                 f"a call with ranks={needs.ranks} needs {nodes} nodes of {room.ranks} ranks, and {limit_text}",
@@ -115,8 +115,8 @@ def allocator_fields(settings: Mapping[str, Any]) -> dict[str, Any]:
     if settings["manager"] not in (None, "slurm", "pbs"):
         raise InvalidArgument(f"manager is {shown(settings['manager'])}", 'give "slurm" or "pbs", or leave it out')
 
-    setup = "\n".join(_strings(settings["setup"], "setup", '"module load python"'))
-    options = _strings(settings["options"], "options", '["--partition=main"]')
+    setup = "\n".join(_check_strings(settings["setup"], "setup", '"module load python"'))
+    options = _check_strings(settings["options"], "options", '["--partition=main"]')
     try:
         options = shlex.split(options[0]) if isinstance(settings["options"], str) else options
     except ValueError as error:
@@ -133,14 +133,14 @@ def allocator_fields(settings: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def _strings(value: Any, name: str, example: str) -> list[str]:
+def _check_strings(value: Any, name: str, example: str) -> list[str]:
     strings = [value] if isinstance(value, str) else value
     if not isinstance(strings, Sequence) or not all(isinstance(item, str) for item in strings):
         raise InvalidArgument(f"{name} is {shown(value)}", f"give a string or a list of strings, such as {example}")
     return [*strings]
 
 
-def note_of_own_job(nodes: Nodes, fields: Mapping[str, Any]) -> str:
+def describe_current_job(nodes: Nodes, fields: Mapping[str, Any]) -> str:
     """Say what an executor uses of its own batch job, or return "" if the user can expect nothing else."""
     login_settings = {
         "cpus": fields.get("cpus"),
@@ -167,9 +167,9 @@ def is_in_a_call() -> bool:
     return "PENSTOCK_POOL" in os.environ
 
 
-def copies_of_script() -> int:
+def count_script_copies() -> int:
     """Return how many copies of this script srun or mpirun has started."""
-    counts = (os.environ.get(name, "") for name in _COPIES)
+    counts = (os.environ.get(name, "") for name in _COPY_COUNT_VARIABLES)
     return 1 if is_in_a_call() else next((int(count) for count in counts if count.isdecimal()), 1)
 
 
@@ -178,5 +178,5 @@ def warn_of_unused_nodes() -> None:
     count = int(text) if (text := os.environ.get("SLURM_JOB_NUM_NODES", "")).isdecimal() else 1
     with suppress(KeyError, OSError):
         count = len({*Path(os.environ["PBS_NODEFILE"]).read_text().split()})
-    if count > 1 and copies_of_script() == 1 and not is_in_a_call():
+    if count > 1 and count_script_copies() == 1 and not is_in_a_call():
         warn_once(f"Executor.local uses only one of this batch job's {count} nodes: Executor.cluster uses all of them")

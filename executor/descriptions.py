@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from msgpack import packb
 
-from ..client.types.calls import PARAMETERS_MAX, SCALARS, by_name, shortened
+from ..client.types.calls import PARAMETERS_MAX, SCALARS, bind_names, shorten
 from ..protocol.markers import is_task
 from ..protocol.values import ParentValue
 
@@ -35,7 +35,7 @@ class Describer:
     def __init__(self) -> None:
         self._latest: tuple[Any, object, bytes] = lambda: None, None, b""
 
-    def shared(self, function: Any, cache_key: object, is_pickled: bool, skip: int) -> bytes:
+    def describe_function(self, function: Any, cache_key: object, is_pickled: bool, skip: int) -> bytes:
         """Describe a function. `cache_key` is the same object for as long as the function cannot change, or is None."""
         function_ref, cached_mark, packed = self._latest
         if (
@@ -53,8 +53,8 @@ class Describer:
 def describe(function: Any, args: Sequence[Any] | None, kwargs: Mapping[str, Any], skip: int) -> bytes:
     """Describe a call, or only its function if `args` is None. The pool supplies the first `skip` arguments."""
     function, positional, kwargs = _unwrap_partial(function, args or (), kwargs)
-    name, names = _signature(function.function if is_task(function) else function)
-    described = {key: describe_value(value) for key, value in by_name(names[skip:], 0, positional, kwargs).items()}
+    name, names = _read_signature(function.function if is_task(function) else function)
+    described = {key: describe_value(value) for key, value in bind_names(names[skip:], 0, positional, kwargs).items()}
     layout = [names[skip:PARAMETERS_MAX], len(positional)] if args is None else None
     packed: bytes = packb([name, described, layout], unicode_errors="backslashreplace")
     return packed
@@ -63,8 +63,8 @@ def describe(function: Any, args: Sequence[Any] | None, kwargs: Mapping[str, Any
 def name_arguments(function: Any, args: Sequence[Any], kwargs: Mapping[str, Any], skip: int) -> dict[str, Any]:
     """Return the arguments of a call by the names of their parameters. The pool supplies the first `skip` arguments."""
     function, args, kwargs = _unwrap_partial(function, args, kwargs)
-    _, names = _signature(function.function if is_task(function) else function)
-    return by_name(names[skip:], 0, args, kwargs)
+    _, names = _read_signature(function.function if is_task(function) else function)
+    return bind_names(names[skip:], 0, args, kwargs)
 
 
 def _unwrap_partial(
@@ -75,12 +75,12 @@ def _unwrap_partial(
     return function, args, kwargs
 
 
-def _signature(function: Any) -> tuple[str, Sequence[str]]:
+def _read_signature(function: Any) -> tuple[str, Sequence[str]]:
     """Return the name of a callable and of its positional parameters. `inspect.signature` may call `__repr__`."""
     kind = type(function)
     skip = 1
     if kind is MethodType:
-        name, names = _signature(function.__func__)
+        name, names = _read_signature(function.__func__)
         return name, names[1:]
 
     if issubclass(kind, type):
@@ -89,7 +89,7 @@ def _signature(function: Any) -> tuple[str, Sequence[str]]:
     elif kind in (FunctionType, BuiltinFunctionType) or (kind.__module__, kind.__name__) == ("numpy", "ufunc"):
         name = function.__name__
         skip = 0
-    elif type(inner := _wrapped_by(function)) is FunctionType:
+    elif type(inner := _get_wrapped(function)) is FunctionType:
         name = inner.__name__
         skip = 0
     else:
@@ -97,7 +97,7 @@ def _signature(function: Any) -> tuple[str, Sequence[str]]:
         function = getattr_static(kind, "__call__", None)
 
     for _ in range(10):  # A decorator with only *args gets the names of the function that it wraps.
-        inner = _wrapped_by(function)
+        inner = _get_wrapped(function)
         is_object = type(function) is not FunctionType
         body = getattr_static(type(function), "__call__", None) if is_object else function
         if type(body) is FunctionType:  # A compiled wrapper, such as a cache, is taken to pass on its arguments.
@@ -111,7 +111,7 @@ def _signature(function: Any) -> tuple[str, Sequence[str]]:
     return name, ()
 
 
-def _wrapped_by(wrapper: Any) -> Any:
+def _get_wrapped(wrapper: Any) -> Any:
     if type(wrapper) is FunctionType:  # This is much faster than `getattr_static`.
         return vars(wrapper).get("__wrapped__")
     return getattr_static(wrapper, "__wrapped__", None)
@@ -149,12 +149,15 @@ def describe_value(value: Any, depth: int = 2) -> Any:
     if kind is int and not -(2**63) <= value < 2**64:
         return str(value) if value.bit_length() < STRING_MAX else ["<int>"]
     if kind is str and (len(value) > STRING_MAX or value != value.encode(errors="replace").decode()):
-        return [shortened(repr(value[:STRING_MAX]))]
+        return [shorten(repr(value[:STRING_MAX]))]
     if kind in SCALARS:
         return value
 
     items = {key: describe_value(item, 0) for key, item in list_items(value).items()} if depth == 2 else {}
-    described = [shortened(_text(value, depth)), {key: item for key, item in items.items() if type(item) in SCALARS}]
+    described = [
+        shorten(_format_value(value, depth)),
+        {key: item for key, item in items.items() if type(item) in SCALARS},
+    ]
     if depth == 2 and (further_cells := dict(islice(_list_further_cells(value, "", 0), PARAMETERS_MAX))):
         return [*described, further_cells]
     return described
@@ -184,7 +187,7 @@ def list_items(value: Any) -> dict[str, Any]:
     return {}
 
 
-def _text(value: Any, depth: int) -> str:
+def _format_value(value: Any, depth: int) -> str:
     def show(item: Any) -> str:
         return description[0] if type(description := describe_value(item, depth - 1)) is list else repr(description)
 

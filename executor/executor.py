@@ -25,8 +25,8 @@ from ..client.jobs.functions import FUNCTIONS_QUEUE
 from ..client.jobs.inputs import Handle, contains
 from ..client.jobs.spec import JOB_NAMES, Reuse, check_job_names, list_job_options, spec_for, with_lists
 from ..client.jobs.support import EXECUTOR, LOCAL
-from ..client.reuse.options import NO_REUSE, check_version, keeping, reuse_ms_of
-from ..client.types.checks import several
+from ..client.reuse.options import NO_REUSE, check_version, retention_options, reuse_ms_of
+from ..client.types.checks import check_list
 from ..client.types.guesses import explain_attributes, explain_keywords, list_options, refuse_option
 from ..client.types.message_options import JobOptions
 from ..common.errors import InvalidArgument, PenstockError, shown
@@ -35,14 +35,20 @@ from ..common.moved import keep_stored_names
 from ..common.units import Duration
 from ..common.warnings import warn_once
 from ..protocol.headers import FUNCTION, PICKLED
-from .cluster_settings import NOT_OF_CLUSTER, START_ONCE, allocator_fields, copies_of_script, warn_of_unused_nodes
+from .cluster_settings import (
+    START_ONCE_HINT,
+    UNSUPPORTED_OPTION_HINTS,
+    allocator_fields,
+    count_script_copies,
+    warn_of_unused_nodes,
+)
 from .local.broker import LocalBroker
 from .local.lifetime import take_over
 from .study import study_in
 
 if TYPE_CHECKING:
     from ..client.client import Client as Client
-    from ..client.code.program import Wishes
+    from ..client.code.program import BundleSettings
     from .futures.futures import JobFuture as JobFuture
     from .stages import Stage as Stage
     from .submitter import Submitter
@@ -180,7 +186,7 @@ class Executor(futures.Executor):
         )
 
         create = options.get("create", queue == FUNCTIONS_QUEUE)
-        spec_options = {**job_options, "create": keeping([age_ms]) if create is True else create}
+        spec_options = {**job_options, "create": retention_options([age_ms]) if create is True else create}
         spec = spec_for(
             LOCAL if self._broker else EXECUTOR, queue, PICKLED if call_options.is_pickled else FUNCTION, spec_options
         )
@@ -306,12 +312,12 @@ class Executor(futures.Executor):
             InvalidArgument: A setting is invalid, or `srun` or `mpirun` has started several copies of the script.
         """
         settings = allocator_fields(locals())
-        for name in sorted(more.keys() & NOT_OF_CLUSTER.keys()):
-            raise InvalidArgument(f"Executor.cluster has no {name}", NOT_OF_CLUSTER[name])
+        for name in sorted(more.keys() & UNSUPPORTED_OPTION_HINTS.keys()):
+            raise InvalidArgument(f"Executor.cluster has no {name}", UNSUPPORTED_OPTION_HINTS[name])
         if not isinstance(directory, str | os.PathLike):
             raise InvalidArgument(f"directory is {shown(directory)}", 'write Executor.cluster("study", time="2h")')
-        if (copies := copies_of_script()) > 1:
-            raise InvalidArgument(f"srun or mpirun has started {copies} copies of this script", START_ONCE)
+        if (copies := count_script_copies()) > 1:
+            raise InvalidArgument(f"srun or mpirun has started {copies} copies of this script", START_ONCE_HINT)
         return cls._private(directory, None, more.pop("max_tasks_per_child", None), settings, more)
 
     @classmethod
@@ -345,7 +351,7 @@ class Executor(futures.Executor):
         return executor
 
     def _use_broker(self, broker: LocalBroker, options: Mapping[str, Any], is_forced: bool) -> None:
-        from .specs import forced
+        from .specs import force_rerun
 
         self._broker = broker
         try:
@@ -353,7 +359,7 @@ class Executor(futures.Executor):
         except BaseException:
             broker.close()
             raise
-        self._specs.plain = forced(self._specs.plain, is_forced)
+        self._specs.plain = force_rerun(self._specs.plain, is_forced)
 
     @property
     def num_workers(self) -> int:
@@ -475,8 +481,8 @@ class Executor(futures.Executor):
         The other arguments are the same as for `map`.
         """
         from .futures.futures import Begun
-        from .map_results import as_they_come, in_order
-        from .specs import forced
+        from .map_results import yield_as_completed, yield_in_order
+        from .specs import force_rerun
 
         if index(chunksize) < 1:
             raise ValueError("chunksize must be 1 or more")
@@ -491,13 +497,13 @@ class Executor(futures.Executor):
             raise InvalidArgument(f"reuse is {shown(reuse)}", "give True or False")
         columns = iterable.iterables if isinstance(iterable, _Zip) else (iterable,)
         chunksize = 1 if chunksize == 1 or contains(columns, Handle) else chunksize
-        spec = forced(spec, not reuse)
+        spec = force_rerun(spec, not reuse)
         is_ready = _is_ready(iterable) or type(iterable) is _ReadyZip
         begin = partial(self._submitter.begin_map, spec, fn, iterable, is_ready, chunksize, buffersize)
 
         if not progress:
             calls = begin(begun := Begun())
-            return as_they_come(begun, deadline) if unordered else in_order(begun, calls, deadline)
+            return yield_as_completed(begun, deadline) if unordered else yield_in_order(begun, calls, deadline)
 
         from .map_progress import CountedCalls
 
@@ -509,8 +515,10 @@ class Executor(futures.Executor):
             counter.close()
             raise
         if buffersize is None:
-            counter.complete()
-        return counter.closing(as_they_come(counter, deadline) if unordered else in_order(counter, calls, deadline))
+            counter.mark_complete()
+        return counter.close_after(
+            yield_as_completed(counter, deadline) if unordered else yield_in_order(counter, calls, deadline)
+        )
 
     def cancel_all(self) -> None:
         """Cancel all unfinished calls. Running calls are killed after the pool's `--cancel-grace`, by default 5 s."""
@@ -596,7 +604,7 @@ def _list_options(call: str) -> list[str]:
         return names
     names = list_options(Executor.local) + [name for name in names if name not in ("endpoint", "queue")]
     if call == "Executor.cluster":
-        names = list_options(Executor.cluster) + [name for name in names if name not in NOT_OF_CLUSTER]
+        names = list_options(Executor.cluster) + [name for name in names if name not in UNSUPPORTED_OPTION_HINTS]
     return [*dict.fromkeys(names)]
 
 
@@ -646,7 +654,7 @@ def _patterns(files: Iterable[Any]) -> list[str]:
     """Validate the option `files`, and return its patterns as strings."""
     from ..capture.code.surroundings import matching_files
 
-    patterns = several(files, "files", 'paths or patterns, such as ["data/*.csv"]')
+    patterns = check_list(files, "files", 'paths or patterns, such as ["data/*.csv"]')
     if invalid := [pattern for pattern in patterns if not isinstance(pattern, str | os.PathLike)]:
         raise InvalidArgument(f"files has {shown(invalid[0])}", 'give paths or patterns, such as ["data/*.csv"]')
     patterns = [*map(os.fspath, patterns)]
@@ -657,12 +665,12 @@ def _patterns(files: Iterable[Any]) -> list[str]:
 def _wishes(
     bundle: bool | None, has_initializer: bool, env: Iterable[str], patterns: list[str], state: bool,
     broker: LocalBroker | None,
-) -> Wishes | None:  # fmt: skip
+) -> BundleSettings | None:  # fmt: skip
     """Validate the bundle options of an executor, and return what its bundle should contain."""
-    from ..capture.code.surroundings import named_variables
-    from ..client.code.program import Wishes
+    from ..capture.code.surroundings import read_variables
+    from ..client.code.program import BundleSettings
 
-    names = [*named_variables(several(env, "env", 'names of variables, such as ["DATA_SET"]'))]
+    names = [*read_variables(check_list(env, "env", 'names of variables, such as ["DATA_SET"]'))]
     if not isinstance(state, bool):
         raise InvalidArgument(f"state is {shown(state)}", "give True or False")
 
@@ -670,8 +678,8 @@ def _wishes(
     if bundle is False and is_isolated:
         raise InvalidArgument("initializer, env, files and state travel in the bundle", "leave out bundle=False")
     if broker is not None:
-        return Wishes(True, True, names, (), broker.environment, broker.secrets, True)
-    return None if bundle is False else Wishes(is_isolated, is_isolated, names, patterns, sends_state=state)
+        return BundleSettings(True, True, names, (), broker.environment, broker.secrets, True)
+    return None if bundle is False else BundleSettings(is_isolated, is_isolated, names, patterns, sends_state=state)
 
 
 def _is_ready(iterable: object) -> bool:

@@ -9,7 +9,7 @@ from concurrent.futures import Future
 from contextlib import ExitStack
 from typing import Any
 
-from ..client.display.waiting import FAILED, REUSED, shown_in_python
+from ..client.display.waiting import FAILED, REUSED, show_progress_in_python
 from ..protocol.job_status import JobStatus
 from .blocks import BlockFuture
 from .futures.futures import JobFuture, StoredResult
@@ -21,25 +21,25 @@ class CountedCalls(deque[JobFuture | StoredResult]):
     def __init__(self, name: str, total: int) -> None:
         super().__init__()
         self._stack, self._lock = ExitStack(), threading.RLock()
-        self._display = self._stack.enter_context(shown_in_python(name, total))
-        self._added = 0
+        self._display = self._stack.enter_context(show_progress_in_python(name, total))
+        self._added_count = 0
         self._is_complete = False
 
     def append(self, call: JobFuture | StoredResult) -> None:
         super().append(call)
         with self._lock:
-            self._added += call.count if isinstance(call, BlockFuture) else 1
-            self._display.total = max(self._display.total, self._added)
+            self._added_count += call.count if isinstance(call, BlockFuture) else 1
+            self._display.total = max(self._display.total, self._added_count)
         if isinstance(call, StoredResult):
             self._count(REUSED, 1)
         else:
-            Future.add_done_callback(call, self._finished)  # The call's own method would count as reading its result.
+            Future.add_done_callback(call, self._on_done)  # The call's own method would count as reading its result.
 
     def extend(self, calls: Iterable[JobFuture | StoredResult]) -> None:
         for call in calls:
             self.append(call)
 
-    def _finished(self, call: Any) -> None:
+    def _on_done(self, call: Any) -> None:
         count = call.count if isinstance(call, BlockFuture) else 1
         if call.cancelled() or Future.exception(call) is not None:
             self._count(JobStatus.CANCELLED if call.cancelled() else FAILED, count)
@@ -47,18 +47,18 @@ class CountedCalls(deque[JobFuture | StoredResult]):
             values, _, errors = call.result()
             self._count(FAILED, len(errors))
             self._count(JobStatus.DONE, len(values) - len(errors))
-            for single in call.rest:
-                Future.add_done_callback(single, self._finished)
+            for single in call.single_futures:
+                Future.add_done_callback(single, self._on_done)
         else:
             self._count(JobStatus.DONE, 1)
 
     def _count(self, status: str, count: int) -> None:
         with self._lock:
             self._display.ended[status] += count
-            if self._is_complete and self._display.ended.total() >= self._added:
+            if self._is_complete and self._display.ended.total() >= self._added_count:
                 self.close()
 
-    def complete(self) -> None:
+    def mark_complete(self) -> None:
         """Note that no more calls will be added."""
         self._is_complete = True
         self._count(JobStatus.DONE, 0)
@@ -67,7 +67,7 @@ class CountedCalls(deque[JobFuture | StoredResult]):
         with self._lock:
             self._stack.close()
 
-    def closing(self, results: Iterator[Any]) -> Iterator[Any]:
+    def close_after(self, results: Iterator[Any]) -> Iterator[Any]:
         try:
             yield from results
         finally:

@@ -15,31 +15,31 @@ from .blocks import BlockFuture
 from .futures.futures import Begun, JobFuture, StoredResult, as_call, call_of
 
 
-def in_order(begun: Begun, calls: Iterator[object], deadline: Deadline) -> Iterator[Any]:
+def yield_in_order(begun: Begun, calls: Iterator[object], deadline: Deadline) -> Iterator[Any]:
     """Yield the results in the order of `begun`. Taking an item of `calls` adds the next job to `begun`."""
     single_count = 0  # the number of single jobs at the start of `begun` that a block has left
 
     def take() -> Any:
         nonlocal single_count
-        result = begun[0].result(deadline.left_s)
+        result = begun[0].result(deadline.remaining_s)
         begun.popleft()
         if not (single_count := max(0, single_count - 1)):
             next(calls, None)
         return result
 
-    with withdrawn(begun):
+    with withdraw_on_error(begun):
         while begun:
             if type(begun[0]) is not BlockFuture:
                 yield take()  # Storing the result in a variable would keep it in memory until the next result is read.
                 continue
-            yield from begun[0].results(deadline.left_s)
+            yield from begun[0].results(deadline.remaining_s)
             begun.extendleft(reversed(singles := begun.popleft().rest))  # type: ignore[union-attr]
             if not (single_count := len(singles)):
                 next(calls, None)
             del singles
 
 
-def as_they_come(begun: Begun, deadline: Deadline) -> Iterator[Any]:
+def yield_as_completed(begun: Begun, deadline: Deadline) -> Iterator[Any]:
     """Yield the results in the order in which their jobs finish."""
     done: SimpleQueue[JobFuture | StoredResult] = SimpleQueue()
     unread: dict[JobFuture | StoredResult, None] = {}
@@ -56,24 +56,24 @@ def as_they_come(begun: Begun, deadline: Deadline) -> Iterator[Any]:
         del unread[calls[0]]
         return calls.pop().result()
 
-    with withdrawn(unread):
+    with withdraw_on_error(unread):
         while begun:
             watch(begun.popleft())
         while unread:
             try:
-                calls = [done.get(timeout=deadline.left_s)]
+                calls = [done.get(timeout=deadline.remaining_s)]
             except Empty:
                 raise TimeoutError(f"{len(unread)} futures unfinished") from None
             if type(calls[0]) is not BlockFuture:
                 yield take(calls)
                 continue
-            deque(map(watch, calls[0].rest), maxlen=0)
+            deque(map(watch, calls[0].single_futures), maxlen=0)
             del unread[calls[0]]
             yield from calls[0].results(None)
 
 
 @contextmanager
-def withdrawn(calls: Collection[JobFuture | StoredResult]) -> Iterator[None]:
+def withdraw_on_error(calls: Collection[JobFuture | StoredResult]) -> Iterator[None]:
     """Cancel the calls that have not started if the block raises an exception.
 
     On Ctrl-C, also cancel the running calls. The signal reaches a program's child processes, but not a pool's workers.
@@ -95,7 +95,7 @@ def _withdraw(begun: Collection[JobFuture | StoredResult], running: bool = False
     """
     for call in begun:  # Nobody will read these results, so an equal call need not be another sample.
         as_call(call).mark_read()
-    singles = [future for call in begun if isinstance(call, BlockFuture) for future in call.rest]
+    singles = [future for call in begun if isinstance(call, BlockFuture) for future in call.single_futures]
     if waiting := [
         call_of(future) for future in (*begun, *singles) if isinstance(future, JobFuture) and not future.done()
     ]:

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from ..capture.code.bundle import digest_of
-from ..client.code.kept import Kept
+from ..client.code.kept import CodeStore
 from ..client.connection.connection import Connection
 from ..client.large.files import STUDY_BYTES, Files, checksum_of, files_of, sample_of
 from ..protocol.large_values import INLINE_BYTES, LARGE_BYTES, Buffer
@@ -23,8 +23,8 @@ log = logging.getLogger("penstock")
 IDLE_BYTES: Final = 256 << 20  # Up to this many bytes of values that several calls have used are kept for later calls.
 SEEN_MAX: Final = 10_000
 CANDIDATES_MAX: Final = 2  # The most files with the same sample that a value is compared with.
-ROOM_S = 0.02
-WARN_S = 10.0
+DISK_POLL_S = 0.02
+WARN_AFTER_S = 10.0
 
 
 @dataclass(slots=True)
@@ -37,9 +37,9 @@ class _Stored:
 class SharedValues:
     """The large values that one executor has stored. Any thread may call `release`, and one at a time the rest."""
 
-    def __init__(self, connection: Connection, store: Kept, delay_s: float, may_wait: Callable[[], bool]) -> None:
+    def __init__(self, connection: Connection, store: CodeStore, delay_s: float, may_wait: Callable[[], bool]) -> None:
         self._connection = connection
-        self._kept = store
+        self._store = store
         self._delay_s = delay_s
         self._files = files_of(connection)
         self._may_wait = may_wait
@@ -87,8 +87,8 @@ class SharedValues:
                 return self._use_file(files, content_key, data, used_values, is_code)
 
             self._use(content_key, len(data), names is not None, used_values)
-            if is_code or not self._kept.has(content_key, self._delay_s):
-                self._connection.run(self._kept.add(content_key, data, self._delay_s, is_code))
+            if is_code or not self._store.has(content_key, self._delay_s):
+                self._connection.run(self._store.add(content_key, data, self._delay_s, is_code))
             return content_key
 
         def pack_part(part: Pickled) -> list[Any]:
@@ -102,7 +102,7 @@ class SharedValues:
         for name in names[::-1]:
             # Count this call first, so that the file cannot be deleted after the comparison.
             if self._use(name, None, True, used_values):
-                if self._kept.has(name, 0) and files.has_contents(name, data):
+                if self._store.has(name, 0) and files.has_contents(name, data):
                     return name
                 self.release([used_values.pop()])
 
@@ -113,7 +113,7 @@ class SharedValues:
 
         while True:
             self._use(name, len(data), is_repeated, used_values)
-            if self._connection.run(self._kept.add(name, data, 0, is_code)):
+            if self._connection.run(self._store.add(name, data, 0, is_code)):
                 names[:] = [*(other_name for other_name in names if other_name != name), name][-CANDIDATES_MAX:]
                 return name
             self.release([used_values.pop()])
@@ -121,8 +121,8 @@ class SharedValues:
 
     def _wait_for_room(self, files: Files, size: int) -> None:
         """Wait for earlier calls to finish while their arguments take more space than is left on the disk."""
-        warn_s = time.monotonic() + WARN_S
-        while (missing_bytes := size + self._used_bytes - files.room_bytes()) > 0:
+        warn_s = time.monotonic() + WARN_AFTER_S
+        while (missing_bytes := size + self._used_bytes - files.free_bytes()) > 0:
             self._drop_idle(0)
             if not self._may_wait():
                 return
@@ -130,7 +130,7 @@ class SharedValues:
                 log.warning("waiting for running calls, because %s lacks %d MiB", files.directory, missing_bytes >> 20)
                 warn_s = float("inf")
             self._connection.check()
-            time.sleep(ROOM_S)
+            time.sleep(DISK_POLL_S)
 
     def _use(self, name: str, size: int | None, is_repeated: bool, used_values: list[str]) -> bool:
         """Count one more user of a value, and add it to `used_values`. Without `size`, return False if not stored."""
@@ -176,4 +176,4 @@ class SharedValues:
 
     def _drop(self, name: str) -> None:
         del self._stored[name]
-        self._kept.release([name])
+        self._store.release([name])

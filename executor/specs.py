@@ -23,7 +23,7 @@ class StageSpec:
         self._options = options
         self._latest: tuple[JobSpec, JobSpec] | None = None  # a spec of the executor, and that spec with the options
 
-    def applied_to(self, base_spec: JobSpec, broker: LocalBroker | None) -> JobSpec:
+    def apply_to(self, base_spec: JobSpec, broker: LocalBroker | None) -> JobSpec:
         if (latest := self._latest) is not None and latest[0] is base_spec:
             return latest[1]
 
@@ -37,12 +37,12 @@ class StageSpec:
         if (age_ms := reuse_ms_of(reuse_option)) is not None:
             reuse = Reuse(age_ms, False, reuse and reuse.version)
         reuse = reuse and reuse._replace(version=version or reuse.version)
-        spec = forced(base_spec._replace(options=options, reuse=reuse), reuse_option is False)
+        spec = force_rerun(base_spec._replace(options=options, reuse=reuse), reuse_option is False)
 
         if version and base_spec.source is not None and broker is None:
             warn_once(f"the version of a stage does not apply to the task {base_spec}")
         if broker is not None:
-            spec = broker.with_all_ranks(broker.fitted(spec))
+            spec = broker.with_all_ranks(broker.fit_needs(spec))
         self._latest = base_spec, spec
         return spec
 
@@ -64,7 +64,7 @@ class Specs:
     def __init__(
         self, plain: JobSpec, options: Mapping[str, Any], broker: LocalBroker | None, is_forced: bool, is_isolated: bool
     ) -> None:
-        self.plain = plain if broker is None else broker.fitted(plain)
+        self.plain = plain if broker is None else broker.fit_needs(plain)
         self._options = options
         self._broker = broker
         self._is_forced = is_forced
@@ -75,7 +75,7 @@ class Specs:
         """Return the spec and the function for some calls. A stage wraps its function."""
         if type(function) is WithOptions:
             return with_context(
-                function.stage.applied_to(self._spec_of(function.function), self._broker)
+                function.stage.apply_to(self._spec_of(function.function), self._broker)
             ), function.function
         spec = self._spec_of(function)
         if spec is not self.plain and self._broker is not None:
@@ -99,7 +99,7 @@ class Specs:
         spec = spec_for(LOCAL if self._broker else EXECUTOR, task, None, self._options, age_ms)
         if spec.reuse and age_ms:
             spec = spec._replace(reuse=spec.reuse._replace(age_ms=min(age_ms, spec.reuse.age_ms)))
-        spec = forced(spec, is_forced)
+        spec = force_rerun(spec, is_forced)
 
         if self._broker is None:
             if version or self._is_isolated:
@@ -108,9 +108,9 @@ class Specs:
 
         spec, reuse = TaskAccess(spec).local_spec()._replace(queue=default_spec.queue, unpack=None), spec.reuse
         reuse = reuse and reuse._replace(version=" ".join(filter(None, (version, reuse.version))) or None)
-        self._latest = function, (spec := self._broker.fitted(spec._replace(reuse=reuse)))
+        self._latest = function, (spec := self._broker.fit_needs(spec._replace(reuse=reuse)))
         return spec
 
 
-def forced(spec: JobSpec, is_forced: bool) -> JobSpec:
+def force_rerun(spec: JobSpec, is_forced: bool) -> JobSpec:
     return spec._replace(reuse=spec.reuse._replace(is_forced=True)) if is_forced and spec.reuse else spec

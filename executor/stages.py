@@ -7,14 +7,24 @@ from concurrent import futures
 from typing import Any, TypeVar
 
 from ..client.connection.base_connection import BaseConnection
-from ..client.jobs.inputs import Handle, Inputs, check_broker, contains, is_same_broker, replaced, with_references
+from ..client.jobs.inputs import (
+    Handle,
+    Inputs,
+    check_broker,
+    contains,
+    is_same_broker,
+    replace_instances,
+    with_references,
+)
 from .futures.futures import JobFuture, call_of
 from .specs import StageSpec, WithOptions
 
 T = TypeVar("T")
 
 
-def linked(connection: BaseConnection, args: Any, kwargs: Any, is_pickled: bool) -> tuple[Any, Any, Inputs | None]:
+def link_arguments(
+    connection: BaseConnection, args: Any, kwargs: Any, is_pickled: bool
+) -> tuple[Any, Any, Inputs | None]:
     """Return the arguments of a call with references in place of its futures, and the call's parents.
 
     A future whose result this broker does not have is replaced by that result. Raises InvalidArgument.
@@ -36,9 +46,9 @@ def linked(connection: BaseConnection, args: Any, kwargs: Any, is_pickled: bool)
         )
         if is_foreign and not handle.done():
             check_broker(connection, [call.source()])
-        return call.unchanged_result(handle) if is_foreign else call.as_argument(handle)
+        return call.get_original_result(handle) if is_foreign else call.as_argument(handle)
 
-    value = replaced((args, kwargs), JobFuture, replace_once)
+    value = replace_instances((args, kwargs), JobFuture, replace_once)
     if not contains(value, Handle):
         return *value, None
 

@@ -13,7 +13,7 @@ from typing import Final
 from ..capture.code.own_files import LOCK, OWN
 from ..common.errors import AlreadyExists, InvalidArgument, NotFound, PenstockError
 from ..common.system import system
-from .cluster_settings import START_ONCE, copies_of_script
+from .cluster_settings import START_ONCE_HINT, count_script_copies
 
 OPENED: Final = "opened"  # The file that shows that a study is ready for new calls.
 DATA: Final = "data"  # the broker's data directory inside OWN
@@ -22,9 +22,9 @@ RUN: Final = "run"  # the directory whose only subdirectory has the keys and set
 READERS_KEY: Final = "readers.key"  # the file in that subdirectory with which `penstock look` connects
 ALLOCATIONS: Final = "allocations"  # a directory with a file for each batch job that may still have to be cancelled
 RECORDED: Final = "recorded"  # This file shows that the study has never had results of Penstock 0.4.0.
-EXIT_S: Final = 20.0  # how long the broker of a program that was killed may take to exit
+EXIT_TIMEOUT_S: Final = 20.0  # how long the broker of a program that was killed may take to exit
 READER_S: Final = 0.2  # how long `user_of` may hold the lock
-LOOK_S: Final = 0.05
+LOCK_POLL_S: Final = 0.05
 
 
 def study_in(directory: str | os.PathLike[str], must_exist: bool, mode: int = 0o777) -> Path:
@@ -69,7 +69,7 @@ def lock(study: Path) -> int:
     import fcntl  # Windows lacks this module.
 
     descriptor = os.open(study / LOCK, os.O_RDWR)
-    end_s = time.monotonic() + EXIT_S
+    end_s = time.monotonic() + EXIT_TIMEOUT_S
     try:
         while True:
             try:
@@ -78,13 +78,13 @@ def lock(study: Path) -> int:
             except BlockingIOError:
                 pid, _, host = (study / LOCK).read_text().partition(" ")
                 is_used = host and (host != socket.gethostname() or _is_running(pid))
-                if time.monotonic() > (end_s - EXIT_S + READER_S if is_used else end_s):
+                if time.monotonic() > (end_s - EXIT_TIMEOUT_S + READER_S if is_used else end_s):
                     hint = "wait until that program has shut down its executor, or use another directory"
                     raise AlreadyExists(
                         f"the study in {study.parent} is in use by process {pid} on {host}",
-                        START_ONCE if copies_of_script() > 1 else hint,
+                        START_ONCE_HINT if count_script_copies() > 1 else hint,
                     ) from None
-                time.sleep(LOOK_S)
+                time.sleep(LOCK_POLL_S)
         size = os.write(descriptor, f"{os.getpid()} {socket.gethostname()}".encode())
         os.ftruncate(descriptor, size)  # A file that is emptied first might not get its space back on a full disk.
     except BaseException:
@@ -107,4 +107,4 @@ def user_of(study: Path) -> tuple[str, str] | None:
 
 
 def _is_running(pid: str) -> bool:
-    return pid.isdecimal() and system.started(int(pid)) is not None
+    return pid.isdecimal() and system.read_start_ticks(int(pid)) is not None

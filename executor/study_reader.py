@@ -13,22 +13,22 @@ from tempfile import TemporaryDirectory
 import zmq
 
 from ..broker.offline.backup import back_up
-from ..client.connection.credentials import mechanism_of
+from ..client.connection.credentials import query_mechanism
 from ..client.factory import connect
 from ..client.login.keys import KEY_FILE
 from ..common.errors import AlreadyExists, PenstockError
 from ..common.sockets.curve import pair_of
 from ..common.warnings import warn
 from ..protocol.users.addresses import Token
-from ..testing.read_only_broker import Shown, shown
+from ..testing.read_only_broker import ServedBackup, shown
 from .client_access import connection_of
 from .study import DATA, READERS_KEY, RUN, user_of
 
-REACH_S = 5.0
+CONNECT_TIMEOUT_S = 5.0
 
 
 @contextmanager
-def shown_study(study: Path) -> Iterator[Shown]:
+def serve_study_read_only(study: Path) -> Iterator[ServedBackup]:
     """Yield a read-only endpoint for Penstock's directory of a study. Its `moment` is None if the program is running.
 
     Raises AlreadyExists or StartError if a program on another host has the study, and cannot be reached.
@@ -36,8 +36,8 @@ def shown_study(study: Path) -> Iterator[Shown]:
     with ExitStack() as stack:
         directory = Path(stack.enter_context(TemporaryDirectory(prefix="penstock-look-")))
         # The broker of a program that was just killed still answers, but is about to exit.
-        if endpoint := (user_of(study) and _on_this_host(study)) or _relayed(study, directory, stack):
-            yield Shown(endpoint, None)
+        if endpoint := (user_of(study) and _find_local_endpoint(study)) or _start_relay(study, directory, stack):
+            yield ServedBackup(endpoint, None)
             return
 
         if (user := user_of(study)) is not None and user[1] != socket.gethostname():
@@ -51,27 +51,27 @@ def shown_study(study: Path) -> Iterator[Shown]:
             yield stack.enter_context(shown(study / DATA))
             return
         back_up(study / DATA, directory / DATA)  # Reading the original would keep the next run from starting.
-        yield stack.enter_context(shown(directory / DATA, files_in=study / DATA))
+        yield stack.enter_context(shown(directory / DATA, values_directory=study / DATA))
 
 
-def _on_this_host(study: Path) -> str:
+def _find_local_endpoint(study: Path) -> str:
     """Return the endpoint for readers if the study's broker is running on this host, and otherwise ""."""
     with suppress(OSError):
         endpoints = (study / DATA / "endpoint").read_text().splitlines()
         return next(
-            (endpoint for endpoint in endpoints if endpoint.endswith("/readers") and mechanism_of(endpoint)), ""
+            (endpoint for endpoint in endpoints if endpoint.endswith("/readers") and query_mechanism(endpoint)), ""
         )
     return ""
 
 
-def _relayed(study: Path, directory: Path, stack: ExitStack) -> str:
+def _start_relay(study: Path, directory: Path, stack: ExitStack) -> str:
     """Return a local endpoint that leads to the broker of `Executor.cluster` on another host, or "" if none answers."""
     for path in study.glob(f"{RUN}/*/{READERS_KEY}"):
         with suppress(OSError, PenstockError):
             token = Token.parse(path.read_text())
-            if not any(map(mechanism_of, token.address.nodes)):
+            if not any(map(query_mechanism, token.address.nodes)):
                 continue
-            with connect(f"{KEY_FILE}{path}", retry_for=REACH_S, name="penstock look") as client:
+            with connect(f"{KEY_FILE}{path}", retry_for=CONNECT_TIMEOUT_S, name="penstock look") as client:
                 target = str(connection_of(client).session.endpoint)
 
             context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()

@@ -12,11 +12,11 @@ from msgpack import Packer
 from ..protocol.users.audit import Act
 from .commands import CODES, KINDS, WITH_LATE_FIELD, Command, Noop
 
-_CHECK = struct.Struct(">I")
-_FRONT = struct.Struct(">QQI")  # A log entry's fixed header: the term, stamp_ms, and the length of the msgpack part.
+_CHECKSUM = struct.Struct(">I")
+_HEADER = struct.Struct(">QQI")  # A log entry's fixed header: the term, stamp_ms, and the length of the msgpack part.
 # The fields of _HEADER preceded by the entry's index, which is checksummed but not stored.
-_CHECKED = struct.Struct(">QQQI")
-_HEAD = _CHECK.size + _FRONT.size
+_INDEXED_HEADER = struct.Struct(">QQQI")
+_HEADER_BYTES = _CHECKSUM.size + _HEADER.size
 
 
 class CorruptEntry(Exception):
@@ -74,30 +74,33 @@ def encode(entry: Entry) -> bytes:
         fields += (entry.act, entry.once) if entry.once else (entry.act,)
 
     packed_fields = Packer().pack(fields)
-    prefix = _CHECKED.pack(entry.index, entry.term, entry.stamp_ms, len(packed_fields)) + packed_fields
+    prefix = _INDEXED_HEADER.pack(entry.index, entry.term, entry.stamp_ms, len(packed_fields)) + packed_fields
     checksum = zlib.crc32(entry.payload, zlib.crc32(prefix))
-    return b"".join((_CHECK.pack(checksum), prefix[8:], entry.payload))
+    return b"".join((_CHECKSUM.pack(checksum), prefix[8:], entry.payload))
 
 
 def verify(index: int, raw: bytes) -> None:
     """Check an encoded entry against its checksum, and raise CorruptEntry if it is damaged."""
     if not raw:
         raise CorruptEntry(index, "its record in the journal is damaged, or all its bytes are gone")
-    if len(raw) < _HEAD:
+    if len(raw) < _HEADER_BYTES:
         raise CorruptEntry(index, f"it has {len(raw)} bytes, less than its fixed header")
-    if zlib.crc32(memoryview(raw)[_CHECK.size :], zlib.crc32(index.to_bytes(8, "big"))) != _CHECK.unpack_from(raw)[0]:
+    if (
+        zlib.crc32(memoryview(raw)[_CHECKSUM.size :], zlib.crc32(index.to_bytes(8, "big")))
+        != _CHECKSUM.unpack_from(raw)[0]
+    ):
         raise CorruptEntry(index, "the checksum does not match")
 
 
 def payload_of(index: int, raw: bytes) -> bytes:
     """Return only the payload of an encoded entry. Raises CorruptEntry if the entry is damaged."""
     verify(index, raw)
-    return raw[_HEAD + _FRONT.unpack_from(raw, _CHECK.size)[2] :]
+    return raw[_HEADER_BYTES + _HEADER.unpack_from(raw, _CHECKSUM.size)[2] :]
 
 
 def payload_start(raw: bytes) -> int:
     """Return where the payload of an encoded entry starts, without verifying the entry."""
-    return _HEAD + int.from_bytes(raw[_HEAD - 4 : _HEAD], "big")
+    return _HEADER_BYTES + int.from_bytes(raw[_HEADER_BYTES - 4 : _HEADER_BYTES], "big")
 
 
 def encode_thinned(index: int, raw: bytes, payload: bytes, applied: int) -> bytes:
@@ -105,11 +108,11 @@ def encode_thinned(index: int, raw: bytes, payload: bytes, applied: int) -> byte
 
     The entry is never applied again. So its command becomes `Noop`, and its sequence number holds `applied`.
     """
-    term, stamp_ms, _ = _FRONT.unpack_from(raw, _CHECK.size)
+    term, stamp_ms, _ = _HEADER.unpack_from(raw, _CHECKSUM.size)
     return encode(Entry(index, term, stamp_ms, 0, applied, Noop(), payload))
 
 
-def thinned_at(entry: Entry) -> int:
+def get_thinning_index(entry: Entry) -> int:
     """Return the log index of the checkpoint for which an entry was thinned, or 0 if the entry is whole."""
     return entry.sequence if type(entry.command) is Noop and not entry.session else 0
 
@@ -117,11 +120,11 @@ def thinned_at(entry: Entry) -> int:
 def decode(index: int, raw: bytes) -> Entry:
     """Decode an entry from its disk format. Raises CorruptEntry if the entry is damaged."""
     verify(index, raw)
-    term, stamp_ms, length = _FRONT.unpack_from(raw, _CHECK.size)
-    end = _HEAD + length
+    term, stamp_ms, length = _HEADER.unpack_from(raw, _CHECKSUM.size)
+    end = _HEADER_BYTES + length
 
     # The trailing fields are optional: disk format 5 has no request checksum, and most entries lack the others too.
-    session, sequence, code, fields, *optional_fields = msgpack.unpackb(raw[_HEAD:end], use_list=False)
+    session, sequence, code, fields, *optional_fields = msgpack.unpackb(raw[_HEADER_BYTES:end], use_list=False)
     try:
         command = KINDS[code](*fields)
     except (KeyError, TypeError):

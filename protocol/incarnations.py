@@ -26,7 +26,7 @@ def read_creation_ms(incarnation: str) -> int:
     return int(match[1], 16) if match else 0
 
 
-def deleted(name: str, is_replaced: bool = False, kind: str = "queue") -> NotFound:
+def make_deleted_error(name: str, is_replaced: bool = False, kind: str = "queue") -> NotFound:
     """Return the error for a reference to a queue or topic that has been deleted."""
     if not is_replaced:
         return NotFound(f"the {kind} {name} was deleted", "its messages and results are gone")

@@ -21,10 +21,10 @@ from ..common.units import (
     RATE_PERIOD_MAX_MS,
     duration_ms,
     duration_text,
+    make_invalid_value_error,
     moment_ms,
-    plain,
+    normalize_text,
     rate_of,
-    refusal,
     size_bytes,
 )
 from .limits import INTEGER_MAX, OFFSET_MAX, RANGES_MAX, ROW_KEY_BYTES
@@ -115,8 +115,10 @@ class Memory(Bytes):
 
     def pack(self, user_value: Any, name: str) -> Any:
         size = super().pack(user_value, name)
-        if isinstance(user_value, str) and 0 < size < 2**20 and plain(user_value).isdecimal():
-            raise refusal(user_value, name, "size", "a plain number is in bytes", f"for MiB, write {size}M")
+        if isinstance(user_value, str) and 0 < size < 2**20 and normalize_text(user_value).isdecimal():
+            raise make_invalid_value_error(
+                user_value, name, "size", "a plain number is in bytes", f"for MiB, write {size}M"
+            )
         return size
 
 

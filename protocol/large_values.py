@@ -29,14 +29,14 @@ PART_BYTES: Final = 1 << 20  # The largest part of a value in one request, reply
 INLINE_BYTES: Final = 4 << 20
 FILES: Final = "@file"  # The owner in the ids of the values that a private executor keeps in files.
 DIRECTORY: Final = "values"  # The directory with those files, inside the data directory of the private broker.
-DRAFT: Final = ".new"  # The suffix of a file that is being written.
+DRAFT_SUFFIX: Final = ".new"  # The suffix of a file that is being written.
 STUB: Final = 86  # The msgpack extension code of a stub ("V" in ASCII).
 NEEDLE: Final = VALUES.encode()  # Every payload that names a value contains these bytes.
 MARK: Final = bytes([STUB]) + NEEDLE + b"\0"
-MARK_AT: Final = 5  # The position of MARK in a stub, after the extension's type byte and length.
+MARK_OFFSET: Final = 5  # The position of MARK in a stub, after the extension's type byte and length.
 MISSING: Final = "the broker lacks the large value"  # The start of the error's message. Clients match this text.
 # The operations whose replies may have stubs if the request has the argument `inline_max`.
-WITH_STUBS: Final = frozenset({"job_result", "call", "outcomes", "job_saved"})
+OPS_WITH_STUBS: Final = frozenset({"job_result", "call", "outcomes", "job_saved"})
 ID: Final = re.compile(r"[^/ ]{1,230}/[0-9a-f]{32}")
 
 
@@ -64,16 +64,16 @@ class InPieces(NamedTuple):
 
         Above 4 GiB, the header is not valid msgpack, but such a result is only ever read through its value.
         """
-        return cls(buffers, cls.of_size(sum(map(len, buffers)) + len(tail)), tail)
+        return cls(buffers, cls.pack_header(sum(map(len, buffers)) + len(tail)), tail)
 
     @staticmethod
-    def of_size(size: int) -> bytes:
+    def pack_header(size: int) -> bytes:
         """Return the five bytes that precede this many bytes in their packed form."""
         return b"\xc6" + min(size, 2**32 - 1).to_bytes(4, "big")
 
 
 def is_stub(data: bytes) -> bool:
-    return data.startswith(MARK, MARK_AT)
+    return data.startswith(MARK, MARK_OFFSET)
 
 
 def pack_stub(pieces: Iterable[Piece]) -> bytes:
@@ -86,7 +86,7 @@ def pieces_of(stub: bytes) -> list[Piece]:
     """Return the pieces of a stub. Raises InvalidArgument if it is malformed."""
     try:
         pieces = [
-            piece if type(piece) is bytes else Ref(*piece) for piece in msgpack.unpackb(stub[MARK_AT + len(MARK) :])
+            piece if type(piece) is bytes else Ref(*piece) for piece in msgpack.unpackb(stub[MARK_OFFSET + len(MARK) :])
         ]
         refs = refs_in(pieces)
         if refs and all(ID.fullmatch(id) and type(size) is int and size > 0 for id, size in refs):
@@ -108,7 +108,7 @@ def size_of(pieces: Sequence[Piece]) -> int:
 def inline_size(data: bytes) -> int:
     """Return the size of a body or, if it is a stub, the size of its inline form."""
     try:
-        return size_of(pieces_of(data)) if data.startswith(MARK, MARK_AT) else len(data)
+        return size_of(pieces_of(data)) if data.startswith(MARK, MARK_OFFSET) else len(data)
     except InvalidArgument:  # An earlier release has stored these bytes.
         return len(data)
 
@@ -127,7 +127,7 @@ def ids_in(data: bytes) -> list[str]:
         return []
 
 
-def listed_in(headers: Mapping[str, Any] | None) -> list[str]:
+def read_header_ids(headers: Mapping[str, Any] | None) -> list[str]:
     """Return the ids in a job's header VALUES."""
     header = headers.get(VALUES) if headers else None
     return header.split() if type(header) is str else []
@@ -138,11 +138,11 @@ def name_of(id: str) -> str:
     return id[-32:]
 
 
-def missing(id: str) -> NotFound:
+def make_missing_error(id: str) -> NotFound:
     return NotFound(f"{MISSING} {id}", "it was deleted, or lost in a restore or a repair: submit the job again")
 
 
-def too_large(subject: str, size: int, limit: int) -> TooLarge:
+def make_too_large_error(subject: str, size: int, limit: int) -> TooLarge:
     return TooLarge(
         f"{subject} has {size} bytes, but the broker's limit is {limit} ({size_text(limit)})",
         "write the data to a file and send its path, or raise [storage] max_value, which follows a lowered max_message",

@@ -51,7 +51,7 @@ class Property(NamedTuple):
     repeats: bool = False
 
     @property
-    def of_one(self) -> Kind:
+    def item_kind(self) -> Kind:
         """Return the validator for this property's value on a single message, rather than on a batch."""
         return self.kind.item if isinstance(self.kind, Each) else self.kind
 
@@ -86,7 +86,7 @@ PROPERTIES = {
     },
 }
 # The properties that a task can declare for its jobs, keyed by their wire names.
-OF_TASKS = {
+TASK_PROPERTIES = {
     declaration.name: declaration.kind
     for name, declaration in PROPERTIES.items()
     if declaration.repeats and name not in ("ttl", "tenant")

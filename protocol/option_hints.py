@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final, NamedTuple
 
-SIMILAR: Final = 0.8  # The minimum similarity, from 0 to 1, for taking an unknown option for a typo.
+MIN_SIMILARITY: Final = 0.8  # The minimum similarity, from 0 to 1, for taking an unknown option for a typo.
 
 
 class Translation(NamedTuple):
@@ -313,7 +313,7 @@ COMMANDS: Final = {
     "job": {"export": f"use {JOB_TABLE}"},
 }
 # For each subcommand, words that might mean it. Typing such a word prints a suggestion and runs nothing.
-MAYBE: Final = {
+SUBCOMMAND_GUESSES: Final = {
     "list": ("status", "info", "show"),
     "cancel": ("stop", "end", "terminate", "rm", "remove", "delete", "del", "revoke"),
     "forget": ("rm", "remove", "delete", "del", "purge", "clear"),
@@ -327,7 +327,7 @@ MAYBE: Final = {
 }
 # For each command line, the ambiguous top-level words for which it is suggested. Its placeholders, such as NAME, are
 # shown if the user gave no arguments.
-LONG: Final = {
+COMMAND_LINE_GUESSES: Final = {
     "up --tasks MODULE": ("start",),
     "serve": ("start", "server", "daemon", "broker"),
     "pool start --tasks MODULE": ("start", "worker", "work"),
@@ -383,7 +383,7 @@ def explain_option(name: str, call: str, accepted: Collection[str]) -> str:
     from difflib import get_close_matches  # Imported late, because most importers need only the tables.
 
     advice = translate_option(name, call, accepted)
-    if not advice and (close_matches := get_close_matches(name, accepted, 1, SIMILAR)):
+    if not advice and (close_matches := get_close_matches(name, accepted, 1, MIN_SIMILARITY)):
         advice = f"you may mean {close_matches[0]}"
     listing = f"the options are {', '.join(accepted)}" if accepted else "there are no options"
     return f"{advice}; {listing}" if advice else listing

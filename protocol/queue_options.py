@@ -5,7 +5,7 @@ To add an option:
 1. Add a field to `Options`, with its stored type and default, the object types that have it, its validator and its help
    text. The name of a duration ends in `_ms`; users see the name without that suffix.
 2. Add it to `client/types/queues.py` for type checkers, both as an argument and as an attribute of the info class.
-3. Use it where it takes effect, as `queue.options.NAME`.
+3. Use it where it takes effect, as `queue.options.PARAMETER_NAME`.
 
 Everything else is derived: validation, packing, command-line flags, the tests' invalid requests, and the table in
 docs/reference/protocol.md (a test prints the new table).
@@ -27,7 +27,7 @@ from .refusal_texts import describe_unknown
 QUEUE = "queue"
 TOPIC = "topic"
 TABLE = "table"
-OWN_NAMES = "penstock."  # The names of the broker's own tables start with this string.
+INTERNAL_PREFIX = "penstock."  # The names of the broker's own tables start with this string.
 # Who takes turns in a fair queue.
 BY_USER = "user"
 BY_TENANT = "tenant"
@@ -114,7 +114,7 @@ class Options(NamedTuple):
     ttl_ms: Annotated[int | None, _table(Milliseconds(1, DELAY_MAX_MS), "Time after which rows expire.")] = None
 
 
-def _rows() -> dict[str, Option]:
+def _collect_options() -> dict[str, Option]:
     options = {}
     for name, hint in get_type_hints(Options, include_extras=True).items():
         type_, option = get_args(hint)
@@ -123,12 +123,12 @@ def _rows() -> dict[str, Option]:
     return options
 
 
-OPTIONS = _rows()
+OPTIONS = _collect_options()
 BY_USER_NAME = {option.user_name: option for option in OPTIONS.values()}
 RETRY_OPTIONS = tuple(name for name, option in OPTIONS.items() if option.on_messages)
 # The options that releases before 0.4.0 do not know.
 NEW_OPTIONS = ("max_kept_arguments", "fair_by", "max_leased_per_tenant")
-_WHY_NOT = {
+_WRONG_KIND_HINTS = {
     QUEUE: "a queue keeps a message until it is done",
     TOPIC: "a topic is limited by its retention, and each group reads at its own pace",
     TABLE: "a table has rows, and no messages",
@@ -139,12 +139,12 @@ def pack_options(options: Mapping[str, Any]) -> dict[str, Any]:
     """Convert options from the user's form to their wire format. Raises InvalidArgument for an invalid option."""
     packed: dict[str, Any] = {}
     for name, user_value in options.items():
-        option = option_named(name)
+        option = get_option(name)
         packed[option.name] = option.kind.pack(user_value, name)
     return packed
 
 
-def option_named(name: object) -> Option:
+def get_option(name: object) -> Option:
     """Return the option that users know by this name. Raises InvalidArgument."""
     if not isinstance(name, str) or name not in BY_USER_NAME:
         from .option_hints import explain_option  # Only errors need this table.
@@ -153,7 +153,7 @@ def option_named(name: object) -> Option:
     return BY_USER_NAME[name]
 
 
-def changeable(kind: str) -> dict[str, Option]:
+def get_changeable_options(kind: str) -> dict[str, Option]:
     """Return the options of a queue, topic or table that `configure` can change, by their wire names."""
     return {name: option for name, option in OPTIONS.items() if kind in option.of and not option.fixed}
 
@@ -189,7 +189,7 @@ def check_options(options: Mapping[str, Any], kind: str | None = None) -> dict[s
         if option is None:
             raise InvalidArgument(describe_unknown("option", name), f"options are {', '.join(OPTIONS)}")
         if kind is not None and kind not in option.of and value is not None:
-            raise InvalidArgument(f"option {name} is for {option.of[0]}s", _WHY_NOT[kind])
+            raise InvalidArgument(f"option {name} is for {option.of[0]}s", _WRONG_KIND_HINTS[kind])
         if not option.kind.fits(value):
             raise option.kind.wrong(value, f"option {name}")
     return {**options}
@@ -211,7 +211,7 @@ def check_result_queue(name: str, options: Options) -> None:
         raise InvalidArgument(f"result_queue is {name}, the queue itself", "name another queue, or remove the option")
 
 
-def check_free(name: str, argument: str) -> None:
+def check_not_reserved(name: str, argument: str) -> None:
     """Raise InvalidArgument if a name is reserved for the broker's own tables."""
-    if name.startswith(OWN_NAMES):
-        raise InvalidArgument(f"{argument} is {name}", f"names that begin with {OWN_NAMES} belong to the broker")
+    if name.startswith(INTERNAL_PREFIX):
+        raise InvalidArgument(f"{argument} is {name}", f"names that begin with {INTERNAL_PREFIX} belong to the broker")

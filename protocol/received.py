@@ -14,11 +14,11 @@ from typing import Any, Final
 import msgpack
 
 from ..common.errors import ProtocolError
-from .limits import LIST_MAX, NAMES_MAX, PLACES_MAX
+from .limits import FRAME_ITEMS_MAX, LIST_MAX, NAMES_MAX
 
 SMALL_BYTES: Final = 1024  # Data up to this size takes less than a millisecond to decode, whatever it contains.
 LEVELS_MAX: Final = 1024  # The size of msgpack's internal stack, which limits the nesting depth.
-CONTAINER_PLACES = 8  # An empty list or dictionary takes about as much memory as this many items.
+CONTAINER_ITEMS = 8  # An empty list or dictionary takes about as much memory as this many items.
 
 
 def unpack(
@@ -34,7 +34,7 @@ def unpack(
         if max_depth is None or not data[SMALL_BYTES : SMALL_BYTES + 1]:
             return msgpack.unpackb(data, use_list=use_list)
         check_levels(data, subject, max_depth)
-        count_items = _counter(subject)
+        count_items = _make_item_counter(subject)
         return msgpack.unpackb(
             data, use_list=use_list, max_array_len=max_list_length, max_map_len=NAMES_MAX,
             list_hook=count_items, object_hook=count_items,
@@ -62,15 +62,17 @@ def check_levels(data: bytes, subject: str, max_depth: int) -> None:
         raise ProtocolError(f"{subject} has lists and maps more than {max_depth} levels deep") from error
 
 
-def _counter(subject: str) -> Callable[[Any], Any]:
+def _make_item_counter(subject: str) -> Callable[[Any], Any]:
     """Return a msgpack hook that counts the items of all containers, and raises ProtocolError if there are too many."""
-    remaining_items = PLACES_MAX
+    remaining_items = FRAME_ITEMS_MAX
 
     def count_items(container: Any) -> Any:
         nonlocal remaining_items
-        remaining_items -= CONTAINER_PLACES + len(container)
+        remaining_items -= CONTAINER_ITEMS + len(container)
         if remaining_items < 0:
-            raise ProtocolError(f"{subject} has lists and maps with more than {PLACES_MAX} places", "send less at once")
+            raise ProtocolError(
+                f"{subject} has lists and maps with more than {FRAME_ITEMS_MAX} places", "send less at once"
+            )
         return container
 
     return count_items

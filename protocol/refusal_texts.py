@@ -15,7 +15,9 @@ MESSAGES: Final = "messages"
 BYTES: Final = "bytes"
 QUEUE_OR_TOPIC: Final = "queue or topic"
 CANCELLED: Final = "it was cancelled"  # The reason of a job that a client has cancelled.
-GAP: Final = "number counted requests one by one; after a new connection resend unanswered ones in order"  # A hint.
+SEQUENCE_GAP_HINT: Final = (
+    "number counted requests one by one; after a new connection resend unanswered ones in order"  # A hint.
+)
 _TOO_OFTEN: Final = " too often"
 FAILED_TOO_OFTEN: Final = f"it failed{_TOO_OFTEN}"  # The reason of a message whose consumers have reported failures.
 # A pool ends an error with this remark. The broker stores it with the failure, and so tells any pool about it later.
@@ -28,13 +30,13 @@ SHARED_CALL: Final = (
 class Fullness(NamedTuple):
     """Why a queue has refused a batch: it holds `used` of at most `limit` messages or bytes, and needs more room."""
 
-    held: int
-    most: int
+    used: int
+    limit: int
     unit: str
     needed: int
 
     def describe(self, queue: str) -> str:
-        return f"queue {queue} holds {self.held} of at most {self.most} {self.unit}: no room for {self.needed}"
+        return f"queue {queue} holds {self.used} of at most {self.limit} {self.unit}: no room for {self.needed}"
 
 
 def parse_fullness(message: str) -> Fullness | None:
@@ -88,7 +90,7 @@ def is_loss(reason: str) -> bool:
     return reason.endswith(_TOO_OFTEN) and reason != FAILED_TOO_OFTEN
 
 
-def cause_of(queue: str, offset: int, status: str) -> str:
+def describe_cause(queue: str, offset: int, status: str) -> str:
     """Describe a parent that has not succeeded, for `ParentEnd.cause`. Return "" if `queue` is empty."""
     verb = {JobStatus.DEAD: "is", JobStatus.EXPIRED: "has"}.get(JobStatus(status), "was")
     return queue and f"{queue}/{offset} {verb} {status}"

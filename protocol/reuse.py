@@ -19,7 +19,7 @@ TESTING_WORKER: Final = "penstock-testing"  # The worker of `penstock.testing` c
 SAVED_VALUES: Final = "saved_values"
 CONTINUE = "continue"
 DISCARD = "discard"
-FOUND_MAX: Final = 2_000  # The most fingerprints that one request looks up.
+LOOKUPS_MAX: Final = 2_000  # The most fingerprints that one request looks up.
 
 
 class Stored(StrEnum):

@@ -54,7 +54,7 @@ class Run(NamedTuple):
         return self.took_us if self.busy_us is None else self.busy_us
 
     @property
-    def each_us(self) -> float:
+    def per_job_us(self) -> float:
         """The duration of one job."""
         return self.took_us / self.count if self.sharing == IN_TURN else self.took_us
 
@@ -71,7 +71,7 @@ class Run(NamedTuple):
         return self._replace(first=first, count=count, began_us=self.began_us + start_us, took_us=stop_us - start_us)
 
 
-def within(runs: Sequence[RunFields], first: int, end: int) -> tuple[RunFields, ...]:
+def slice_runs(runs: Sequence[RunFields], first: int, end: int) -> tuple[RunFields, ...]:
     """Return the records of the jobs [first, end). `runs` must be sorted, and must not overlap."""
     records: list[RunFields] = []
     for index in range(max(0, bisect_right(runs, first, key=_FIRST) - 1), len(runs)):

@@ -60,7 +60,7 @@ class ClientSocket:
         """Send replies, and return the routing ids of the clients that have disconnected."""
         lost: list[bytes] = []
         for route, frames in replies:
-            self.waiting.answered(route, frames)
+            self.waiting.on_reply(route, frames)
             try:
                 self.socket.send_multipart([route, *frames])
             except zmq.ZMQError as error:
@@ -110,7 +110,7 @@ class WaitingRequests:
         wait = self._waits[route, request.sequence] = _Wait(request, monotonic() + wait_ms / 1000)
         return wait.with_wait
 
-    def answered(self, route: bytes, frames: Frames) -> None:
+    def on_reply(self, route: bytes, frames: Frames) -> None:
         """Forget the request that this reply answers."""
         reply = wire.parse_reply(frames)
         self._waits.pop((route, reply.sequence), None)
@@ -127,7 +127,7 @@ class WaitingRequests:
         for key in [key for key in self._waits if key[0] == route]:
             del self._waits[key]
 
-    def next_s(self) -> float | None:
+    def next_deadline_s(self) -> float | None:
         """Return the monotonic time at which the next long-polling request times out, or None."""
         return min((wait.deadline_s for wait in self._waits.values()), default=None)
 

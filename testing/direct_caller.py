@@ -30,7 +30,7 @@ class DirectReporter:
 
     def __init__(self, client: Client, messages: Sequence[Message]) -> None:
         # The indexes in `messages` of the jobs whose task has seen that they were cancelled.
-        self.cancelled_places: set[int] = set()
+        self.cancelled_indexes: set[int] = set()
         self._client = client
         self._messages = messages
 
@@ -42,10 +42,10 @@ class DirectReporter:
         with suppress(LeaseLost):
             self._messages[index].log(*lines).wait(CONFIRM_S)
 
-    def cancelled(self, index: int) -> bool:
+    def is_cancelled(self, index: int) -> bool:
         if self._client.job(self._messages[index].id).status() == "cancelled":
-            self.cancelled_places.add(index)
-        return index in self.cancelled_places
+            self.cancelled_indexes.add(index)
+        return index in self.cancelled_indexes
 
 
 class DirectCaller(TaskCaller):
@@ -84,7 +84,7 @@ class DirectCaller(TaskCaller):
                 continue
 
             if end - first == 1 and any(fault.is_culprit for fault in unpack_results(self._results[-1].payload)[1]):
-                culprits.append(next(jobs.metadata.cut(first, end).each()))
+                culprits.append(next(jobs.metadata.cut(first, end).iter_jobs()))
                 step = min(step_max, max(1, first - after_culprit))
                 after_culprit = end
             else:
@@ -108,7 +108,7 @@ class DirectCaller(TaskCaller):
     def hand_back(self, call: Frame, fault: Fault) -> None:
         self._has_raised = fault.is_of_task
         if not fault.is_of_task:  # All jobs of the call share this outcome, so there is no culprit.
-            faults = [fault._replace(place=call.first + offset) for offset in range(call.size)]
+            faults = [fault._replace(job_index=call.first + offset) for offset in range(call.size)]
             self._results.append(call._replace(kind=Kind.RESULTS, payload=pack_outcomes(faults)))
 
     def reporter(self, batch: int) -> DirectReporter | None:

@@ -18,7 +18,9 @@ def hooks_for(namespaces: Iterable[dict[str, Any]]) -> Callable[[Hook], bool]:
 
     @cache
     def find_reachable() -> set[str]:
-        return {*modules.reachable({}, [str(task_namespace.get("__name__")) for task_namespace in task_namespaces])}
+        return {
+            *modules.collect_reachable({}, [str(task_namespace.get("__name__")) for task_namespace in task_namespaces])
+        }
 
     def applies(hook: Hook) -> bool:
         namespace = namespace_of(hook.function)
@@ -29,7 +31,7 @@ def hooks_for(namespaces: Iterable[dict[str, Any]]) -> Callable[[Hook], bool]:
         if getattr(sys.modules.get(name), "__dict__", None) is not namespace:
             return False
         # A hook applies if the task modules import its module, or if it comes from an installed library.
-        return name in find_reachable() or name not in modules.loaded_modules()
+        return name in find_reachable() or name not in modules.find_user_modules()
 
     return applies
 

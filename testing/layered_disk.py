@@ -13,7 +13,7 @@ from operator import itemgetter
 
 from ..broker.node.checkpoint import Checkpoint, Consensus, pack_consensus, unpack_consensus
 from ..broker.offline.stored_data import StoredData
-from ..broker.storage.rows import OWN_ROWS, saved_state
+from ..broker.storage.rows import LOCAL_ROWS, build_saved_state
 from ..peers.commands import SetMembers
 from ..peers.entry import Entry
 from ..peers.raft.messages import Members
@@ -21,7 +21,7 @@ from .memory_disk import MemoryDisk
 
 NODE = 1
 ALONE = SetMembers((NODE,), (), (), ())
-ALL = 1 << 62
+NO_LIMIT = 1 << 62
 
 
 class LayeredDisk(MemoryDisk):
@@ -31,9 +31,9 @@ class LayeredDisk(MemoryDisk):
         super().__init__()
         self._below = below
         self._deleted: dict[str, set[bytes]] = {table: set() for table in self.tables}
-        self.hard = saved_state(below.state).hard
+        self.hard = build_saved_state(below.state).hard
         self.floor = below.floor
-        state = {key: row for key, row in below.state.items() if key not in OWN_ROWS}
+        state = {key: row for key, row in below.state.items() if key not in LOCAL_ROWS}
         if (raw := state.get(b"consensus")) is not None:
             state[b"consensus"] = pack_consensus(Consensus(*unpack_consensus(raw)[:2], history=[(0, Members((NODE,)))]))
         self.tables["state"] = state
@@ -50,21 +50,21 @@ class LayeredDisk(MemoryDisk):
     def rows(
         self, table: str, start: bytes, end: bytes, limit: int, is_reverse: bool = False
     ) -> list[tuple[bytes, bytes]]:
-        above = super().rows(table, start, end, ALL, is_reverse)
+        above = super().rows(table, start, end, NO_LIMIT, is_reverse)
         hidden = self._deleted[table] | {key for key, _ in above}
         below = (item for item in self._below.rows(table, start, end, is_reverse) if item[0] not in hidden)
         return [*islice(merge(above, below, key=itemgetter(0), reverse=is_reverse), limit)]
 
     def replay(self, after: int | None = None) -> Iterator[Entry]:
         """Yield the stored log entries. This is valid only at startup, before anything has been written."""
-        yield from map(_alone, self._below.replay(self.floor if after is None else after))
+        yield from map(_drop_other_members, self._below.replay(self.floor if after is None else after))
 
     def raw_entry(self, index: int) -> bytes | None:
         return self.log.get(index) or self._below.raw_entry(index)
 
     def _entry(self, index: int) -> Entry:
-        return _alone(super()._entry(index))
+        return _drop_other_members(super()._entry(index))
 
 
-def _alone(entry: Entry) -> Entry:
+def _drop_other_members(entry: Entry) -> Entry:
     return entry._replace(command=ALONE) if type(entry.command) is SetMembers else entry

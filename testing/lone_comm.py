@@ -127,14 +127,14 @@ class LoneComm:
 
 
 def _copy(send: Any, receive: Any) -> None:
-    source = _array(send)
-    target = _array(receive)
+    source = _get_array(send)
+    target = _get_array(receive)
     # If a buffer is not an array, such as `MPI.IN_PLACE`, there is nothing to copy.
     if source is not None and target is not None:
         flat = target.reshape(-1)
         flat[: source.size] = source.reshape(-1)
 
 
-def _array(buffer: Any) -> np.ndarray[Any, Any] | None:
+def _get_array(buffer: Any) -> np.ndarray[Any, Any] | None:
     array = buffer[0] if isinstance(buffer, list | tuple) else buffer
     return array if isinstance(array, np.ndarray) else None

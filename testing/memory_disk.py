@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from ..broker.node.checkpoint import Checkpoint, Writes
-from ..broker.storage.rows import CorruptRow, SavedState, saved_state
+from ..broker.storage.rows import CorruptRow, SavedState, build_saved_state
 from ..peers.entry import CorruptEntry, Entry, HardState, decode, encode
 
 KEY_MAX = 511  # LMDB's limit for the size of a key, in bytes
@@ -82,8 +82,8 @@ class MemoryDisk:
 
     # -- reading at the start -----------------------------------------------------------------------------------------
 
-    def saved_state(self) -> SavedState:
-        return saved_state(self.tables["state"])._replace(hard=self.hard, disk=1, disks=self.disks)
+    def read_saved_state(self) -> SavedState:
+        return build_saved_state(self.tables["state"])._replace(hard=self.hard, disk=1, disks=self.disks)
 
     def replay(self, after: int | None = None) -> Iterator[Entry]:
         expected = (self.floor if after is None else after) + 1

@@ -149,7 +149,7 @@ class NodeThread:
             (
                 deadline_s
                 for client_socket in self._sockets.values()
-                if (deadline_s := client_socket.waiting.next_s()) is not None
+                if (deadline_s := client_socket.waiting.next_deadline_s()) is not None
             ),
             default=None,
         )

@@ -76,7 +76,7 @@ class Nodes:
     def start(self, number: int) -> None:
         """Start a node from its disk, as a broker does."""
         disk = self._disks[number]
-        recovered = recover(disk, self._members, self._limits.cache_bytes, folder=None)
+        recovered = recover(disk, self._members, self._limits.cache_bytes, directory=None)
         raft = recovered.raft(number, Timing(NEVER_MS, NEVER_MS), self._random, self.now_ms)
 
         endpoint = self._addresses[number].client
@@ -116,8 +116,8 @@ class Nodes:
 
     def _connect_nodes(self) -> None:
         for number, node in self.running.items():
-            node.around.connected = {*self.running} - {number}
-            node.around.disks = {member: member for member in self._addresses}
+            node.surroundings.connected = {*self.running} - {number}
+            node.surroundings.disks = {member: member for member in self._addresses}
             if node.raft.is_primary and not node.raft.is_alone:
                 # Make the primary contact all nodes, so that a node that has just started gets the log entries that it
                 # lacks.
@@ -142,7 +142,7 @@ class Nodes:
         if number in self.running:
             self._requests[number] += requests
 
-    def disconnected(self, number: int, routes: Sequence[bytes]) -> None:
+    def on_disconnect(self, number: int, routes: Sequence[bytes]) -> None:
         """Tell a node that these client connections have closed."""
         if number in self.running:
             self.running[number].forget_connections(routes, self.now_ms)
@@ -196,7 +196,7 @@ class Nodes:
         node = self.running[number]
         disk = self._disks[number]
         if node.errors.unlogged:
-            self._error_log.look(node, self.now_ms)
+            self._error_log.log_new_errors(node, self.now_ms)
 
         for peer in self.running:
             if peer != number:

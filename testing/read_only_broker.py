@@ -16,14 +16,14 @@ from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
 from ..broker.node.turn_context import Limits
-from ..broker.offline.stored_data import StoredData, opened
+from ..broker.offline.stored_data import StoredData, open_data
 from ..broker.storage.value_files import ValueFiles
 from .layered_disk import NODE, LayeredDisk
 from .node_thread import NodeThread
 from .nodes import NEVER_MS
 
 
-class Shown(NamedTuple):
+class ServedBackup(NamedTuple):
     """The endpoint of a broker that serves a backup, and the time of the backup's last change."""
 
     endpoint: str
@@ -31,26 +31,26 @@ class Shown(NamedTuple):
 
 
 @contextmanager
-def shown(directory: Path, values_directory: Path | None = None) -> Iterator[Shown]:
+def shown(directory: Path, values_directory: Path | None = None) -> Iterator[ServedBackup]:
     """Run a read-only broker on `directory` for the duration of the block. Raise StartError if it cannot start.
 
     `values_directory` is the data directory with the large values of a study, if `directory` is a copy without them.
     """
     with ExitStack() as stack:
-        data = stack.enter_context(opened(directory))
+        data = stack.enter_context(open_data(directory))
         endpoint = f"ipc://{stack.enter_context(TemporaryDirectory(prefix='penstock-look-'))}/socket"
         disks = {NODE: LayeredDisk(data)}
         thread = NodeThread({NODE: endpoint}, Limits(session_timeout_ms=NEVER_MS), data.moment_ms, 0, disks)
         stack.callback(thread.close)
         thread.call(lambda: _start(thread, data, values_directory or directory))
-        yield Shown(endpoint, datetime.fromtimestamp(data.moment_ms / 1000).astimezone())
+        yield ServedBackup(endpoint, datetime.fromtimestamp(data.moment_ms / 1000).astimezone())
 
 
 def _start(thread: NodeThread, data: StoredData, directory: Path) -> None:
     thread.start_all()
-    surroundings = thread.nodes.running[NODE].around
+    surroundings = thread.nodes.running[NODE].surroundings
     state = thread.nodes.running[NODE].context.state
-    surroundings.about |= {"cluster": "copy", "data": str(directory.absolute())}
+    surroundings.node_info |= {"cluster": "copy", "data": str(directory.absolute())}
     surroundings.only_reads = True
     if (files := ValueFiles.of(directory)) is not None:
         thread.nodes.running[NODE].context.payload.read_file = files.read

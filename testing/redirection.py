@@ -28,7 +28,7 @@ STILL_OPEN: Final = (
 )
 
 log = logging.getLogger("penstock.testing")
-_kept: list[tuple[Broker, list[BaseConnection]]] = []
+_retained: list[tuple[Broker, list[BaseConnection]]] = []
 
 
 @contextmanager
@@ -37,7 +37,7 @@ def open_redirected_broker() -> Iterator[Broker]:
     broker = Broker()
     redirect = factory.Redirect(broker.endpoints, INHERITED)
     old_redirect = factory.redirect
-    if _kept:
+    if _retained:
         log.warning(STILL_OPEN)
 
     factory.redirect = redirect
@@ -45,13 +45,13 @@ def open_redirected_broker() -> Iterator[Broker]:
         yield broker
     finally:
         factory.redirect = old_redirect
-        for old_broker, connections in [*_kept]:
+        for old_broker, connections in [*_retained]:
             if not any(map(_is_open, connections)):
-                _kept.remove((old_broker, connections))
+                _retained.remove((old_broker, connections))
                 old_broker.close()
         if used := _find_used(redirect.connections):
             broker._end_test()
-            _kept.append((broker, used))
+            _retained.append((broker, used))
         else:
             broker.close()
 
@@ -72,8 +72,8 @@ def _find_used(connections: list[BaseConnection]) -> list[BaseConnection]:
 
 
 @atexit.register
-def _close_kept() -> None:
-    if _kept:
+def _close_retained() -> None:
+    if _retained:
         at_exit.finish()  # The last sends of the cached clients need their brokers.
-    while _kept:
-        _kept.pop()[0].close()
+    while _retained:
+        _retained.pop()[0].close()

@@ -1,8 +1,8 @@
 """Authenticates requests and blocks cross-site requests.
 
-The `Access` middleware runs before all routes. Every path that is not in `OPEN` requires authentication, so new routes
-are protected by default. A route declares the parameter `client: Caller` to get a broker client with the caller's
-rights.
+The `Access` middleware runs before all routes. Every path that is not in `OPEN_PATHS` requires authentication, so new
+routes are protected by default. A route declares the parameter `client: Caller` to get a broker client with the
+caller's rights.
 """
 
 from __future__ import annotations
@@ -23,21 +23,21 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from ..client.async_client import AsyncClient
 from ..common.errors import PenstockError, PermissionDenied, TooLarge, Unauthenticated
-from .callers import LOG_IN, USE_LINK, Callers, Credential
+from .callers import LOG_IN_HINT, USE_LINK_HINT, Callers, Credential
 from .callers import Caller as _Caller
 from .errors import Malformed, Misdirected, Problem, TooSlow
 from .proxies import Proxies, host_of
 from .settings import Settings
-from .unzipping import unzipped
+from .unzipping import wrap_decompression
 
-READING: Final = ("GET", "HEAD", "OPTIONS")
+READ_METHODS: Final = ("GET", "HEAD", "OPTIONS")
 # The health check paths. They are for load balancers, so they need neither a known host name nor credentials.
-HEALTH: Final = ("/healthz", "/readyz")
-OPEN: Final = (*HEALTH, "/address", "/login", "/v1/login")
+HEALTH_PATHS: Final = ("/healthz", "/readyz")
+OPEN_PATHS: Final = (*HEALTH_PATHS, "/address", "/login", "/v1/login")
 STATIC: Final = "/static/"
 BODY_MAX: Final = 64 << 20  # The largest request body in bytes, which matches the broker's default limit.
 LOGIN_MAX: Final = 64 << 10  # The largest request body, in bytes, from an unauthenticated sender.
-LOGIN_S: Final = 10.0  # Seconds within which an unauthenticated sender must deliver the body.
+LOGIN_TIMEOUT_S: Final = 10.0  # Seconds within which an unauthenticated sender must deliver the body.
 # Console pages may run only their own scripts, and no other site may embed them in a frame.
 HEADERS: Final = {
     "Content-Security-Policy": "default-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'",
@@ -45,20 +45,20 @@ HEADERS: Final = {
     "Referrer-Policy": "same-origin",
     "Cross-Origin-Resource-Policy": "same-origin",
 }
-_OF_STATIC: Final = [(name.lower().encode(), value.encode()) for name, value in HEADERS.items()]
-_OF_OTHERS: Final = [*_OF_STATIC, (b"cache-control", b"no-store")]
+_STATIC_HEADERS: Final = [(name.lower().encode(), value.encode()) for name, value in HEADERS.items()]
+_DYNAMIC_HEADERS: Final = [*_STATIC_HEADERS, (b"cache-control", b"no-store")]
 
-Refused: TypeAlias = Callable[[Request, PenstockError], Awaitable[Response]]
+RefusalHandler: TypeAlias = Callable[[Request, PenstockError], Awaitable[Response]]
 
 
 class Access:
     """ASGI middleware that authenticates each request. `on_refusal` builds the response for a rejected request."""
 
-    def __init__(self, app: ASGIApp, settings: Settings, callers: Callers, on_refusal: Refused) -> None:
+    def __init__(self, app: ASGIApp, settings: Settings, callers: Callers, on_refusal: RefusalHandler) -> None:
         self._app = app
         self._settings = settings
         self._callers = callers
-        self._refused = on_refusal
+        self._on_refusal = on_refusal
         self._proxies = Proxies(settings)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -75,14 +75,14 @@ class Access:
         scope["root_path"] = root
         path = scope["path"].removeprefix(root)
 
-        self._proxies.look_behind(scope)
+        self._proxies.apply_forwarded_headers(scope)
         request = Request(scope)
-        body = _Body(receive, path in OPEN)
+        body = _Body(receive, path in OPEN_PATHS)
 
         async def send_with_headers(message: Message) -> None:
             if message["type"] == "http.response.start":
                 app_headers = dict(message["headers"])
-                defaults = _OF_STATIC if path.startswith(STATIC) else _OF_OTHERS
+                defaults = _STATIC_HEADERS if path.startswith(STATIC) else _DYNAMIC_HEADERS
                 message["headers"] = [
                     *message["headers"],
                     *[header for header in defaults if header[0] not in app_headers],
@@ -93,33 +93,33 @@ class Access:
             app = self._app
             try:
                 _check_address(request)
-                if path not in HEALTH:
-                    self._check(request)
+                if path not in HEALTH_PATHS:
+                    self._check_origin(request)
                     # The HTTP server has already checked that this header is a number.
                     body.check(int(request.headers.get("content-length", 0)))
                     body.unzip(request.headers.get("content-encoding", ""))
                 if path == "/" and "key" in request.query_params and not self._callers.has_users:
                     app = await self._take_key(request)
-                elif path not in OPEN and not path.startswith(STATIC):
+                elif path not in OPEN_PATHS and not path.startswith(STATIC):
                     body.caller = await stack.enter_async_context(
                         self._callers.using(credential_of(request), host_of(scope))
                     )
-                    stack.callback(body.forget)
+                    stack.callback(body.release)
                     scope.setdefault("state", {})["caller"] = body.caller
             except PenstockError as error:
-                app = await self._refused(request, error)
+                app = await self._on_refusal(request, error)
             await app(scope, body.receive, send_with_headers)
 
-    def _check(self, request: Request) -> None:
+    def _check_origin(self, request: Request) -> None:
         """Raise an error if the request is for an unknown host or is a cross-site request."""
-        if not _is_known(request.headers.get("host", ""), self._settings.hosts):
+        if not _is_known_host(request.headers.get("host", ""), self._settings.hosts):
             # This prevents DNS rebinding, where another site points its name at this machine to pass as the same
             # origin.
             raise Misdirected(
                 f"this server does not accept the host name {request.headers.get('host')!r}",
                 f"use {' or '.join(sorted(self._settings.hosts))}, or start it with --host NAME",
             )
-        if not _is_bearer(request) and _is_foreign(request):
+        if not _is_bearer(request) and _is_cross_site(request):
             raise PermissionDenied("this request came from another web site", "use a page of the console, or a token")
 
     async def _take_key(self, request: Request) -> Response:
@@ -141,8 +141,8 @@ class _Body:
     def __init__(self, receive: Receive, is_open: bool) -> None:
         self._receive = receive
         self._size_max = LOGIN_MAX if is_open else BODY_MAX
-        self._end_s = asyncio.get_running_loop().time() + LOGIN_S if is_open else None
-        self._received = 0
+        self._deadline_s = asyncio.get_running_loop().time() + LOGIN_TIMEOUT_S if is_open else None
+        self._received_bytes = 0
         self.caller: _Caller | None = None
 
     def check(self, size: int) -> None:
@@ -155,38 +155,38 @@ class _Body:
 
         Raise Unsupported for an unknown encoding.
         """
-        self._receive = unzipped(self._receive, encoding)
+        self._receive = wrap_decompression(self._receive, encoding)
 
     async def receive(self) -> Message:
         """Return the next chunk of the body as an ASGI message."""
         try:
-            if self._end_s is None:  # Even a timeout that never expires costs CPU time.
+            if self._deadline_s is None:  # Even a timeout that never expires costs CPU time.
                 message = await self._receive()
             else:
-                async with asyncio.timeout_at(self._end_s):
+                async with asyncio.timeout_at(self._deadline_s):
                     message = await self._receive()
             size = len(message.get("body", b""))
             # Check the running total, because the request may have had no Content-Length.
-            self.check(self._received + size)
+            self.check(self._received_bytes + size)
             if self.caller is not None:
-                self.caller.hold(size)
+                self.caller.reserve_bytes(size)
         except TimeoutError:
-            raise _unread(
-                TooSlow(f"the body did not come within {LOGIN_S:.0f} s", "send the body without pausing")
+            raise _wrap_body_error(
+                TooSlow(f"the body did not come within {LOGIN_TIMEOUT_S:.0f} s", "send the body without pausing")
             ) from None
         except PenstockError as error:
-            raise _unread(error) from None
+            raise _wrap_body_error(error) from None
 
-        self._received += size
+        self._received_bytes += size
         return message
 
-    def forget(self) -> None:
+    def release(self) -> None:
         """Release the body's bytes from the caller's memory quota once the request has been answered."""
         if self.caller is not None:
-            self.caller.hold(-self._received)
+            self.caller.reserve_bytes(-self._received_bytes)
 
 
-def _unread(error: PenstockError) -> HTTPException:
+def _wrap_body_error(error: PenstockError) -> HTTPException:
     """Wrap an error from reading the body in HTTPException, the only type that FastAPI passes on at that stage.
 
     The response closes the connection, because the rest of the body is not read.
@@ -206,7 +206,7 @@ def _check_address(request: Request) -> None:
 
 
 @lru_cache(maxsize=128)
-def _is_known(host: str, names: frozenset[str]) -> bool:
+def _is_known_host(host: str, names: frozenset[str]) -> bool:
     try:
         name = urlsplit(f"//{host}").hostname or ""
         if name in names:
@@ -221,7 +221,7 @@ def _is_bearer(request: Request) -> bool:
     return request.headers.get("authorization", "").lower().startswith("bearer ")
 
 
-def _is_foreign(request: Request) -> bool:
+def _is_cross_site(request: Request) -> bool:
     """Return whether a browser sent this request on behalf of another site. Plain links from other sites are allowed.
 
     Browsers add cookies and Basic credentials to cross-site requests automatically, but never bearer tokens. Clients
@@ -229,7 +229,7 @@ def _is_foreign(request: Request) -> bool:
     """
     site = request.headers.get("sec-fetch-site")
     if site is not None:
-        is_link = request.method in READING and request.headers.get("sec-fetch-mode", "navigate") == "navigate"
+        is_link = request.method in READ_METHODS and request.headers.get("sec-fetch-mode", "navigate") == "navigate"
         return site not in ("same-origin", "none") and not is_link
     origin = request.headers.get("origin")  # Without TLS, browsers send only Origin and not Sec-Fetch-Site.
     return origin is not None and _netloc_of(origin) != request.headers.get("host")
@@ -264,7 +264,7 @@ def credential_of(request: Request) -> Credential:
     cookie = request.cookies.get(cookie_name(request))
     if not cookie:
         callers: Callers = request.app.state.callers
-        raise Unauthenticated("the request has no token", LOG_IN if callers.has_users else USE_LINK)
+        raise Unauthenticated("the request has no token", LOG_IN_HINT if callers.has_users else USE_LINK_HINT)
     return Credential(cookie)
 
 
@@ -295,10 +295,12 @@ async def client_of(request: Request) -> AsyncClient:
     return caller_of(request).client
 
 
-async def _waiting(request: Request) -> AsyncIterator[None]:
+async def _count_as_waiting(request: Request) -> AsyncIterator[None]:
     with caller_of(request).waiting():
         yield
 
 
 Caller = Annotated[AsyncClient, Depends(client_of)]
-Waiting = Depends(_waiting)  # Add this dependency to routes that may block while they wait for something to happen.
+Waiting = Depends(
+    _count_as_waiting
+)  # Add this dependency to routes that may block while they wait for something to happen.

@@ -23,9 +23,9 @@ from ..protocol.version import VERSION
 from . import health
 from .access import Access
 from .api import openapi
-from .api.bodies import REPEATED
+from .api.bodies import REPLAY_HEADERS
 from .api.lean import Lean
-from .api.messages import OF_MESSAGE
+from .api.messages import MESSAGE_HEADERS
 from .callers import Callers
 from .console import login, pages
 from .console.templates import load_all
@@ -34,7 +34,7 @@ from .settings import Settings
 
 METHODS: Final = ("DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT")
 # The response headers that scripts from other origins may read.
-EXPOSED: Final = (*OF_MESSAGE, *REPEATED, "Retry-After")
+EXPOSED_HEADERS: Final = (*MESSAGE_HEADERS, *REPLAY_HEADERS, "Retry-After")
 
 
 def new_app(settings: Settings) -> FastAPI:
@@ -61,18 +61,18 @@ def new_app(settings: Settings) -> FastAPI:
     app.mount("/static", StaticFiles(directory=Path(__file__).parent / "static"), name="static")
 
     app.add_middleware(Lean, app)  # Middleware that is added later runs earlier.
-    app.add_middleware(Access, settings, callers, _refused)
+    app.add_middleware(Access, settings, callers, _on_refusal)
     if settings.origins:
         # Credentials are not allowed, so another site needs a token and cannot use the console's cookie.
         app.add_middleware(
-            CORSMiddleware, settings.origins, allow_methods=["*"], allow_headers=["*"], expose_headers=EXPOSED
+            CORSMiddleware, settings.origins, allow_methods=["*"], allow_headers=["*"], expose_headers=EXPOSED_HEADERS
         )
 
-    app.exception_handler(PenstockError)(_refused)
-    app.exception_handler(RequestValidationError)(_invalid)
-    app.exception_handler(HTTPException)(_unknown)
-    app.exception_handler(ClientDisconnect)(_gone)
-    app.exception_handler(Exception)(_failed)
+    app.exception_handler(PenstockError)(_on_refusal)
+    app.exception_handler(RequestValidationError)(_on_invalid_request)
+    app.exception_handler(HTTPException)(_on_http_error)
+    app.exception_handler(ClientDisconnect)(_on_disconnect)
+    app.exception_handler(Exception)(_on_unexpected_error)
     return app
 
 
@@ -83,29 +83,29 @@ def _prepare(app: FastAPI) -> None:
     load_all()
 
 
-async def _failed(request: Request, error: Exception) -> Response:
+async def _on_unexpected_error(request: Request, error: Exception) -> Response:
     """Respond to an unexpected exception with status 500. The server logs the traceback."""
-    return _answer(
+    return _respond_with_problem(
         request, Problem.of_status(500, f"see the log of `penstock web` for details: {type(error).__name__}")
     )
 
 
-async def _gone(request: Request, error: ClientDisconnect) -> Response:
+async def _on_disconnect(request: Request, error: ClientDisconnect) -> Response:
     """Return a placeholder response for a client that has disconnected."""
     return Response(status_code=400)
 
 
-async def _refused(request: Request, error: PenstockError) -> Response:
+async def _on_refusal(request: Request, error: PenstockError) -> Response:
     if isinstance(error, (Closed, Unauthenticated)) and hasattr(request.state, "caller"):
-        request.state.caller.is_over = True  # Make the next request open a new connection to the broker.
-    return _answer(request, Problem.of(error))
+        request.state.caller.is_closed = True  # Make the next request open a new connection to the broker.
+    return _respond_with_problem(request, Problem.of(error))
 
 
-async def _invalid(request: Request, error: RequestValidationError) -> Response:
-    return _answer(request, Problem.of_fields(error.errors()))
+async def _on_invalid_request(request: Request, error: RequestValidationError) -> Response:
+    return _respond_with_problem(request, Problem.of_fields(error.errors()))
 
 
-async def _unknown(request: Request, error: HTTPException) -> Response:
+async def _on_http_error(request: Request, error: HTTPException) -> Response:
     """Respond to an HTTPException: an unknown path, an unsupported method, or an unreadable body."""
     cause: object = error.detail
     if isinstance(cause, PenstockError):
@@ -115,10 +115,10 @@ async def _unknown(request: Request, error: HTTPException) -> Response:
     else:
         problem = Problem.of_status(error.status_code, f"{request.method} {request.url.path}")
 
-    response = _answer(request, problem)
+    response = _respond_with_problem(request, problem)
     response.headers.update(error.headers or {})
     if error.status_code == 405:  # Starlette's Allow header lists the methods of only one matching route.
-        response.headers["Allow"] = ", ".join(method for method in METHODS if _takes(request, method))
+        response.headers["Allow"] = ", ".join(method for method in METHODS if _accepts_method(request, method))
     return response
 
 
@@ -131,16 +131,16 @@ def _describe_missing_path(request: Request) -> str:
     return detail
 
 
-def _takes(request: Request, method: str) -> bool:
+def _accepts_method(request: Request, method: str) -> bool:
     scope = {**request.scope, "method": method}
     return any(route.matches(scope)[0] is Match.FULL for route in request.app.routes)
 
 
-def _answer(request: Request, problem: Problem) -> Response:
+def _respond_with_problem(request: Request, problem: Problem) -> Response:
     """Return an HTML error page for browsers, or JSON problem details for programs."""
     is_api = request.url.path.startswith(f"{request.scope.get('root_path', '')}/v1/")
     if not is_api and "text/html" in request.headers.get("accept", ""):
-        response = login.refused(request, problem)
+        response = login.render_refusal(request, problem)
     else:
         response = JSONResponse({"type": "about:blank", **asdict(problem)}, problem.status, media_type=PROBLEM)
     response.headers.update(problem.headers)

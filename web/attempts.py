@@ -11,7 +11,9 @@ from typing import Final
 
 from ..common.errors import LimitReached, Unauthenticated
 
-AT_ONCE: Final = 2  # The most passwords to check at once. Each check takes half a second of CPU time and 128 MiB.
+CONCURRENT_CHECKS_MAX: Final = (
+    2  # The most passwords to check at once. Each check takes half a second of CPU time and 128 MiB.
+)
 WAITING_MAX: Final = 20  # The most password checks from one host that may be queued.
 PAUSE_MAX_S: Final = 60.0
 # More invalid tokens from one host, or wrong passwords for one user, than this in a minute may be guesses.
@@ -21,7 +23,7 @@ USER_WAITING_MAX: Final = 100  # The most password checks for one user that may 
 REMEMBERED_MAX: Final = 10_000  # The most hosts, or pairs of user and host, for which failed attempts are remembered.
 
 
-class Line:
+class WaitingLine:
     """Lets each host's requests proceed one at a time, so that a flood from one host does not delay other hosts.
 
     At most `size_max` requests from one host may be waiting or in progress. A line can also be keyed by user, with
@@ -32,7 +34,7 @@ class Line:
         self._preposition = preposition
         self._size_max = size_max
         self._sizes: Counter[str] = Counter()
-        self._turns: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
 
     def size(self, host: str) -> int:
         return self._sizes[host]
@@ -48,12 +50,12 @@ class Line:
             )
         self._sizes[host] += 1
         try:
-            async with self._turns[host]:
+            async with self._locks[host]:
                 yield
         finally:
             self._sizes[host] -= 1
             if not self._sizes[host]:
-                del self._sizes[host], self._turns[host]
+                del self._sizes[host], self._locks[host]
 
 
 class Refusals:
@@ -71,7 +73,7 @@ class Refusals:
             del self._until_s[next(iter(self._until_s))]
         self._until_s[host] = max(now_s, self._until_s.pop(host, 0.0)) + PAUSE_MAX_S / REFUSED_MAX
 
-    def are_many(self, host: str) -> bool:
+    def has_many(self, host: str) -> bool:
         """Return whether `host` sent more than `REFUSED_MAX` invalid tokens within the last minute."""
         return self._until_s.get(host, 0.0) > time.monotonic() + PAUSE_MAX_S
 
@@ -85,47 +87,47 @@ class Attempts:
     """
 
     def __init__(self) -> None:
-        self._free = asyncio.Semaphore(AT_ONCE)
-        self._line = Line(WAITING_MAX)
+        self._check_slots = asyncio.Semaphore(CONCURRENT_CHECKS_MAX)
+        self._line = WaitingLine(WAITING_MAX)
         # For each user and host: the number of wrong passwords, and the time at which the next attempt is allowed.
-        self._wrong: OrderedDict[tuple[str, str], tuple[int, float]] = OrderedDict()
-        self._user_line = Line(USER_WAITING_MAX, "for")
-        self._guessed = Refusals()
+        self._failures: OrderedDict[tuple[str, str], tuple[int, float]] = OrderedDict()
+        self._user_line = WaitingLine(USER_WAITING_MAX, "for")
+        self._user_refusals = Refusals()
         # The pairs of user and host that have given the right password, with the most recent last.
-        self._familiar: OrderedDict[tuple[str, str], None] = OrderedDict()
+        self._trusted_pairs: OrderedDict[tuple[str, str], None] = OrderedDict()
 
     @asynccontextmanager
-    async def one(self, user: str, host: str) -> AsyncIterator[None]:
+    async def attempt(self, user: str, host: str) -> AsyncIterator[None]:
         """Allow one password attempt within the block. Raise LimitReached if the host has to wait."""
-        self._check(user, host)
+        self._check_pause(user, host)
         async with self._line.turn(host), AsyncExitStack() as stack:
-            count = self._check(user, host)
-            if (user, host) not in self._familiar:
+            count = self._check_pause(user, host)
+            if (user, host) not in self._trusted_pairs:
                 await stack.enter_async_context(self._user_line.turn(user))
-                if self._guessed.are_many(user):
+                if self._user_refusals.has_many(user):
                     await asyncio.sleep(USER_PAUSE_S)
-            await stack.enter_async_context(self._free)
+            await stack.enter_async_context(self._check_slots)
 
             try:
                 yield
             except Unauthenticated:
-                self._guessed.add(user)
+                self._user_refusals.add(user)
                 pause_s = min(PAUSE_MAX_S, 2.0 ** min(count, 10) - 1)  # Cap the exponent, because 2.0**1024 overflows.
-                self._wrong[user, host] = count + 1, time.monotonic() + pause_s
-                self._wrong.move_to_end((user, host))
-                if len(self._wrong) > REMEMBERED_MAX:
-                    self._wrong.popitem(last=False)
+                self._failures[user, host] = count + 1, time.monotonic() + pause_s
+                self._failures.move_to_end((user, host))
+                if len(self._failures) > REMEMBERED_MAX:
+                    self._failures.popitem(last=False)
                 raise
 
-            self._wrong.pop((user, host), None)
-            self._familiar[user, host] = None
-            self._familiar.move_to_end((user, host))
-            if len(self._familiar) > REMEMBERED_MAX:
-                self._familiar.popitem(last=False)
+            self._failures.pop((user, host), None)
+            self._trusted_pairs[user, host] = None
+            self._trusted_pairs.move_to_end((user, host))
+            if len(self._trusted_pairs) > REMEMBERED_MAX:
+                self._trusted_pairs.popitem(last=False)
 
-    def _check(self, user: str, host: str) -> int:
+    def _check_pause(self, user: str, host: str) -> int:
         """Return the number of wrong passwords so far. Raise LimitReached during the pause after the last wrong one."""
-        count, end_s = self._wrong.get((user, host), (0, 0.0))
+        count, end_s = self._failures.get((user, host), (0, 0.0))
         remaining_s = end_s - time.monotonic()
         if remaining_s > 0:
             raise LimitReached(

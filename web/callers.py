@@ -17,31 +17,31 @@ from ..client.overview import AsyncOverview, QueueCounts
 from ..common.errors import InvalidArgument, LimitReached, Unauthenticated, shown
 from ..protocol.operations import OTHER_NAME
 from ..protocol.users.addresses import TOKEN_PREFIX, Token
-from .attempts import Attempts, Line, Refusals
+from .attempts import Attempts, Refusals, WaitingLine
 from .cluster import Cluster
 from .settings import Settings
 
 IDLE_S: Final = 60.0  # A connection is closed after it has been unused for this many seconds.
 RETRY_FOR: Final = "10s"  # How long to retry the broker. A fail-over takes less time, and people will not wait longer.
-CLOSE_S: Final = 1.0  # How long a server that is stopping waits for its background work.
+CLOSE_TIMEOUT_S: Final = 1.0  # How long a server that is stopping waits for its background work.
 CALLERS_MAX: Final = 1_000
-OF_USER_MAX: Final = 500  # The most broker connections, out of CALLERS_MAX, that may belong to one user.
-NEW_MAX: Final = 200  # The most tokens from one host that may wait for the broker to check them.
+CALLERS_PER_USER_MAX: Final = 500  # The most broker connections, out of CALLERS_MAX, that may belong to one user.
+PENDING_TOKENS_MAX: Final = 200  # The most tokens from one host that may wait for the broker to check them.
 # The most tokens that may wait to be checked for a host that has sent many invalid tokens. Only its newest are checked.
 GUESSED_MAX: Final = 10
 # A host's tokens are checked one at a time. If a check takes longer than this many seconds, the next one starts anyway,
 # since the broker may be down.
 TURN_S: Final = 0.5
-AT_ONCE: Final = 16  # How many requests of one caller may start in one iteration of the event loop.
-OPEN_MAX: Final = 2_000  # The most HTTP requests in progress for one token or login.
-HELD_MAX: Final = 256 << 20  # The most bytes of request bodies that may be in memory for one token or login.
+STARTS_PER_ITERATION: Final = 16  # How many requests of one caller may start in one iteration of the event loop.
+OPEN_REQUESTS_MAX: Final = 2_000  # The most HTTP requests in progress for one token or login.
+BODY_BYTES_MAX: Final = 256 << 20  # The most bytes of request bodies that may be in memory for one token or login.
 # The most blocking requests, such as long polls, for one token or login. By default, the broker allows 1,000 per
 # session.
 WAITING_MAX: Final = 900
 # The name under which `penstock client list` shows the web server's connections to the broker.
 NAME: Final = "penstock web"
-LOG_IN: Final = "log in, or send a token: Authorization: Bearer TOKEN"
-USE_LINK: Final = "use the link that `penstock web` has printed, or send its key: Authorization: Bearer KEY"
+LOG_IN_HINT: Final = "log in, or send a token: Authorization: Bearer TOKEN"
+USE_LINK_HINT: Final = "use the link that `penstock web` has printed, or send its key: Authorization: Bearer KEY"
 
 
 class Credential(NamedTuple):
@@ -75,7 +75,7 @@ class Turns:
 
     async def start(self) -> None:
         """Wait as `next` does, except that a few requests may start together, so that they share a flush."""
-        if self._started == AT_ONCE or self._lock.locked():
+        if self._started == STARTS_PER_ITERATION or self._lock.locked():
             await self.next()
             return
         if not self._started:
@@ -94,37 +94,37 @@ class Caller:
         self.credential = credential
         self.secret = secret  # The secret part of the credential, which identifies this caller.
         self.user: str | None = None  # The user who owns the credential, as reported by the broker.
-        self.is_over = False  # True once the broker connection can no longer be used.
-        self.open = 0  # The number of requests in progress.
+        self.is_closed = False  # True once the broker connection can no longer be used.
+        self.open_requests = 0  # The number of requests in progress.
         self.turns = Turns()
-        self._held = 0
-        self._waiting = 0
+        self._body_bytes = 0
+        self._waiting_requests = 0
         self.idle_since = 0.0  # When this caller's last request finished, on the event loop's clock.
         self.timer: asyncio.TimerHandle | None = None
         self._overview: AsyncOverview | None = None
-        self._looking = asyncio.Lock()
+        self._overview_lock = asyncio.Lock()
 
     async def queues(self) -> Mapping[str, QueueCounts]:
         """Return the statistics of all queues and topics. Only the changes since the last call are fetched."""
-        async with self._looking:
+        async with self._overview_lock:
             if self._overview is None:
                 self._overview = await self.client.overview()
             else:
                 await self._overview.refresh()
             return self._overview.queues
 
-    def hold(self, size: int) -> None:
+    def reserve_bytes(self, size: int) -> None:
         """Add `size` to the bytes of request bodies that this caller has in memory. A negative `size` subtracts.
 
         Raise LimitReached if the total would exceed `BODY_BYTES_MAX`.
         """
-        if size > 0 and self._held + size > HELD_MAX:
+        if size > 0 and self._body_bytes + size > BODY_BYTES_MAX:
             raise LimitReached(
-                f"the bodies of your open requests have more than {HELD_MAX} bytes",
+                f"the bodies of your open requests have more than {BODY_BYTES_MAX} bytes",
                 "send fewer large requests at a time",
                 retryable=True,
             )
-        self._held += size
+        self._body_bytes += size
 
     @contextmanager
     def waiting(self) -> Iterator[None]:
@@ -132,15 +132,15 @@ class Caller:
 
         Raise LimitReached if this caller already has too many.
         """
-        if self._waiting == WAITING_MAX:
+        if self._waiting_requests == WAITING_MAX:
             raise LimitReached(
-                f"you have {self._waiting} waiting requests", "wait for their responses first", retryable=True
+                f"you have {self._waiting_requests} waiting requests", "wait for their responses first", retryable=True
             )
-        self._waiting += 1
+        self._waiting_requests += 1
         try:
             yield
         finally:
-            self._waiting -= 1
+            self._waiting_requests -= 1
 
 
 class Callers:
@@ -148,13 +148,13 @@ class Callers:
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
-        self.cluster = None if settings.address is None else Cluster(settings.address, settings.look)
+        self.cluster = None if settings.address is None else Cluster(settings.address, settings.read_address)
         self._attempts = Attempts()
-        self._line = Line(NEW_MAX)
+        self._line = WaitingLine(PENDING_TOKENS_MAX)
         self._refusals = Refusals()
         # Keyed by a token's secret alone, because the rest of a token can be written in many different ways.
         self._callers: dict[Credential, Caller] = {}
-        self._new: dict[Credential, Caller] = {}  # Callers whose keys the broker is still checking.
+        self._pending: dict[Credential, Caller] = {}  # Callers whose keys the broker is still checking.
         self._closing: set[asyncio.Task[None]] = set()
         self._background: set[asyncio.Task[None]] = set()
 
@@ -169,11 +169,13 @@ class Callers:
         Raise Unauthenticated or LimitReached if the caller is refused, and Timeout or NoQuorum if the broker is
         unavailable.
         """
-        caller = self._caller(credential, host)
-        if caller.open == OPEN_MAX:
-            raise LimitReached(f"you have {OPEN_MAX} open requests", "wait for their answers first", retryable=True)
+        caller = self._get_or_create_caller(credential, host)
+        if caller.open_requests == OPEN_REQUESTS_MAX:
+            raise LimitReached(
+                f"you have {OPEN_REQUESTS_MAX} open requests", "wait for their answers first", retryable=True
+            )
 
-        caller.open += 1
+        caller.open_requests += 1
         if caller.timer is not None:
             caller.timer.cancel()
 
@@ -181,7 +183,7 @@ class Callers:
             # Shield the connection attempt, because other requests may still need it if this request is cancelled.
             caller.client = await asyncio.shield(caller.connecting)
             if self.cluster is not None:
-                self.cluster.learn(caller.client)
+                self.cluster.update_address(caller.client)
             await caller.turns.start()
             yield caller
         finally:
@@ -189,7 +191,7 @@ class Callers:
 
     def run_in_background(self, caller: Caller, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Start work that may outlast the current request. It counts as an open request, so the connection stays."""
-        caller.open += 1
+        caller.open_requests += 1
         task = asyncio.create_task(work)
         self._background.add(task)
         task.add_done_callback(self._background.discard)
@@ -198,63 +200,63 @@ class Callers:
 
     def _release(self, caller: Caller) -> None:
         """Count one of the caller's requests as finished, and schedule the end of an idle connection."""
-        caller.open -= 1
-        if caller.is_over:
+        caller.open_requests -= 1
+        if caller.is_closed:
             self._forget(caller)
-        if not caller.open:
+        if not caller.open_requests:
             loop = asyncio.get_running_loop()
             caller.idle_since = loop.time()
-            caller.timer = loop.call_later(0 if caller.is_over else IDLE_S, self._close_soon, caller)
+            caller.timer = loop.call_later(0 if caller.is_closed else IDLE_S, self._close_soon, caller)
 
     async def log_in(self, user: str, password: str, host: str) -> str:
         """Exchange a password for a token that lasts several hours. Raise Unauthenticated or LimitReached."""
         if self.cluster is None:
-            raise InvalidArgument("this broker has no users", USE_LINK)
-        user = _checked_name(user)
-        async with self._attempts.one(user, host):
+            raise InvalidArgument("this broker has no users", USE_LINK_HINT)
+        user = _check_user_name(user)
+        async with self._attempts.attempt(user, host):
             token = await self.cluster.reach(lambda address: asyncio.to_thread(log_in, address, user, password, 10_000))
             return str(token)
 
     async def log_out(self, caller: Caller) -> None:
         """Revoke the caller's key if it came from a login. Tokens for programs stay valid."""
-        caller.is_over = True
+        caller.is_closed = True
         # A caller who sends a password uses a temporary key, which is revoked anyway when the connection closes.
         if self.has_users and not caller.credential.is_password and Token.parse(caller.credential.secret).is_login:
             await caller.client.logout()
 
     async def close(self) -> None:
         if self._background:
-            _, unfinished = await asyncio.wait(self._background, timeout=CLOSE_S)
+            _, unfinished = await asyncio.wait(self._background, timeout=CLOSE_TIMEOUT_S)
             for task in unfinished:
                 task.cancel()
             await asyncio.gather(*unfinished, return_exceptions=True)
 
-        for caller in [*self._callers.values(), *self._new.values()]:
+        for caller in [*self._callers.values(), *self._pending.values()]:
             self._close_soon(caller)
         await asyncio.gather(*self._closing)
 
-    def _caller(self, credential: Credential, host: str) -> Caller:
+    def _get_or_create_caller(self, credential: Credential, host: str) -> Caller:
         """Return the `Caller` for `credential`, and start connecting to the broker if it is new.
 
         Raise Unauthenticated if the credential is obviously invalid.
         """
         if credential.user and self.has_users:
-            credential = credential._replace(user=_checked_name(credential.user))
-        secret = self._secret_in(credential)
-        caller = self._callers.get(secret) or self._new.get(secret)
+            credential = credential._replace(user=_check_user_name(credential.user))
+        secret = self._extract_secret(credential)
+        caller = self._callers.get(secret) or self._pending.get(secret)
         if caller is None:
-            caller = self._new[secret] = Caller(credential, secret)
+            caller = self._pending[secret] = Caller(credential, secret)
             caller.connecting = asyncio.create_task(self._admit(caller, host))
         return caller
 
-    def _secret_in(self, credential: Credential) -> Credential:
+    def _extract_secret(self, credential: Credential) -> Credential:
         """Return the secret part of a credential, without the broker address that a token contains.
 
         Raise Unauthenticated if the credential is malformed or belongs to another broker.
         """
         if self.cluster is None:
             if not compare_digest(credential.secret.encode(), self._settings.key.encode()):
-                raise Unauthenticated("this is not the key of this web server", USE_LINK)
+                raise Unauthenticated("this is not the key of this web server", USE_LINK_HINT)
             return Credential(self._settings.key)
 
         if credential.is_password:
@@ -263,9 +265,9 @@ class Callers:
         try:
             token = Token.parse(credential.secret)
         except InvalidArgument as error:
-            raise Unauthenticated(error.message, LOG_IN) from error
+            raise Unauthenticated(error.message, LOG_IN_HINT) from error
         if token.address.realm != self.cluster.address.realm:
-            raise Unauthenticated("this token belongs to another broker", LOG_IN)
+            raise Unauthenticated("this token belongs to another broker", LOG_IN_HINT)
         return Credential(token.secret, credential.user)
 
     async def _admit(self, caller: Caller, host: str) -> AsyncClient:
@@ -274,16 +276,16 @@ class Callers:
             client = await self._connect(caller.credential, host)
             try:
                 if self.has_users:
-                    await self._check(caller, client)
-                    self._make_room(caller)
+                    await self._verify_user(caller, client)
+                    self._evict_if_full(caller)
             except BaseException:
                 await client.close()
                 raise
         except BaseException:
-            caller.is_over = True
+            caller.is_closed = True
             raise
         finally:
-            del self._new[caller.secret]
+            del self._pending[caller.secret]
 
         self._callers[caller.secret] = caller
         return client
@@ -295,11 +297,11 @@ class Callers:
         # Ignore the address inside the token. This process must not connect to hosts that a stranger chooses.
         connect = partial(connect_async, name=NAME, retry_for=RETRY_FOR)
         if credential.is_password:
-            async with self._attempts.one(credential.user, host):
+            async with self._attempts.attempt(credential.user, host):
                 return await self.cluster.reach(partial(connect, user=credential.user, password=credential.secret))
 
         async with self._line.turn(host):
-            if self._line.size(host) > GUESSED_MAX and self._refusals.are_many(host):
+            if self._line.size(host) > GUESSED_MAX and self._refusals.has_many(host):
                 raise LimitReached(f"too many wrong tokens came from {host}", "try again in a minute", retryable=True)
             connecting = asyncio.ensure_future(self.cluster.reach(partial(connect, token=credential.secret)))
             await asyncio.wait((connecting,), timeout=TURN_S)
@@ -312,7 +314,7 @@ class Callers:
             self._refusals.add(host)
             raise
 
-    async def _check(self, caller: Caller, client: AsyncClient) -> None:
+    async def _verify_user(self, caller: Caller, client: AsyncClient) -> None:
         """Ask the broker which user is connected. Raise Unauthenticated if the caller claimed to be another user."""
         caller.user = (await client.whoami()).user
         if caller.secret.user not in ("", caller.user):
@@ -320,20 +322,20 @@ class Callers:
                 f"this token does not belong to {caller.secret.user}", "give the name of the token's owner"
             )
 
-    def _make_room(self, caller: Caller) -> None:
+    def _evict_if_full(self, caller: Caller) -> None:
         """Evict the longest-idle caller if a limit is reached, or raise LimitReached if no caller is idle.
 
         An evicted caller simply gets a new connection with its next request.
         """
         callers = [*self._callers.values()]
         user_callers = [candidate for candidate in callers if candidate.user == caller.user]
-        if len(user_callers) < OF_USER_MAX and len(callers) < CALLERS_MAX:
+        if len(user_callers) < CALLERS_PER_USER_MAX and len(callers) < CALLERS_MAX:
             return
 
         idle = [
             candidate
-            for candidate in (user_callers if len(user_callers) >= OF_USER_MAX else callers)
-            if not candidate.open
+            for candidate in (user_callers if len(user_callers) >= CALLERS_PER_USER_MAX else callers)
+            if not candidate.open_requests
         ]
         if not idle:
             raise LimitReached(
@@ -362,7 +364,7 @@ async def _close(caller: Caller) -> None:
         log.debug("closing the connection of a caller: %s", error)
 
 
-def _checked_name(user: str) -> str:
+def _check_user_name(user: str) -> str:
     """Return a typed user name without the spaces that phone keyboards add. Raise Unauthenticated if it is invalid."""
     user = user.strip()
     if not OTHER_NAME.fits(user):

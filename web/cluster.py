@@ -8,8 +8,8 @@ from typing import TypeVar
 
 from ..client.async_client import AsyncClient
 from ..client.connection.closing import log
-from ..client.connection.credentials import mechanism_of
-from ..client.login.keys import published_address
+from ..client.connection.credentials import query_mechanism
+from ..client.login.keys import get_published_address
 from ..common.errors import PenstockError, Timeout
 from ..protocol.users.addresses import Address
 
@@ -24,14 +24,14 @@ class Cluster:
 
     def __init__(self, address: str, read_address: Callable[[], str | None] | None = None) -> None:
         self.address = Address.parse(address)
-        self._look = read_address
+        self._read_address = read_address
 
-    def learn(self, client: AsyncClient) -> None:
+    def update_address(self, client: AsyncClient) -> None:
         """Update the address from a client, whose connection is notified when the nodes change."""
         if client._connection.session.known_nodes.members_index > self.address.members_index:
-            self.address = published_address(client._connection)
+            self.address = get_published_address(client._connection)
 
-    async def answers(self) -> bool:
+    async def is_reachable(self) -> bool:
         """Return whether any node of the broker answers.
 
         If none does and the broker has moved, its new address is tried too.
@@ -49,13 +49,13 @@ class Cluster:
 
     async def _has_node(self) -> bool:
         return any(
-            await asyncio.gather(*(asyncio.to_thread(mechanism_of, endpoint) for endpoint in self.address.nodes))
+            await asyncio.gather(*(asyncio.to_thread(query_mechanism, endpoint) for endpoint in self.address.nodes))
         )
 
     async def _has_moved(self) -> bool:
         """Look for a new address of the same broker, and return whether one was found and adopted."""
         try:
-            text = None if self._look is None else await asyncio.to_thread(self._look)
+            text = None if self._read_address is None else await asyncio.to_thread(self._read_address)
             address = self.address if text is None else Address.parse(text)
         except PenstockError as error:
             log.warning("cannot look up the broker's address: %s", error)

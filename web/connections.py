@@ -8,13 +8,15 @@ from typing import Any, ClassVar, Final
 
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 
-HEADERS_S: Final = 10.0  # Seconds within which a request's headers must arrive.
+HEADERS_TIMEOUT_S: Final = 10.0  # Seconds within which a request's headers must arrive.
 HEADERS_MAX: Final = 64 << 10  # The maximum size of a request's headers, in bytes.
 # The keep-alive timeout. It must exceed the load balancer's, or we could close a connection just as it is reused, and
 # the user would see an error. Google's load balancers keep connections for 600 s, and most others for 60 to 120 s.
 IDLE_S: Final = 620.0
 IDLE_MAX: Final = 5_000
-UNREAD_S: Final = 30.0  # If a client stops reading its response for this many seconds, its connection is closed.
+UNREAD_TIMEOUT_S: Final = (
+    30.0  # If a client stops reading its response for this many seconds, its connection is closed.
+)
 
 
 class Connection(HttpToolsProtocol):
@@ -25,10 +27,10 @@ class Connection(HttpToolsProtocol):
     """
 
     _idle: ClassVar[dict[Connection, None]] = {}  # All idle connections of this process, longest idle first.
-    _timer: asyncio.TimerHandle | None = None
-    _unread: asyncio.TimerHandle | None = None
+    _headers_timer: asyncio.TimerHandle | None = None
+    _unread_timer: asyncio.TimerHandle | None = None
     _has_begun = False  # Whether a request has begun in the data that is being parsed, and lacks some headers.
-    _received = 0  # The bytes received so far for a request whose headers are not yet complete.
+    _header_bytes = 0  # The bytes received so far for a request whose headers are not yet complete.
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -37,7 +39,7 @@ class Connection(HttpToolsProtocol):
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
         self._expect_headers()
-        self._rest()
+        self._mark_idle()
 
     def data_received(self, data: bytes) -> None:
         super().data_received(data)
@@ -45,9 +47,9 @@ class Connection(HttpToolsProtocol):
         if self._has_begun:
             self._has_begun = False
             self._expect_headers()
-        if self._timer is not None:
-            self._received += len(data)
-            if self._received > HEADERS_MAX:
+        if self._headers_timer is not None:
+            self._header_bytes += len(data)
+            if self._header_bytes > HEADERS_MAX:
                 self.send_400_response(f"The headers have more than {HEADERS_MAX} bytes.")
 
     def on_message_begin(self) -> None:
@@ -55,13 +57,13 @@ class Connection(HttpToolsProtocol):
         self._has_begun = True
 
     def on_headers_complete(self) -> None:
-        self._forget()
+        self._mark_busy()
         super().on_headers_complete()
 
     def on_response_complete(self) -> None:
         super().on_response_complete()
         if self.timeout_keep_alive_task is not None:
-            self._rest()
+            self._mark_idle()
 
     def pause_writing(self) -> None:
         """Start a timeout when the client stops reading its response.
@@ -69,24 +71,24 @@ class Connection(HttpToolsProtocol):
         Otherwise the client could tie up a file descriptor and buffers forever.
         """
         super().pause_writing()
-        self._end_unread()
-        self._unread = self.loop.call_later(UNREAD_S, self.transport.abort)
+        self._stop_unread_timer()
+        self._unread_timer = self.loop.call_later(UNREAD_TIMEOUT_S, self.transport.abort)
 
     def resume_writing(self) -> None:
         super().resume_writing()
-        self._end_unread()
+        self._stop_unread_timer()
 
-    def _end_unread(self) -> None:
-        if self._unread is not None:
-            self._unread.cancel()
-            self._unread = None
+    def _stop_unread_timer(self) -> None:
+        if self._unread_timer is not None:
+            self._unread_timer.cancel()
+            self._unread_timer = None
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._forget()
-        self._end_unread()
+        self._mark_busy()
+        self._stop_unread_timer()
         super().connection_lost(exc)
 
-    def _rest(self) -> None:
+    def _mark_idle(self) -> None:
         self._idle[self] = None
         file_limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         if len(self._idle) > min(IDLE_MAX, file_limit // 2):
@@ -95,17 +97,17 @@ class Connection(HttpToolsProtocol):
             oldest.transport.close()
 
     def _expect_headers(self) -> None:
-        self._stop_timer()
-        self._timer = self.loop.call_later(HEADERS_S, self.transport.close)
+        self._stop_headers_timer()
+        self._headers_timer = self.loop.call_later(HEADERS_TIMEOUT_S, self.transport.close)
 
-    def _forget(self) -> None:
+    def _mark_busy(self) -> None:
         """Mark the connection as not idle, and cancel the header timeout."""
-        self._received = 0
+        self._header_bytes = 0
         self._has_begun = False
         self._idle.pop(self, None)
-        self._stop_timer()
+        self._stop_headers_timer()
 
-    def _stop_timer(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+    def _stop_headers_timer(self) -> None:
+        if self._headers_timer is not None:
+            self._headers_timer.cancel()
+            self._headers_timer = None

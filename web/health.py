@@ -10,14 +10,14 @@ from fastapi import APIRouter, Request, Response
 from fastapi.responses import JSONResponse, PlainTextResponse
 
 from ..client import connect_async
-from ..client.health import READY_S, problems_in
+from ..client.health import READY_S, find_problems
 from ..common.errors import NotFound, PenstockError
 from ..common.text.ssh_addresses import is_ssh
 from .cluster import Cluster
 from .settings import Settings
 
 FRESH_S: Final = 1.0
-LOGIN_S: Final = 10.0  # Seconds to allow for connecting if the broker is reached through SSH.
+SSH_TIMEOUT_S: Final = 10.0  # Seconds to allow for connecting if the broker is reached through SSH.
 METHODS: Final = ["GET", "HEAD", "OPTIONS"]  # Monitoring tools use any of these methods.
 
 router = APIRouter()
@@ -40,7 +40,7 @@ async def readyz(request: Request) -> Response:
     now_s = time.monotonic()
     checked_s, check = getattr(state, "ready", (-FRESH_S, None))
     if check is None or (check.done() and now_s - checked_s > FRESH_S):
-        check = asyncio.create_task(_problems(state.settings, state.callers.cluster))
+        check = asyncio.create_task(_find_problems(state.settings, state.callers.cluster))
         state.ready = now_s, check
     return _report(await asyncio.shield(check))
 
@@ -54,14 +54,14 @@ async def address(request: Request) -> Response:
     return PlainTextResponse(f"{cluster.address}\n")
 
 
-async def _problems(settings: Settings, cluster: Cluster | None) -> list[str]:
+async def _find_problems(settings: Settings, cluster: Cluster | None) -> list[str]:
     """Return the reasons why no node can serve clients, or an empty list."""
     if cluster is not None:
-        return [] if await cluster.answers() else [f"no node answers at {', '.join(cluster.address.nodes)}"]
-    timeout_s = LOGIN_S if any(map(is_ssh, settings.endpoints)) else READY_S
+        return [] if await cluster.is_reachable() else [f"no node answers at {', '.join(cluster.address.nodes)}"]
+    timeout_s = SSH_TIMEOUT_S if any(map(is_ssh, settings.endpoints)) else READY_S
     try:
         async with connect_async([*settings.endpoints], retry_for=timeout_s, read_only=True) as client:
-            return problems_in(await client.status())
+            return find_problems(await client.status())
     except PenstockError as error:
         return [error.message]
 

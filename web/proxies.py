@@ -30,12 +30,12 @@ class Proxies:
         self._settings = settings
         self._has_advised = False
 
-    def look_behind(self, scope: Scope) -> None:
+    def apply_forwarded_headers(self, scope: Scope) -> None:
         """Replace the client address and scheme in `scope` with those that a trusted proxy reports."""
         if _FORWARDED.isdisjoint(dict(scope["headers"])):
             return
 
-        address = _address_in((scope.get("client") or ("",))[0])
+        address = _parse_address((scope.get("client") or ("",))[0])
         is_local = address is not None and address.is_loopback
         headers = Headers(scope=scope)
         is_proxy = self._settings.behind_proxy
@@ -52,7 +52,7 @@ class Proxies:
             return
         if is_proxy or self._settings.root_path:
             # Trust only the last address in X-Forwarded-For, which our proxy appended. Earlier addresses can be forged.
-            client = _address_in(clients[-1].rpartition(",")[2].strip())
+            client = _parse_address(clients[-1].rpartition(",")[2].strip())
             if client is not None:
                 scope["client"] = (str(client), 0)
         elif not self._has_advised:
@@ -67,14 +67,14 @@ def host_of(scope: Scope) -> str:
 
 @lru_cache(maxsize=128)
 def _origin_of(host: str) -> str:
-    address = _address_in(host)
+    address = _parse_address(host)
     if isinstance(address, IPv6Address):
         return str(ip_network((int(address), NETWORK_BITS), strict=False))
     return host if address is None else str(address)
 
 
 @lru_cache(maxsize=128)
-def _address_in(text: str) -> IPv4Address | IPv6Address | None:
+def _parse_address(text: str) -> IPv4Address | IPv6Address | None:
     """Parse an IP address, ignoring the port that some proxies append. Return None if it is invalid."""
     if text.startswith("["):
         text = text[1:].partition("]")[0]

@@ -30,4 +30,4 @@ class Settings:
     origins: tuple[str, ...] = ()
     trace_url: str = ""
     behind_proxy: bool = False
-    look: Callable[[], str | None] | None = None
+    read_address: Callable[[], str | None] | None = None

@@ -17,7 +17,7 @@ from urllib.parse import urlencode
 from ..client.stats import report
 from ..client.stats.summary import Distribution, Summary
 from ..common.errors import visible
-from ..common.suggestions import as_typed
+from ..common.suggestions import adapt_suggested_commands
 from ..common.units import age_text, size_text
 from ..protocol.job_status import JobStatus
 
@@ -33,58 +33,62 @@ def study_file(study: Summary, timeline: dict[str, Any] | None) -> str:
     return (
         '<!doctype html>\n<html lang="en">\n<head>\n<meta charset="utf-8">\n'
         '<meta name="viewport" content="width=device-width">\n'
-        f"<title>{_text(study.id[:100])} · Penstock</title>\n<style>{style}</style>\n</head>\n<body>\n<main>\n"
-        f'<div class="bar"><h1>{_text(study.id[:100])}</h1></div>\n{study_panels(study, timeline, None)}\n</main>\n'
+        f"<title>{_escape_text(study.id[:100])} · Penstock</title>\n<style>{style}</style>\n</head>\n<body>\n<main>\n"
+        "<div "
+        f'class="bar"><h1>{_escape_text(study.id[:100])}</h1></div>\n{study_panels(study, timeline, None)}\n</main>\n'
         f"<script>{script}</script>\n</body>\n</html>\n"
     )
 
 
 def study_panels(study: Summary, timeline: dict[str, Any] | None, root: str | None) -> str:
     """Return the panels about a study. `root` is the console's path, or None if job ids should not be links."""
-    panels = [_figures(study)]
+    panels = [_render_figures(study)]
     if advice := [*report.advice_of(study)]:
-        items = "".join(f"<li>{_text(sentence)}</li>" for sentence in advice)
-        panels.append(_panel("advice", "What to know", f'<ul class="list">{items}</ul>'))
+        items = "".join(f"<li>{_escape_text(sentence)}</li>" for sentence in advice)
+        panels.append(_render_panel("advice", "What to know", f'<ul class="list">{items}</ul>'))
     if timeline is not None:
-        panels.append(_timeline(timeline, root))
+        panels.append(_render_timeline(timeline, root))
 
     if functions := report.functions_of(study):
         rows = (
-            f"<td>{_function(study.queue, row['function'], root)}</td><td>{row['jobs']}</td>"
+            f"<td>{_render_function(study.queue, row['function'], root)}</td><td>{row['jobs']}</td>"
             + "".join(f'<td class="n">{row[name]}</td>' for name in ("median", "longest", "total"))
             for row in functions
         )
         titles = "Function", "Calls", "#Median", "#Longest", "#Total"
-        panels.append(_panel("functions", "Functions", _table(titles, rows)))
+        panels.append(_render_panel("functions", "Functions", _render_table(titles, rows)))
 
     left_column = []
     right_column = []
     if study.seconds.total:
         lines = report.headline(study)
-        facts = "".join(f"<dt>{name[0].upper()}{name[1:]}</dt><dd>{_text(lines[name])}</dd>"
+        facts = "".join(f"<dt>{name[0].upper()}{name[1:]}</dt><dd>{_escape_text(lines[name])}</dd>"
                         for name in ("duration", "memory", "CPU") if name in lines)  # fmt: skip
         left_column.append(
-            _panel("durations", "Durations", f'{_histogram(study.seconds)}<dl class="facts">{facts}</dl>')
+            _render_panel("durations", "Durations", f'{_render_histogram(study.seconds)}<dl class="facts">{facts}</dl>')
         )
 
     if errors := report.errors_of(study):
         rows = (
-            f'<td class="n">{row["jobs"]:,}</td><td class="text bad">{_text(row["error"])}</td>'
-            f'<td class="nowrap">{_job(row["example"], root)}{_call(row)}</td>'
+            f'<td class="n">{row["jobs"]:,}</td><td class="text bad">{_escape_text(row["error"])}</td>'
+            f'<td class="nowrap">{_render_job(row["example"], root)}{_render_call(row)}</td>'
             for row in errors
         )
-        left_column.append(_panel("errors", "Errors by kind", _table(("#Jobs", "Error", "Example"), rows)))
+        left_column.append(
+            _render_panel("errors", "Errors by kind", _render_table(("#Jobs", "Error", "Example"), rows))
+        )
 
     if slowest := report.rows_of(study, study.slowest.jobs()):
         rows = (
-            f'<td class="nowrap">{_job(row["id"], root)}{_call(row)}</td><td><span class="status {row["status"]}">'
+            f'<td class="nowrap">{_render_job(row["id"], root)}{_render_call(row)}</td><td><span class="status '
+            f'{row["status"]}">'
             f'{row["status"]}</span></td><td class="n">{age_text(row["seconds"])}</td>'
             f'<td class="n">{size_text(row["memory_bytes"]) if row["memory_bytes"] else NONE}</td>'
-            f'<td class="short">{_text(row["host"] or NONE)}</td>'
+            f'<td class="short">{_escape_text(row["host"] or NONE)}</td>'
             for row in slowest
         )  # fmt: skip
         right_column.append(
-            _panel("slowest", "Slowest jobs", _table(("Job", "Status", "#Ran", "#Memory", "Host"), rows))
+            _render_panel("slowest", "Slowest jobs", _render_table(("Job", "Status", "#Ran", "#Memory", "Host"), rows))
         )
 
     if left_column or right_column:
@@ -93,28 +97,28 @@ def study_panels(study: Summary, timeline: dict[str, Any] | None, root: str | No
     return "\n".join(panels)
 
 
-def _text(text: str) -> str:
+def _escape_text(text: str) -> str:
     return escape(visible(text))
 
 
-def _job(id: str, root: str | None) -> str:
-    return _text(id) if root is None else f'<a href="{escape(root)}/jobs/{escape(id)}">{_text(id)}</a>'
+def _render_job(id: str, root: str | None) -> str:
+    return _escape_text(id) if root is None else f'<a href="{escape(root)}/jobs/{escape(id)}">{_escape_text(id)}</a>'
 
 
-def _call(row: dict[str, Any]) -> str:
-    return f' <code class="call">{_text(row["call"])}</code>' if "call" in row else ""
+def _render_call(row: dict[str, Any]) -> str:
+    return f' <code class="call">{_escape_text(row["call"])}</code>' if "call" in row else ""
 
 
-def _function(queue: str, name: str, root: str | None) -> str:
+def _render_function(queue: str, name: str, root: str | None) -> str:
     link = escape(f"{root}/jobs?{urlencode({'queue': queue, 'task': name})}")
-    return _text(name) if root is None else f'<a href="{link}">{_text(name)}</a>'
+    return _escape_text(name) if root is None else f'<a href="{link}">{_escape_text(name)}</a>'
 
 
-def _panel(key: str, title: str, content: str) -> str:
+def _render_panel(key: str, title: str, content: str) -> str:
     return f'<section class="panel" data-key="{key}" id="{key}"><h2>{title}</h2>{content}</section>'
 
 
-def _table(titles: Iterable[str], rows: Iterable[str]) -> str:
+def _render_table(titles: Iterable[str], rows: Iterable[str]) -> str:
     """Return a table. The title of a column of numbers starts with #."""
     head = "".join(
         f'<th scope="col" class="{"n" * title.startswith("#")}">{title.lstrip("#")}</th>' for title in titles
@@ -123,7 +127,7 @@ def _table(titles: Iterable[str], rows: Iterable[str]) -> str:
     return f'<div class="scroll" tabindex="0"><table><thead><tr>{head}</tr></thead><tbody>{body}</tbody></table></div>'
 
 
-def _figures(study: Summary) -> str:
+def _render_figures(study: Summary) -> str:
     done = study.counts[JobStatus.DONE]
     dead = study.counts[JobStatus.DEAD]
     figures = [("Done", f"{100 * done // max(1, study.total)} % <small>{done:,} of {study.total:,}</small>", "")]
@@ -132,35 +136,39 @@ def _figures(study: Summary) -> str:
         figures.append(("Elapsed", age_text(elapsed_s), ""))
     if study.unfinished:
         figures.append(
-            ("Time left", "unknown" if (remaining_s := study.left_s) is None else f"about {age_text(remaining_s)}", "")
+            (
+                "Time left",
+                "unknown" if (remaining_s := study.remaining_s) is None else f"about {age_text(remaining_s)}",
+                "",
+            )
         )
     if (busy := study.busy) is not None:
         figures.append(("Ranks busy", f"{100 * busy:.0f} %", ""))
     if study.seconds.total:
         figures.append(("Median job", age_text(study.seconds.percentile(50)), ""))
     if study.memory.total:
-        figures.append(("Most memory", size_text(int(study.memory.most)), ""))
+        figures.append(("Most memory", size_text(int(study.memory.maximum)), ""))
 
     cells = "".join(f'<div><dt>{name}</dt><dd class="{style}">{value}</dd></div>' for name, value, style in figures)
     return f'<dl class="figures" data-key="figures">{cells}</dl>'
 
 
-def _timeline(timeline: dict[str, Any], root: str | None) -> str:
+def _render_timeline(timeline: dict[str, Any], root: str | None) -> str:
     # Without a "<", no name of a pool or host can end the script element.
-    data = json.dumps(timeline | {"root": root, "show": as_typed("penstock job show")}, separators=(",", ":")).replace(
-        "<", "\\u003c"
-    )
+    data = json.dumps(
+        timeline | {"root": root, "show": adapt_suggested_commands("penstock job show")}, separators=(",", ":")
+    ).replace("<", "\\u003c")
     cut_notice = '<p class="quiet">The study ran on too many ranks to show all of them.</p>' * timeline["is_cut"]
     content = (
         f'<script type="application/json" id="timeline-data">{data}</script><div class="timeline" data-own>'
         f'<noscript><p class="empty">The timeline needs JavaScript.</p></noscript></div>{cut_notice}'
     )
-    return _panel("timeline", "Timeline", content)
+    return _render_panel("timeline", "Timeline", content)
 
 
-def _histogram(seconds: Distribution) -> str:
+def _render_histogram(seconds: Distribution) -> str:
     """Draw how many jobs had each duration. The time axis is logarithmic, so that a few slow jobs stay visible."""
-    bounds, counts = _bins(seconds)
+    bounds, counts = _count_bins(seconds)
     bars = "".join(
         f'<rect x="{index + 0.06}" y="{100 - height:.1f}" width=".88" height="{height:.1f}">'
         f"<title>{count:,} from {age_text(bounds[index])} to {age_text(bounds[index + 1])}</title></rect>"
@@ -183,7 +191,7 @@ def _quarters(low: float, high: float) -> Iterator[float]:
     return (low * (high / low) ** (quarter / 4) for quarter in range(5))
 
 
-def _bins(seconds: Distribution) -> tuple[list[float], list[int]]:
+def _count_bins(seconds: Distribution) -> tuple[list[float], list[int]]:
     """Return the bounds of the histogram's bars, and the number of jobs in each."""
     logs = {value: log10(max(value, SHORTEST_S)) for value in seconds.counts}
     low = floor(10 * min(logs.values()) - 0.5) / 10

@@ -12,59 +12,59 @@ from .errors import Malformed, Unsupported
 
 ENCODINGS: Final = {"gzip", "x-gzip", "deflate"}
 # The most bytes to decompress at once. A small body can expand enormously, and would block other requests.
-PART: Final = 256 << 10
-EITHER: Final = zlib.MAX_WBITS | 32  # Makes zlib detect gzip or deflate from the first bytes.
+CHUNK_BYTES: Final = 256 << 10
+AUTO_DETECT: Final = zlib.MAX_WBITS | 32  # Makes zlib detect gzip or deflate from the first bytes.
 
 
-def unzipped(receive: Receive, encoding: str) -> Receive:
+def wrap_decompression(receive: Receive, encoding: str) -> Receive:
     """Wrap `receive` to decompress the body according to its Content-Encoding. Raise Unsupported if that is unknown."""
     names = [name for entry in encoding.lower().split(",") if (name := entry.strip()) not in ("", "identity")]
     if not names:
         return receive
     if len(names) > 1 or names[0] not in ENCODINGS:
         raise Unsupported(f"the body has the encoding {', '.join(names)}", "send it uncompressed, or with gzip")
-    return _Unzipping(receive).receive
+    return _Decompressor(receive).receive
 
 
-class _Unzipping:
+class _Decompressor:
     def __init__(self, receive: Receive) -> None:
         self._receive = receive
-        self._unzip = zlib.decompressobj(EITHER)
-        self._rest = b""  # Input that has been received but not yet decompressed.
+        self._unzip = zlib.decompressobj(AUTO_DETECT)
+        self._pending_input = b""  # Input that has been received but not yet decompressed.
         self._has_more = True  # Whether the sender has more input to send.
-        self._is_over = False
+        self._is_finished = False
 
     async def receive(self) -> Message:
         """Return the next chunk of the decompressed body. Raise Malformed if the data is invalid or truncated."""
-        while not self._is_over:
-            if not self._rest and self._has_more:
+        while not self._is_finished:
+            if not self._pending_input and self._has_more:
                 message = await self._receive()
                 if message["type"] != "http.request":
                     return message
-                self._rest, self._has_more = message.get("body", b""), message.get("more_body", False)
+                self._pending_input, self._has_more = message.get("body", b""), message.get("more_body", False)
 
-            chunk = self._next()
+            chunk = self._decompress_chunk()
             # After a full chunk, zlib may have more output even without new input.
-            self._is_over = len(chunk) < PART and not self._rest and not self._has_more
-            if self._is_over and not self._unzip.eof and self._has_begun:
+            self._is_finished = len(chunk) < CHUNK_BYTES and not self._pending_input and not self._has_more
+            if self._is_finished and not self._unzip.eof and self._has_begun:
                 raise Malformed("the compressed body is truncated", "send the whole body")
-            if chunk or self._is_over:
+            if chunk or self._is_finished:
                 await asyncio.sleep(0)  # Let other requests run.
-                return {"type": "http.request", "body": chunk, "more_body": not self._is_over}
+                return {"type": "http.request", "body": chunk, "more_body": not self._is_finished}
         return await self._receive()  # After the body, the only remaining message is the disconnect.
 
     _has_begun = False
 
-    def _next(self) -> bytes:
-        self._has_begun = self._has_begun or bool(self._rest)
-        if self._unzip.eof and self._rest:  # A body may consist of several concatenated gzip members.
-            self._unzip = zlib.decompressobj(EITHER)
+    def _decompress_chunk(self) -> bytes:
+        self._has_begun = self._has_begun or bool(self._pending_input)
+        if self._unzip.eof and self._pending_input:  # A body may consist of several concatenated gzip members.
+            self._unzip = zlib.decompressobj(AUTO_DETECT)
 
         try:
-            chunk = self._unzip.decompress(self._rest, PART)
+            chunk = self._unzip.decompress(self._pending_input, CHUNK_BYTES)
         except zlib.error as error:
             raise Malformed(
                 f"the body cannot be decompressed: {error}", "leave Content-Encoding out, or use gzip"
             ) from None
-        self._rest = self._unzip.unconsumed_tail or self._unzip.unused_data
+        self._pending_input = self._unzip.unconsumed_tail or self._unzip.unused_data
         return chunk

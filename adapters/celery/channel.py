@@ -22,14 +22,14 @@ from ...client.jobs.submit import check_revision
 from ...common.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError
 from ...protocol.limits import TENANT_MAX
 from ...protocol.message_options import Tenant
-from .patience import limit, patience_s
+from .patience import choose_timeout_s, limit_wait
 from .publisher import Publisher
 from .puller import Arrival, Puller, Window
 from .routes import CONSUMERS, PRIVATE, Binding
 
 PROPERTIES: Final = frozenset(name for name, _ in Message.PROPERTIES)  # The standard AMQP message properties.
 # The task headers that hold a printable form of the arguments, for logs and monitoring.
-SHOWN: Final = ("argsrepr", "kwargsrepr")
+REPR_HEADERS: Final = ("argsrepr", "kwargsrepr")
 ORDERS: Final = ("asc", "desc")
 
 
@@ -61,7 +61,7 @@ class Channel(virtual.Channel):
         self._client = connection.penstock
         self._target = connection.target
         self._routes = connection.routes
-        self._publisher = Publisher(self._client, connection.client, self._create)
+        self._publisher = Publisher(self._client, connection.client, self._ensure_queue)
         self._timeout_s = connection.client.connect_timeout
         self._window = Window()
         self._subscriptions: dict[str, Subscription] = {}  # The channel's consumers, keyed by consumer tag.
@@ -71,7 +71,7 @@ class Channel(virtual.Channel):
         # The threads that lease messages. Only the last one is active; earlier ones wait until their messages are
         # acked.
         self._pullers: list[Puller] = []
-        self._pulled: Sequence[str] = ()  # The queues from which the channel is currently leasing messages.
+        self._pulled_queues: Sequence[str] = ()  # The queues from which the channel is currently leasing messages.
 
     # -- queues and exchanges --------------------------------------------------------------------------------------
 
@@ -98,13 +98,13 @@ class Channel(virtual.Channel):
         name = self._target.name(queue)
 
         try:
-            with limit(patience_s(self._timeout_s)):
+            with limit_wait(choose_timeout_s(self._timeout_s)):
                 if passive:
                     info = self._client.describe(name)
                 else:
                     is_new = not self._routes.is_temporary(queue)
                     is_private = exclusive or (auto_delete and PRIVATE.search(queue))
-                    info = self._routes.create_temporary(queue) if is_private else self._create(name)
+                    info = self._routes.create_temporary(queue) if is_private else self._ensure_queue(name)
                     if auto_delete and not is_private:
                         self._routes.auto_deleted.add(queue)
                     else:
@@ -117,7 +117,7 @@ class Channel(virtual.Channel):
             raise ChannelError(f"NOT_FOUND - {error}", (50, 10), "Channel.queue_declare", "404") from error
         return queue_declare_ok_t(queue, info.ready, info.consumers or 0)
 
-    def _create(self, name: str) -> Any:
+    def _ensure_queue(self, name: str) -> Any:
         try:
             return self._client.create_queue(name, exist_ok=True)
         except PermissionDenied as denied:  # A user who may only publish can still use a queue that already exists.
@@ -130,7 +130,7 @@ class Channel(virtual.Channel):
         self, queue: str, exchange: Any = None, routing_key: str = "", arguments: Any = None, **options: Any
     ) -> None:
         exchange = exchange or "amq.direct"
-        with limit(patience_s(self._timeout_s)):
+        with limit_wait(choose_timeout_s(self._timeout_s)):
             self._routes.bind(Binding(exchange, self.typeof(exchange).type, queue, routing_key or ""))
 
     def queue_unbind(
@@ -177,7 +177,7 @@ class Channel(virtual.Channel):
         are not UTF-8, is escaped in Celery's printable argument headers. The body already has such characters escaped.
         """
         amqp_properties = {name: value for name, value in (properties or {}).items() if name in PROPERTIES}
-        texts = {name: headers[name] for name in SHOWN if isinstance((headers or {}).get(name), str)}
+        texts = {name: headers[name] for name in REPR_HEADERS if isinstance((headers or {}).get(name), str)}
         escaped = {name: text.encode(errors="backslashreplace").decode() for name, text in texts.items()}
         return super().prepare_message(
             body, priority, content_type, content_encoding, {**(headers or {}), **escaped}, amqp_properties
@@ -189,10 +189,10 @@ class Channel(virtual.Channel):
         The tasks of a Celery group are confirmed together, after the whole group has been sent.
         """
         self._inplace_augment_message(message, exchange, routing_key)
-        seconds = options.get("confirm_timeout") or options.get("timeout") or patience_s(self._timeout_s)
-        with limit(seconds):
+        seconds = options.get("confirm_timeout") or options.get("timeout") or choose_timeout_s(self._timeout_s)
+        with limit_wait(seconds):
             queues = self._lookup(exchange, routing_key) if exchange else [routing_key]
-            self._publisher.publish([*map(self._target.name, queues)], message, self._options(message), seconds)
+            self._publisher.publish([*map(self._target.name, queues)], message, self._build_options(message), seconds)
 
     def _lookup(self, exchange: str, routing_key: str, default: Any = None) -> list[str]:
         queues: set[str] = set()
@@ -202,7 +202,7 @@ class Channel(virtual.Channel):
             queues |= kind.lookup(table, exchange, routing_key, None)
         return sorted(queues)
 
-    def _options(self, message: Mapping[str, Any]) -> dict[str, Any]:
+    def _build_options(self, message: Mapping[str, Any]) -> dict[str, Any]:
         """Translate a kombu message's priority, expiry, ETA and tenant into Penstock's message options."""
         properties = message["properties"]
         headers = message["headers"]
@@ -258,13 +258,13 @@ class Channel(virtual.Channel):
         """Start or replace the background thread, so that it leases from exactly the queues that have a consumer."""
         queues = [*dict.fromkeys(subscription.name for subscription in self._subscriptions.values())]
         # Keep the current thread if the queues are unchanged, unless an error has stopped it.
-        if queues == self._pulled and not (queues and self._pullers[-1].stopped):
+        if queues == self._pulled_queues and not (queues and self._pullers[-1].stopped):
             return
 
-        if self._pulled:
+        if self._pulled_queues:
             self._pullers[-1].stop()
         self._pullers = [puller for puller in self._pullers if puller.is_alive]
-        self._pulled = queues
+        self._pulled_queues = queues
         if queues:
             inbox = self.connection.inbox
             keep = self._routes.keep
@@ -274,13 +274,13 @@ class Channel(virtual.Channel):
         """Pass a message to the callback of its queue's consumer, or release it if that consumer is gone."""
         for subscription in self._subscriptions.values():
             if subscription.name == arrival.message.queue:
-                message = self._unpacked(arrival, subscription.no_ack)
+                message = self._unpack_message(arrival, subscription.no_ack)
                 if message is not None:
                     subscription.callback(message)
                 return
         arrival.give_back()
 
-    def _unpacked(self, arrival: Arrival, no_ack: bool) -> Any:
+    def _unpack_message(self, arrival: Arrival, no_ack: bool) -> Any:
         """Convert a leased message to a kombu message. If it is not in kombu's format, reject it and return None."""
         message = arrival.message
         try:
@@ -290,7 +290,7 @@ class Channel(virtual.Channel):
             kombu_message = self.Message(payload, channel=self)
         except (ProtocolError, LookupError, TypeError) as error:
             message.reject("no message of kombu", error)
-            arrival.settled()
+            arrival.mark_settled()
             return None
 
         self._unacked[tag] = arrival
@@ -303,14 +303,14 @@ class Channel(virtual.Channel):
         if name not in self._getters:
             self._getters[name] = self._client._new_consumer(name, prefetch=0)
         message = self._getters[name].receive(0)
-        return None if message is None else self._unpacked(Arrival(message, None), no_ack)
+        return None if message is None else self._unpack_message(Arrival(message, None), no_ack)
 
     # -- settling, which is thread-safe ----------------------------------------------------------------------------
 
     def basic_ack(self, delivery_tag: str, multiple: bool = False) -> None:
         if (arrival := self._unacked.pop(delivery_tag, None)) is not None:
             arrival.message.ack()
-            arrival.settled()
+            arrival.mark_settled()
 
     def basic_reject(self, delivery_tag: str, requeue: bool = False) -> None:
         """Release a message if `requeue` is true, and otherwise make it a dead letter."""
@@ -320,7 +320,7 @@ class Channel(virtual.Channel):
             arrival.give_back()
         else:
             arrival.message.reject("rejected by its consumer")
-            arrival.settled()
+            arrival.mark_settled()
 
     def basic_recover(self, requeue: bool = False) -> None:
         for tag in [*self._unacked]:
@@ -330,14 +330,14 @@ class Channel(virtual.Channel):
         """Release unsettled messages, and wait until the broker has received all publishes and acks."""
         if not self.closed and not self.connection.is_inherited:
             self._publisher.confirm_group()
-        for wait in self._end():
+        for wait in self._stop_consuming():
             wait()
 
     def collect(self) -> None:
         """Close the channel without waiting for the broker. kombu calls this when the connection is broken."""
-        self._end()
+        self._stop_consuming()
 
-    def _end(self) -> list[Callable[[], None]]:
+    def _stop_consuming(self) -> list[Callable[[], None]]:
         """Stop consuming, and return the functions that wait for all acks and then delete unused queues."""
         if self.closed or self.connection.is_inherited:
             return []

@@ -21,7 +21,7 @@ from ...client import Client, Producer, connect
 from ...client.connection.forks import after_fork_in_child
 from ...client.connection.operations import ask
 from ...common.errors import InvalidArgument
-from .patience import left_s, limit, obey_limits
+from .patience import get_remaining_s, limit_wait, obey_limits
 from .sent import SentTasks
 
 PORT: Final = 7470
@@ -84,7 +84,7 @@ def client_of(target: Target, other_nodes: Iterable[Target] = (), timeout_s: flo
     with _lock:
         if key not in _clients:
             # Without a host, the endpoint may be an SSH login, which needs time for its prompts.
-            limit_s = None if target.host is None else left_s()
+            limit_s = None if target.host is None else get_remaining_s()
             retry_for_s = RETRY_FOR_MS / 1000 if limit_s is None else max(limit_s, 1)
             probe([target], timeout_s)
             endpoints = [*dict.fromkeys(node.endpoint for node in (target, *other_nodes))]
@@ -110,7 +110,7 @@ def probe(targets: Sequence[Target], timeout_s: float | None) -> None:
 def await_broker(client: Client, seconds: float | None) -> None:
     """Wait until a client that has lost its connection has a new one. Raise Timeout after `seconds`."""
     if seconds is not None and not client._connection.stands:
-        with limit(seconds):
+        with limit_wait(seconds):
             client._run(ask("ping"))
 
 
@@ -131,13 +131,13 @@ def producer_of(client: Client, queue: str) -> Producer:
         return _producers[client, queue]
 
 
-def sent_by(client: Client) -> SentTasks:
+def get_sent_tasks(client: Client) -> SentTasks:
     """Return the record of the tasks that this process has sent through `client`."""
     with _lock:
         return _sent.setdefault(client, SentTasks(client))
 
 
-def all_sent() -> list[SentTasks]:
+def list_sent_tasks() -> list[SentTasks]:
     """Return the records of sent tasks for all clients of this process."""
     with _lock:
         return [*_sent.values()]
@@ -154,7 +154,7 @@ def close_clients() -> None:
         client.close()
 
 
-def _forked() -> None:
+def _reset_after_fork() -> None:
     """Reset the module after a fork. The parent's client threads are gone, and one of them may have held the lock."""
     global _lock
     _lock = threading.Lock()
@@ -163,4 +163,4 @@ def _forked() -> None:
     _sent.clear()
 
 
-after_fork_in_child(_forked)
+after_fork_in_child(_reset_after_fork)

@@ -28,7 +28,7 @@ class Unreachable(OperationalError):
 
 
 def obey_limits(client: Client) -> None:
-    """Make the requests of `client` fail with Timeout at the end of the calling thread's `limit`."""
+    """Make the requests of `client` fail with Timeout at the end of the calling thread's `limit_wait`."""
     connection: Any = client._connection
     run = connection.run
 
@@ -40,9 +40,9 @@ def obey_limits(client: Client) -> None:
 
 
 @contextmanager
-def limit(seconds: float | None) -> Iterator[None]:
+def limit_wait(seconds: float | None) -> Iterator[None]:
     """Limit how long this thread's requests wait for the broker. An enclosing limit still applies."""
-    outer_s = left_s()
+    outer_s = get_remaining_s()
     is_shorter = seconds is not None and (outer_s is None or seconds < outer_s)
     token = _deadline.set(Deadline(seconds) if is_shorter else _deadline.get())
     try:
@@ -51,10 +51,10 @@ def limit(seconds: float | None) -> Iterator[None]:
         _deadline.reset(token)
 
 
-def left_s() -> float | None:
+def get_remaining_s() -> float | None:
     """Return the seconds until this thread's limit ends, or None if it has no limit."""
     deadline = _deadline.get()
-    return None if deadline is None else deadline.left_s
+    return None if deadline is None else deadline.remaining_s
 
 
 @contextmanager
@@ -66,7 +66,7 @@ def as_operational_error() -> Iterator[None]:
         raise Unreachable(str(error)) from error
 
 
-def patience_s(timeout_s: float | None, app: Any = None) -> float | None:
+def choose_timeout_s(timeout_s: float | None, app: Any = None) -> float | None:
     """Return how long to wait for the broker, or None to wait as long as the client does, as a worker should.
 
     Pass the Celery `app` for a request that kombu does not retry. It then gets the time of all permitted attempts.

@@ -18,8 +18,8 @@ from ...client import Client, Receipt
 from ...common.errors import NotFound, PenstockError, Timeout
 from ...protocol import values
 from ...protocol.limits import SENDS_MAX
-from .clients import await_broker, producer_of, sent_by
-from .patience import as_operational_error, patience_s
+from .clients import await_broker, get_sent_tasks, producer_of
+from .patience import as_operational_error, choose_timeout_s
 
 TRANSIENT: Final = 1  # The AMQP delivery mode of messages that may be lost.
 
@@ -56,7 +56,7 @@ class Publisher:
             return
 
         (queue,) = queues
-        receipt = self._earlier_attempt(queue, message)
+        receipt = self._find_earlier_receipt(queue, message)
         if receipt is None:
             # Send nothing while the broker is known to be down, or the task would arrive after the caller gave up.
             await_broker(self._client, timeout_s)
@@ -69,7 +69,7 @@ class Publisher:
             self._unconfirmed.append(last)
             self._confirm(timeout_s)
 
-    def _earlier_attempt(self, queue: str, message: Mapping[str, Any]) -> Receipt | None:
+    def _find_earlier_receipt(self, queue: str, message: Mapping[str, Any]) -> Receipt | None:
         """Return the receipt of an earlier attempt that has not failed, so that a retry does not add a second task."""
         sent = _overdue.pop(self._connection, None)
         if sent is None or (sent.receipt.done() and sent.receipt.offset is None):
@@ -82,7 +82,7 @@ class Publisher:
         if self._unconfirmed:
             celery = sys.modules.get("celery._state")
             with as_operational_error():
-                self._confirm(patience_s(self._connection.connect_timeout, celery and celery.get_current_app()))
+                self._confirm(choose_timeout_s(self._connection.connect_timeout, celery and celery.get_current_app()))
 
     def _confirm(self, timeout_s: float | None) -> None:
         """Wait until all sent tasks are durable. If any were refused, raise the first error."""
@@ -92,7 +92,7 @@ class Publisher:
         for sent in unconfirmed:
             try:
                 offset = sent.receipt.wait(timeout_s)
-                sent_by(self._client).add(sent.queue, offset, sent.receipt, sent.message)
+                get_sent_tasks(self._client).add(sent.queue, offset, sent.receipt, sent.message)
             except NotFound:
                 self._send([sent.queue], sent.message, sent.options)
             except Timeout:

@@ -19,8 +19,8 @@ from ...common.errors import NoQuorum, PenstockError, Timeout
 
 PULL_MAX: Final = 100  # The most messages to buffer in this process for the application.
 # Seconds to wait for a message before checking that the connection's temporary queues still exist.
-LOOK_S: Final = 10.0
-CLOSE_S: Final = 30.0  # Seconds to wait at close for the broker to receive all acks.
+POLL_INTERVAL_S: Final = 10.0
+CLOSE_TIMEOUT_S: Final = 30.0  # Seconds to wait at close for the broker to receive all acks.
 
 log = logging.getLogger("penstock")
 
@@ -47,7 +47,7 @@ class Arrival(NamedTuple):
     message: Message
     puller: Puller | None
 
-    def settled(self) -> None:
+    def mark_settled(self) -> None:
         """Record that the message was acked, rejected or released."""
         if self.puller is not None:
             self.puller.count(unsettled=-1)
@@ -56,7 +56,7 @@ class Arrival(NamedTuple):
         """Release the message for another consumer. This does not count as a failure."""
         with suppress(PenstockError):  # The lease has already expired.
             self.message.release()
-        self.settled()
+        self.mark_settled()
 
 
 class Inbox:
@@ -114,7 +114,7 @@ class Puller:
         self._window = window
         self._consumer = client._new_consumer(queues, prefetch=0)
         self._inbox = inbox
-        self._keep = restore_queues
+        self._restore_queues = restore_queues
         self.stopped = False
         self._unsettled = 0
         self._thread = threading.Thread(target=self._run, name="penstock-kombu", daemon=True)
@@ -137,7 +137,7 @@ class Puller:
 
     def join(self) -> None:
         """Wait until the broker has received all acks. Call this after `stop`, once all messages are settled."""
-        self._thread.join(CLOSE_S)
+        self._thread.join(CLOSE_TIMEOUT_S)
 
     def count(self, waiting: int = 0, unsettled: int = 0) -> None:
         """Add to the channel's counts of undelivered (`waiting`) and unacknowledged (`unsettled`) messages."""
@@ -153,8 +153,8 @@ class Puller:
         try:
             while limit := self._await_free_slots():
                 try:
-                    self._received(self._consumer.receive_many(limit, LOOK_S))
-                    self._keep()
+                    self._add_arrivals(self._consumer.receive_many(limit, POLL_INTERVAL_S))
+                    self._restore_queues()
                 # Keep going, because the client reconnects by itself once the broker is back.
                 except (NoQuorum, Timeout) as error:
                     log.warning("no messages for Celery: %s", error)
@@ -176,7 +176,7 @@ class Puller:
             window.changed.wait_for(lambda: self.stopped or window.free_slots)
             return 0 if self.stopped else window.free_slots
 
-    def _received(self, messages: Sequence[Message]) -> None:
+    def _add_arrivals(self, messages: Sequence[Message]) -> None:
         if not messages:
             return
         first, *others = self._consumer.queues

@@ -23,8 +23,8 @@ from ...client import Client, Table
 from ...common.errors import Conflict, PenstockError, PermissionDenied
 from ...protocol.job_status import JobStatus
 from ...protocol.limits import CHANGES_MAX, ROWS_MAX, VALUE_MAX
-from .clients import Target, all_sent, client_of_any
-from .patience import Unreachable, as_operational_error, limit, patience_s
+from .clients import Target, client_of_any, list_sent_tasks
+from .patience import Unreachable, as_operational_error, choose_timeout_s, limit_wait
 from .waiting import Callbacks, Waiting
 
 # The names of the broker tables for task results and for the state of chords.
@@ -48,7 +48,7 @@ class Unstored(NamedTuple):
 
     row: tuple[str, Any, int]
     ttl: Any
-    alone: Callable[[], object]
+    store_alone: Callable[[], object]
 
 
 class ResultBackend(Waiting, BaseKeyValueStoreBackend, SyncBackendMixin):
@@ -95,15 +95,15 @@ class ResultBackend(Waiting, BaseKeyValueStoreBackend, SyncBackendMixin):
         return isinstance(exc, Unreachable) or (isinstance(exc, PenstockError) and exc.retryable)
 
     @contextmanager
-    def _in_time(self) -> Iterator[None]:
+    def _limit_wait(self) -> Iterator[None]:
         """Raise kombu's OperationalError if the broker does not answer within the time that sending a task may take."""
-        with limit(patience_s(self.app.conf.broker_connection_timeout, self.app)), as_operational_error():
+        with limit_wait(choose_timeout_s(self.app.conf.broker_connection_timeout, self.app)), as_operational_error():
             yield
 
     # -- results ---------------------------------------------------------------------------------------------------
 
     def get(self, key: str) -> Any:
-        with self._in_time():
+        with self._limit_wait():
             row = self._results.get(key)
         return None if row is None else row.value
 
@@ -161,7 +161,7 @@ class ResultBackend(Waiting, BaseKeyValueStoreBackend, SyncBackendMixin):
 
         Return whether there were any.
         """
-        ended_tasks = [task for sent_tasks in all_sent() for task in sent_tasks.ended()]
+        ended_tasks = [task for sent_tasks in list_sent_tasks() for task in sent_tasks.poll_ended()]
         for message, outcome in ended_tasks:
             request = _request_of(message)
             if super()._get_task_meta_for(request.id)["status"] in states.READY_STATES:
@@ -181,7 +181,7 @@ class ResultBackend(Waiting, BaseKeyValueStoreBackend, SyncBackendMixin):
         return (self.expires if failure_ttl is None else failure_ttl) or None
 
     def delete(self, key: str) -> None:
-        with self._in_time():
+        with self._limit_wait():
             self._results.delete(key)
 
     # -- chords ----------------------------------------------------------------------------------------------------
@@ -189,7 +189,7 @@ class ResultBackend(Waiting, BaseKeyValueStoreBackend, SyncBackendMixin):
     def apply_chord(self, header_result_args: Any, body: Any, **options: Any) -> None:
         """Prepare a chord. Celery calls this before it sends the header tasks."""
         # Clear old rows, because a frozen chord can be applied again with the same id.
-        with self._in_time():
+        with self._limit_wait():
             self._forget_chord(self.get_key_for_chord(header_result_args[0]))
         if not isinstance(header_result_args[1], _regen):  # A lazy generator of results must not be consumed yet.
             header = self.app.GroupResult(*header_result_args)
@@ -198,7 +198,7 @@ class ResultBackend(Waiting, BaseKeyValueStoreBackend, SyncBackendMixin):
 
     def set_chord_size(self, group_id: str, chord_size: int) -> None:
         """Store the number of header tasks. Celery calls this before it sends the last header task."""
-        with self._in_time():
+        with self._limit_wait():
             self._chords.put(self.get_key_for_chord(group_id) + SIZE, chord_size)
 
     def add_to_chord(self, group_id: str, result: Any) -> None:
@@ -241,7 +241,7 @@ class ResultBackend(Waiting, BaseKeyValueStoreBackend, SyncBackendMixin):
             ended, size = transaction.sums
         except Conflict:
             if unstored is not None:
-                unstored.alone()
+                unstored.store_alone()
                 return self.task_ended(chord, task, outcome)
             # This header task has run before and is already counted. Its worker died before the ack, and perhaps before
             # sending the chord's body.

@@ -26,7 +26,7 @@ from .clients import Target
 BINDINGS: Final = "kombu.bindings"  # The name of the table that holds the bindings.
 LEASE: Final = "30s"  # The duration of the lease on temporary queues. It is much longer than a fail-over takes.
 CONSUMERS: Final = "kombu.consumers"
-SWEEP_S: Final = 30.0  # Seconds between searches for the queues of dead consumers.
+SWEEP_INTERVAL_S: Final = 30.0  # Seconds between searches for the queues of dead consumers.
 UUID: Final = r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$"
 # The names of the mailboxes and the event, broadcast and reply queues that Celery makes for a single process.
 PRIVATE: Final = re.compile(rf"\.pidbox$|^celeryev\.|^(bcast\.|amq\.gen-)?{UUID}")
@@ -51,7 +51,9 @@ class Routes:
         self._target = target
         self._table = client.table(target.name(BINDINGS))
         self._hold: Hold | None = None
-        self._own: dict[str, set[Binding]] = {}  # The bindings of each of this connection's temporary queues.
+        self._temporary_bindings: dict[
+            str, set[Binding]
+        ] = {}  # The bindings of each of this connection's temporary queues.
         self.auto_deleted: set[str] = set()  # The other queues that this connection has declared with `auto_delete`.
         self._consumers: set[Binding] = set()  # This connection's consumers of those queues.
         self._sweep_at = 0.0
@@ -69,10 +71,10 @@ class Routes:
 
     def bind(self, binding: Binding) -> None:
         with self._lock:
-            is_temporary = binding.queue in self._own
+            is_temporary = binding.queue in self._temporary_bindings
             if is_temporary:
-                self._own[binding.queue].add(binding)
-            lease = self._lease() if is_temporary or binding in self._consumers else None
+                self._temporary_bindings[binding.queue].add(binding)
+            lease = self._ensure_lease() if is_temporary or binding in self._consumers else None
             try:
                 self._table.put(self._key(binding), [*binding], lease=lease)
             except NotFound:
@@ -81,7 +83,7 @@ class Routes:
 
     def unbind(self, binding: Binding) -> None:
         with self._lock, suppress(NotFound):
-            self._own.get(binding.queue, set()).discard(binding)
+            self._temporary_bindings.get(binding.queue, set()).discard(binding)
             self._table.delete(self._key(binding))
 
     def _prefix(self, exchange: str) -> str:
@@ -95,19 +97,19 @@ class Routes:
 
     def is_temporary(self, queue: str) -> bool:
         """Return whether `queue` is deleted when this connection closes."""
-        return queue in self._own
+        return queue in self._temporary_bindings
 
     def delete_queue(self, queue: str) -> None:
         """Delete a queue with its bindings."""
         with self._lock:
             with suppress(NotFound):
                 self._client.delete(self._target.name(queue))
-            bindings = self._own.pop(queue, None)
+            bindings = self._temporary_bindings.pop(queue, None)
             for binding in self.of() if bindings is None else bindings:
                 if binding.queue == queue:
                     self.unbind(binding)
 
-    def _lease(self) -> Hold:
+    def _ensure_lease(self) -> Hold:
         if self._hold is None:
             self._hold = self._client.hold(LEASE)
         return self._hold
@@ -140,8 +142,8 @@ class Routes:
     def create_temporary(self, queue: str) -> QueueInfo:
         """Create a queue that is deleted with the connection, or take over the queue from a dead process."""
         with self._lock:
-            info = self._client.create_queue(self._target.name(queue), exist_ok=True, lease=self._lease())
-            self._own.setdefault(queue, set())
+            info = self._client.create_queue(self._target.name(queue), exist_ok=True, lease=self._ensure_lease())
+            self._temporary_bindings.setdefault(queue, set())
             return info
 
     def keep(self) -> None:
@@ -151,9 +153,9 @@ class Routes:
                 lost_hold = self._hold
                 self._hold = self._client.hold(LEASE)
                 try:
-                    for queue in self._own:
+                    for queue in self._temporary_bindings:
                         self.create_temporary(queue)
-                    for binding in self._consumers.union(*self._own.values()):
+                    for binding in self._consumers.union(*self._temporary_bindings.values()):
                         self.bind(binding)
                 except BaseException:
                     self._hold.abandon()  # The next call starts again.
@@ -162,7 +164,7 @@ class Routes:
                     lost_hold.abandon()  # This comes last, because the lease may have survived a restart of the broker.
 
             if self._consumers and time.monotonic() >= self._sweep_at:
-                self._sweep_at = time.monotonic() + SWEEP_S
+                self._sweep_at = time.monotonic() + SWEEP_INTERVAL_S
                 self._delete_unused()
 
     def close(self) -> None:
@@ -171,7 +173,7 @@ class Routes:
             if self._hold is not None:
                 self._hold.release()
             self._hold = None
-            self._own.clear()
+            self._temporary_bindings.clear()
 
     def abandon(self) -> None:
         """Give up the temporary queues without waiting for the broker."""
@@ -179,4 +181,4 @@ class Routes:
             if self._hold is not None:
                 self._hold.abandon()
             self._hold = None
-            self._own.clear()
+            self._temporary_bindings.clear()

@@ -21,9 +21,9 @@ from ...client.messages.receipt import Receipt
 from ...common.errors import NotFound
 
 # The total size of the remembered messages, enough for about ten thousand. The oldest are forgotten first.
-KEPT_BYTES: Final = 16 << 20
+MESSAGES_BYTES_MAX: Final = 16 << 20
 HEADERS_BYTES: Final = 2 << 10  # The estimated size of a message without its body.
-LOOK_S: Final = 1.0  # The minimum seconds between polls of the broker.
+POLL_INTERVAL_S: Final = 1.0  # The minimum seconds between polls of the broker.
 
 Message: TypeAlias = Mapping[str, Any]  # A message in kombu's format.
 
@@ -36,54 +36,54 @@ class SentTasks:
         self._messages: dict[tuple[str, int], Message] = {}  # The sent messages, keyed by queue and offset.
         self._bytes = 0
         self._streams: dict[str, tuple[QueueRef, OutcomeStream]] = {}  # The readers of outcomes, by queue.
-        self._changing = threading.Lock()
-        self._looking = threading.Lock()
-        self._looked_s = 0.0
+        self._change_lock = threading.Lock()
+        self._poll_lock = threading.Lock()
+        self._polled_s = 0.0
 
     def add(self, queue: str, offset: int, receipt: Receipt, message: Message) -> None:
         """Remember a task that the broker has stored."""
         ref = QueueRef.of_reply(queue, receipt._batch.answer)
-        with self._changing:
+        with self._change_lock:
             # Drop any old entry with the same offset, left from a queue that was deleted and recreated.
-            self._take(queue, offset)
+            self._pop_message(queue, offset)
             if queue not in self._streams or self._streams[queue][0].incarnation != ref.incarnation:
                 if queue in self._streams:
                     for key in [key for key in self._messages if key[0] == queue]:
-                        self._take(*key)
+                        self._pop_message(*key)
                 self._streams[queue] = ref, OutcomeStream(queue, receipt.log_index)
 
             self._messages[queue, offset] = message
-            self._bytes += _size(message)
-            while self._bytes > KEPT_BYTES:
-                self._take(*next(iter(self._messages)))
+            self._bytes += _estimate_size(message)
+            while self._bytes > MESSAGES_BYTES_MAX:
+                self._pop_message(*next(iter(self._messages)))
 
-    def ended(self) -> Iterator[tuple[Message, JobOutcome]]:
+    def poll_ended(self) -> Iterator[tuple[Message, JobOutcome]]:
         """Yield the message and outcome of each task that was cancelled or became a dead letter since the last call."""
         # Skip the poll if another thread is already polling.
-        if self._messages and self._looking.acquire(blocking=False):
+        if self._messages and self._poll_lock.acquire(blocking=False):
             try:
-                if time.monotonic() - self._looked_s >= LOOK_S:
-                    yield from self._read()
-                    self._looked_s = time.monotonic()
+                if time.monotonic() - self._polled_s >= POLL_INTERVAL_S:
+                    yield from self._read_outcomes()
+                    self._polled_s = time.monotonic()
             finally:
-                self._looking.release()
+                self._poll_lock.release()
 
-    def _read(self) -> Iterator[tuple[Message, JobOutcome]]:
+    def _read_outcomes(self) -> Iterator[tuple[Message, JobOutcome]]:
         for queue, (ref, stream) in [*self._streams.items()]:
             outcomes: list[JobOutcome] = []
             with suppress(NotFound):  # The queue has been deleted.
                 outcomes = self._client._run(ref.tie(stream.read(0)))
             for outcome in outcomes:
-                with self._changing:
-                    message = self._take(queue, outcome.offset)
+                with self._change_lock:
+                    message = self._pop_message(queue, outcome.offset)
                 if message is not None:
                     yield message, outcome
 
-    def _take(self, queue: str, offset: int) -> Message | None:
+    def _pop_message(self, queue: str, offset: int) -> Message | None:
         message = self._messages.pop((queue, offset), None)
-        self._bytes -= 0 if message is None else _size(message)
+        self._bytes -= 0 if message is None else _estimate_size(message)
         return message
 
 
-def _size(message: Message) -> int:
+def _estimate_size(message: Message) -> int:
     return HEADERS_BYTES + len(message["body"] or "")

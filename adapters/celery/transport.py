@@ -13,12 +13,12 @@ from ...common.errors import Closed, NoQuorum, NotFound, PenstockError, SessionE
 from ...protocol.version import VERSION
 from .channel import Channel
 from .clients import PORT, Target, await_broker, client_of, probe
-from .patience import limit, patience_s
+from .patience import choose_timeout_s, limit_wait
 from .puller import PULL_MAX, Inbox
 from .routes import Routes
 
 # After these errors, kombu reconnects and redeclares all queues, which also restores deleted queues.
-LOST: Final = (OSError, Closed, NoQuorum, NotFound, SessionExpired, Timeout)
+CONNECTION_ERRORS: Final = (OSError, Closed, NoQuorum, NotFound, SessionExpired, Timeout)
 
 
 class Transport(virtual.Transport):
@@ -30,7 +30,7 @@ class Transport(virtual.Transport):
     implements = virtual.Transport.implements.extend(
         asynchronous=True, exchange_type=frozenset(["direct", "topic", "fanout"])
     )
-    connection_errors = recoverable_connection_errors = LOST
+    connection_errors = recoverable_connection_errors = CONNECTION_ERRORS
     channel_errors = (*virtual.Transport.channel_errors, PenstockError)
     recoverable_channel_errors = ()
 
@@ -45,8 +45,8 @@ class Transport(virtual.Transport):
         kombu = self.client
         self.target = Target.of(kombu.hostname, kombu.port, kombu.userid, kombu.password, kombu.virtual_host)
         other_nodes = [Target.parse(url) for url in kombu.alt if "://" in url]
-        seconds = patience_s(kombu.connect_timeout)
-        with limit(seconds):
+        seconds = choose_timeout_s(kombu.connect_timeout)
+        with limit_wait(seconds):
             self.penstock = client_of(self.target, other_nodes, kombu.connect_timeout or None)
             if seconds is not None and not self.penstock._connection.stands:
                 probe([self.target, *other_nodes], seconds)

@@ -19,9 +19,9 @@ from kombu.utils.compat import detect_environment
 from ...client import Table
 from ...client.connection.steps import Deadline, Steps
 from ...client.session.request import Request
-from ...client.tables.rows import PackedRow, checked_key, read_rows, rows_of
+from ...client.tables.rows import PackedRow, check_key, read_rows, rows_of
 from ...protocol.limits import ROWS_MAX
-from .patience import Unreachable, as_operational_error, limit
+from .patience import Unreachable, as_operational_error, limit_wait
 
 INTERVAL_S: Final = 0.5  # Seconds between calls of `on_interval` while the application waits for a result.
 PAUSE_S: Final = 0.1  # Seconds between attempts to reach a broker that is down.
@@ -33,12 +33,12 @@ class Rows:
     """Follows some rows of a table. Unlike `Table.watch`, it never scans the other rows."""
 
     def __init__(self, keys: Iterable[str]) -> None:
-        self.versions = dict.fromkeys(map(checked_key, keys), 0)  # The last reported version of each followed row.
+        self.versions = dict.fromkeys(map(check_key, keys), 0)  # The last reported version of each followed row.
         self.unread = [*self.versions]
         self._prefix = os.path.commonprefix(self.unread)  # noqa: RUF071 - These are keys, not paths.
         self._position = 0
 
-    def more(self, table: Table, wait_ms: int) -> Steps[list[PackedRow]]:
+    def read_changes(self, table: Table, wait_ms: int) -> Steps[list[PackedRow]]:
         """Return the next rows that exist or have changed. Each call sends one request, so an error loses nothing."""
         if self.unread:
             keys = self.unread[:ROWS_MAX]
@@ -76,7 +76,9 @@ class Callbacks:
     def __init__(self, fetch: Callable[[list[str]], Iterable[tuple[str, Any]]]) -> None:
         self._fetch = fetch
         self._results: WeakValueDictionary[int, Any] = WeakValueDictionary()
-        self._kept: dict[int, Any] = {}  # The results whose callbacks run even if the application drops the result.
+        self._strong_results: dict[
+            int, Any
+        ] = {}  # The results whose callbacks run even if the application drops the result.
         self._latest: list[tuple[Any, bool]] = []
         self._lock = threading.RLock()
         self._due_s = 0.0
@@ -84,16 +86,16 @@ class Callbacks:
 
     def add(self, result: Any, weak: bool) -> None:
         with self._lock:
-            self._sort()
+            self._register_latest()
             self._latest.append((result, weak))
         if not self._greenlet and detect_environment() == "gevent":
             self._greenlet = import_module("gevent").spawn(self._run)
 
     def remove(self, result: Any) -> None:
-        self._kept.pop(id(result), None)
+        self._strong_results.pop(id(result), None)
         self._results.pop(id(result), None)
 
-    def _sort(self) -> None:
+    def _register_latest(self) -> None:
         """Look at the callbacks of the latest result, which Celery attaches only after it has called `add`.
 
         Every group attaches a barrier to its results. Keeping them for that reason would leak each unread group.
@@ -104,14 +106,14 @@ class Callbacks:
             if result._cache is None and any(listener is not None for listener in listeners):
                 self._results[id(result)] = result
                 if not weak and not all(isinstance(listener, barrier) for listener in listeners):
-                    self._kept[id(result)] = result
+                    self._strong_results[id(result)] = result
 
     def poll(self) -> None:
         """Run the callbacks of the tasks that have finished. Polling takes at most a tenth of the time."""
         if (start_s := time.monotonic()) < self._due_s:
             return
         with self._lock:
-            self._sort()
+            self._register_latest()
             results = [*self._results.values()]
         if not results:
             return
@@ -198,10 +200,10 @@ class Waiting:
             outage = None
             try:
                 # Reading what is already there does not count as waiting, so each page gets its own short grace.
-                with limit(deadline.left_s), as_operational_error():
+                with limit_wait(deadline.remaining_s), as_operational_error():
                     table = self._results
                     changed_rows = table._run(
-                        rows.more(table, deadline.wait_ms(tick.wait_ms(round(interval_s * 1000))))
+                        rows.read_changes(table, deadline.wait_ms(tick.wait_ms(round(interval_s * 1000))))
                     )
             except Unreachable as error:
                 if timeout is None:
@@ -223,7 +225,7 @@ class Waiting:
                 raise TimeoutError("The operation timed out.") from outage
 
             try:
-                with limit(deadline.left_s):
+                with limit_wait(deadline.remaining_s):
                     if outage is None:
                         self._callbacks.poll()
                     if rows.versions and tick.over:

@@ -19,9 +19,9 @@ from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
 
 from ...client import Job, default_client
-from ...client.connection.operations import job_message
+from ...client.connection.operations import fetch_job_message
 from ...client.jobs.spec import JobSpec, with_context
-from ...client.large.stubs import saved_whole, whole
+from ...client.large.stubs import read_inline, read_saved_inline
 from ...client.types.job_ids import Parent, parse_id
 from ...common.errors import Interrupted, InvalidArgument, NotFound, PenstockError
 from ...compute.tasks.current_job import current_job, mark_returned, running_call
@@ -36,7 +36,7 @@ from ...protocol.wire import unpack_payload
 from .discovery import framework_task
 from .event_loop import await_in_request, can_query, in_request, run_in
 from .framework import BaseTaskBackend, InvalidTask, TaskResultDoesNotExist, base, normalize_json, signals
-from .results import add_details, body_of, change, moment, new_result
+from .results import add_details, body_of, new_result, set_fields, to_datetime
 
 OPTIONS: Final = ("max_failures", "retry_delay", "retry_backoff", "retry_delay_max", "retry_jitter", "time_limit")
 # The lowest Django priority that maps to each of Penstock's priorities 1 to 9. Django's default of 0 becomes 4.
@@ -100,7 +100,7 @@ class Backend(BaseTaskBackend):
         return {**self.options, **task_options, "priority": bisect_right(PRIORITY_STEPS, task.priority)}
 
     def enqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
-        outbox, relay = _modules()
+        outbox, relay = _import_modules()
         self.validate_task(task)
         _check_call(task, args, kwargs)
 
@@ -131,7 +131,7 @@ class Backend(BaseTaskBackend):
 
     def _job_id(self, result_id: str) -> Parent:
         """Return the id of a result's job, which is a stand-in while the job is in the outbox."""
-        _, relay = _modules()
+        _, relay = _import_modules()
         queue, _, token = result_id.rpartition("-")
         if in_request(
             lambda: can_query() and any(relay.waiting_row(alias, queue, token) for alias in relay.databases())
@@ -142,7 +142,7 @@ class Backend(BaseTaskBackend):
         return Parent(job.id, job._ref.incarnation)
 
     def get_result(self, result_id: str) -> Any:
-        _, relay = _modules()
+        _, relay = _import_modules()
         queue, _, token = str(result_id).rpartition("-")
         if QUEUE.fits(queue) and token.isascii() and token.isalnum() and len(token) < 64:
             for alias in relay.databases():
@@ -164,11 +164,11 @@ class Backend(BaseTaskBackend):
             raise TaskResultDoesNotExist(result_id)
 
         outcome = client.job(job.id).result() if job.status == JobStatus.DONE else {}
-        body = outcome.get("call") or job.arguments or _large_body(*parse_id(job.id))
+        body = outcome.get("call") or job.arguments or _fetch_large_body(*parse_id(job.id))
         result = self._new_result(job.task, body, queue, result_id)
-        raised = client._run(saved_whole(*parse_id(job.id), RAISED)) if job.failures else None
+        raised = client._run(read_saved_inline(*parse_id(job.id), RAISED)) if job.failures else None
         add_details(result, job, {} if raised is None else unpack(raised))
-        change(result, _return_value=outcome.get("return_value"))
+        set_fields(result, _return_value=outcome.get("return_value"))
         return result
 
     def _new_result(self, path: str | None, body: Any, queue: str, result_id: str) -> Any:
@@ -194,12 +194,12 @@ class Backend(BaseTaskBackend):
         return wrapper
 
 
-def _large_body(queue: str, offset: int) -> Any:
+def _fetch_large_body(queue: str, offset: int) -> Any:
     """Return the body of a job whose details lack it, or an empty dictionary if the broker no longer has it."""
     client = default_client()
-    if not (data := client._run(job_message(queue, offset)).data):
+    if not (data := client._run(fetch_job_message(queue, offset)).data):
         return {}
-    return unpack(client._run(whole(queue, offset, unpack_payload(data)[0][0])))
+    return unpack(client._run(read_inline(queue, offset, unpack_payload(data)[0][0])))
 
 
 def _spec_of(task: Any, backend: Backend, options: Mapping[str, Any]) -> JobSpec:
@@ -216,7 +216,7 @@ def _spec_of(task: Any, backend: Backend, options: Mapping[str, Any]) -> JobSpec
     )
 
 
-def _modules() -> tuple[Any, Any]:
+def _import_modules() -> tuple[Any, Any]:
     """Import and return the `outbox` and `relay` modules.
 
     They cannot be imported at the top, because they need a model and Django creates backends before it loads models.
@@ -236,7 +236,7 @@ def _check_call(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> No
         raise TypeError(f"{task.module_path}(): {error}") from None
 
 
-def _value_of(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+def _call_task(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
     """Call the task, and return its result as a JSON value. Raises ResultError if it cannot be converted."""
     value = task.acall(*args, **kwargs) if iscoroutinefunction(task.func) else task.call(*args, **kwargs)
     if isawaitable(value):
@@ -265,14 +265,14 @@ def _run(task: Any, body: dict[str, Any]) -> dict[str, Any]:
     assert running is not None
     assert running.first_metadata is not None
     result = new_result(task, body, job.queue, job.id)
-    now = moment(time.time())
+    now = to_datetime(time.time())
     workers = [""] * running.first_metadata.failures + [f"{socket.gethostname()}:{os.getpid()}"]
-    change(result, status=base.TaskResultStatus.RUNNING, started_at=now, last_attempted_at=now, worker_ids=workers)
+    set_fields(result, status=base.TaskResultStatus.RUNNING, started_at=now, last_attempted_at=now, worker_ids=workers)
     signals.task_started.send(Backend, task_result=result)
 
     try:
         context = [base.TaskContext(task_result=result)] if task.takes_context else []
-        value = _value_of(task, [*context, *result.args], result.kwargs)
+        value = _call_task(task, [*context, *result.args], result.kwargs)
     except Interrupted:
         raise
     except BaseException as error:
@@ -285,11 +285,13 @@ def _run(task: Any, body: dict[str, Any]) -> dict[str, Any]:
             saved_errors = job._saved.find(RAISED)
             raised = {**(job._saved.value_of(saved_errors) if saved_errors else {}), str(job.attempt): path}
             job._saved.save(RAISED, lambda: dict([*raised.items()][-RAISED_MAX:]))
-        change(result, status=base.TaskResultStatus.FAILED, finished_at=moment(time.time()))
+        set_fields(result, status=base.TaskResultStatus.FAILED, finished_at=to_datetime(time.time()))
         signals.task_finished.send_robust(Backend, task_result=result)
         raise
 
-    change(result, status=base.TaskResultStatus.SUCCESSFUL, finished_at=moment(time.time()), _return_value=value)
+    set_fields(
+        result, status=base.TaskResultStatus.SUCCESSFUL, finished_at=to_datetime(time.time()), _return_value=value
+    )
     # An error in a signal receiver must not cause the task to be retried.
     signals.task_finished.send_robust(Backend, task_result=result)
     # Store the arguments with the result, because the broker may drop the arguments of a finished job.

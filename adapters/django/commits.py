@@ -20,11 +20,11 @@ from django.db import Error as DatabaseError
 from django.db import connections
 
 from .models import OutboxJob
-from .relay import SILENT, Call, call_of, relay_after_commit
+from .relay import SILENCE_MAX, Call, call_of, relay_after_commit
 
 log = logging.getLogger("penstock")
 
-BEAT_S: Final = SILENT.total_seconds() / 5
+HEARTBEAT_S: Final = SILENCE_MAX.total_seconds() / 5
 
 
 class Commits:
@@ -33,37 +33,37 @@ class Commits:
     def __init__(self, row: OutboxJob, waiting: Sequence[Any]) -> None:
         self._row = row
         self._alias = row._state.db
-        self._left = {connection.alias for connection in waiting}
+        self._uncommitted = {connection.alias for connection in waiting}
         self._is_over = threading.Event()
         self._is_dropped = False
-        if self._alias not in self._left and not connections[self._alias].in_atomic_block:
-            self._start_beating()
+        if self._alias not in self._uncommitted and not connections[self._alias].in_atomic_block:
+            self._start_heartbeat()
 
         for connection in waiting:
-            connection.on_commit(on_commit := partial(self._committed, connection.alias))
-            weakref.finalize(on_commit, self._dropped, connection.alias).atexit = False
+            connection.on_commit(on_commit := partial(self._on_commit, connection.alias))
+            weakref.finalize(on_commit, self._on_callback_dropped, connection.alias).atexit = False
             # An exception in an earlier callback drops the later ones, which must not look like a rollback. In a
             # `TestCase`, `captureOnCommitCallbacks` relies on the positions of the callbacks.
             if not connection.atomic_blocks[0]._from_testcase:
                 connection.run_on_commit.insert(0, connection.run_on_commit.pop())
             connection.on_commit(self._submit)
 
-    def _committed(self, alias: str) -> None:
-        self._left.discard(alias)
-        if not self._left and not self._is_dropped:
+    def _on_commit(self, alias: str) -> None:
+        self._uncommitted.discard(alias)
+        if not self._uncommitted and not self._is_dropped:
             self._is_over.set()
             self._release()
         elif alias == self._alias and not self._is_dropped and not connections[alias].in_atomic_block:
-            self._start_beating()
+            self._start_heartbeat()
 
-    def _dropped(self, alias: str) -> None:
-        if alias not in self._left or self._is_dropped:
+    def _on_callback_dropped(self, alias: str) -> None:
+        if alias not in self._uncommitted or self._is_dropped:
             return
         self._is_dropped = True
         self._is_over.set()
         if alias != self._alias and not connections[self._alias].needs_rollback:
             try:
-                self._rows().delete()
+                self._query_row().delete()
             except DatabaseError as error:
                 log.error("%s was rolled back, but cannot be deleted from the outbox: %s", self._row, error)
 
@@ -74,26 +74,26 @@ class Commits:
         row.call = Call(*call[:3]).pack()
         try:
             # A sweeper may have given up a row that was committed ahead of the transactions.
-            if not self._rows().update(call=row.call, error="") and call.is_ahead:
+            if not self._query_row().update(call=row.call, error="") and call.is_ahead:
                 row.save(using=self._alias, force_insert=True)
         except DatabaseError as error:
             log.warning("%s cannot be updated in the outbox: %s", row, error)
 
     def _submit(self) -> None:
-        if not self._left and not self._is_dropped:
+        if not self._uncommitted and not self._is_dropped:
             self._is_dropped = True
             relay_after_commit(self._row)
 
-    def _rows(self) -> Any:
+    def _query_row(self) -> Any:
         return OutboxJob.objects.using(self._alias).filter(token=self._row.token)
 
-    def _start_beating(self) -> None:
-        threading.Thread(target=self._beat, name="penstock outbox", daemon=True).start()
+    def _start_heartbeat(self) -> None:
+        threading.Thread(target=self._run_heartbeat, name="penstock outbox", daemon=True).start()
 
-    def _beat(self) -> None:
-        while not self._is_over.wait(BEAT_S):
+    def _run_heartbeat(self) -> None:
+        while not self._is_over.wait(HEARTBEAT_S):
             try:
-                self._rows().update(error="")
+                self._query_row().update(error="")
             except DatabaseError as error:
                 log.warning("%s may be submitted before all its transactions have committed: %s", self._row, error)
             finally:

@@ -15,7 +15,7 @@ from ...compute.tasks.current_job import CurrentJob
 from ...compute.tasks.hooks import Hook
 
 # The connections of a `TestCase`, whose rows no other connection can see.
-_of_test: Final = ContextVar[Sequence[Any]]("penstock test connections", default=())
+_test_connections: Final = ContextVar[Sequence[Any]]("penstock test connections", default=())
 
 
 def is_allowed(alias: str) -> bool:
@@ -50,7 +50,7 @@ def using(borrowed: Sequence[Any]) -> Iterator[None]:
 
 
 @contextmanager
-def _in_thread() -> Iterator[None]:
+def _refresh_in_thread() -> Iterator[None]:
     close_stale_connections()
     try:
         yield
@@ -59,12 +59,12 @@ def _in_thread() -> Iterator[None]:
 
 
 @asynccontextmanager
-async def _in_loop() -> AsyncIterator[None]:
+async def _refresh_in_loop() -> AsyncIterator[None]:
     """Give the job a thread of its own for the asynchronous ORM, as Django gives one to each ASGI request.
 
     The event loop gets the same connection objects, so that what a hook sets on them, such as a schema, applies.
     """
-    test_by_alias = {test_connection.alias: test_connection for test_connection in _of_test.get()}
+    test_by_alias = {test_connection.alias: test_connection for test_connection in _test_connections.get()}
     job_connections = [connections.create_connection(alias) for alias in connections if alias not in test_by_alias]
     async with ThreadSensitiveContext():
         with using(borrowed := [*test_by_alias.values(), *job_connections]):
@@ -81,14 +81,16 @@ def fresh_connections(job: CurrentJob | None = None) -> Any:
     try:
         asyncio.get_running_loop()
     except RuntimeError:
-        return _in_thread()
-    return _in_loop()
+        return _refresh_in_thread()
+    return _refresh_in_loop()
 
 
 @contextmanager
 def test_connections() -> Iterator[None]:
     """Remember the connections of a running `TestCase` for the coroutines of this worker."""
-    _of_test.set([connection for connection in connections.all(initialized_only=True) if connection.in_atomic_block])
+    _test_connections.set(
+        [connection for connection in connections.all(initialized_only=True) if connection.in_atomic_block]
+    )
     yield
 
 

@@ -14,10 +14,10 @@ from ...capture.code.modules import attributes_of
 from ...common.errors import InvalidArgument
 from ...compute.tasks.task import Task
 
-_of_framework: dict[str, Any] = {}  # Caches the tasks of Django's framework by their dotted path.
+_framework_tasks: dict[str, Any] = {}  # Caches the tasks of Django's framework by their dotted path.
 
 
-def defined(kind: type) -> Iterator[tuple[dict[str, Any], Any]]:
+def find_instances(kind: type) -> Iterator[tuple[dict[str, Any], Any]]:
     """Import the project, and yield each instance of `kind` in any module, together with that module's globals."""
     autodiscover_modules("tasks")
     # Import the URLconf too, because tasks may be defined next to views.
@@ -34,9 +34,9 @@ def framework_task(path: str) -> Any:
 
     The path comes from the broker, so it is only looked up among the project's tasks and never imported.
     """
-    if path not in _of_framework:
-        _of_framework.update(framework_tasks())
-    return _of_framework.get(path)
+    if path not in _framework_tasks:
+        _framework_tasks.update(framework_tasks())
+    return _framework_tasks.get(path)
 
 
 def framework_tasks() -> dict[str, Any]:
@@ -44,7 +44,7 @@ def framework_tasks() -> dict[str, Any]:
     from .framework import base
 
     tasks: dict[str, Any] = {}
-    for namespace, task in defined(base.Task):
+    for namespace, task in find_instances(base.Task):
         if task.module_path not in tasks or namespace.get(task.name) is task:
             tasks[task.module_path] = task
     return tasks
@@ -55,13 +55,13 @@ def project_handlers() -> list[Any]:
     defining_module = sys.modules.get("penstock.compute.tasks.handler")  # Only projects with handlers import it.
     if defining_module is None:
         return []
-    return [*dict.fromkeys(handler for _, handler in defined(defining_module.Handler))]
+    return [*dict.fromkeys(handler for _, handler in find_instances(defining_module.Handler))]
 
 
 def native_tasks() -> dict[str, Task[..., Any]]:
     """Return the `@penstock.task` functions by name. Raise InvalidArgument if two have the same name."""
     tasks: dict[str, Task[..., Any]] = {}
-    for _, task in defined(Task):
+    for _, task in find_instances(Task):
         if (namesake := tasks.setdefault(task.name, task)) is not task:
             raise InvalidArgument(
                 f"{namesake.__module__} and {task.__module__} both have a task called {task.name!r}",

@@ -18,10 +18,10 @@ from django.db import connections
 
 from ...common.errors import Timeout
 from ...compute.tasks.current_job import cancellable
-from .tenants import chosen_tenants, warn_of_outer_schema, with_tenants
+from .tenants import get_tenants, warn_of_outer_schema, with_tenants
 
 T = TypeVar("T")
-BUSY_S: Final = 5.0
+BUSY_TIMEOUT_S: Final = 5.0
 
 
 def is_in_loop() -> bool:
@@ -36,7 +36,7 @@ def can_query() -> bool:
     return bool(os.environ.get("DJANGO_ALLOW_ASYNC_UNSAFE") and connections.all(initialized_only=True))
 
 
-def _thread_of_queries() -> Executor | None:
+def _find_query_thread() -> Executor | None:
     """Return the executor that `sync_to_async` would use, or None if it has no thread yet."""
     if (caller_executor := getattr(AsyncToSync.executors, "current", None)) is not None:
         return cast(Executor, caller_executor)
@@ -46,7 +46,7 @@ def _thread_of_queries() -> Executor | None:
 
 
 @contextmanager
-def _loop_hidden() -> Iterator[None]:
+def _hide_loop() -> Iterator[None]:
     """Reveal the database connections of the synchronous code that has called `asyncio.run`."""
     loop = asyncio.get_running_loop()
     asyncio._set_running_loop(None)
@@ -69,9 +69,9 @@ def _has_connections(thread: Executor | None) -> bool:
 
 def _with_schema(function: Callable[[], T]) -> Callable[[], T]:
     """Wrap a function so that it has the schema of the code that has called `asyncio.run`, in any thread."""
-    with _loop_hidden():  # The code around the loop of an ASGI server belongs to no request.
-        outer_tenants = {} if SyncToAsync.thread_sensitive_context.get(None) else chosen_tenants()
-    return partial(with_tenants, function, outer_tenants, chosen_tenants())
+    with _hide_loop():  # The code around the loop of an ASGI server belongs to no request.
+        outer_tenants = {} if SyncToAsync.thread_sensitive_context.get(None) else get_tenants()
+    return partial(with_tenants, function, outer_tenants, get_tenants())
 
 
 async def await_in_request(function: Callable[[], T]) -> T:
@@ -79,9 +79,9 @@ async def await_in_request(function: Callable[[], T]) -> T:
     if can_query():
         return function()
 
-    thread = _thread_of_queries()
+    thread = _find_query_thread()
     function = _with_schema(function)
-    with _loop_hidden():
+    with _hide_loop():
         if _has_connections(thread):
             return function()
     return cast(T, await sync_to_async(function)())
@@ -96,9 +96,9 @@ def in_request(function: Callable[[], T], is_optional: bool = False) -> T:
     if can_query():
         return function()
 
-    thread = _thread_of_queries()
+    thread = _find_query_thread()
     function = _with_schema(function)
-    with _loop_hidden():
+    with _hide_loop():
         if _has_connections(thread):
             return function()
 
@@ -107,7 +107,7 @@ def in_request(function: Callable[[], T], is_optional: bool = False) -> T:
     except RuntimeError:  # The request is over.
         future = None
 
-    if future is not None and not wait([future], BUSY_S).done and future.cancel():
+    if future is not None and not wait([future], BUSY_TIMEOUT_S).done and future.cancel():
         error = Timeout("the thread with the database connections is busy", "write `await task.aenqueue(...)`")
         if not is_optional:
             raise error
@@ -122,7 +122,7 @@ def run_in(loop: asyncio.AbstractEventLoop, awaitable: Awaitable[Any]) -> Any:
     Its `sync_to_async` calls, and so its queries, run in the calling thread.
     """
     finished = threading.Event()
-    thread = None if loop.is_running() else threading.Thread(target=_drive, args=[loop, finished], daemon=True)
+    thread = None if loop.is_running() else threading.Thread(target=_run_loop, args=[loop, finished], daemon=True)
     # `async_to_sync` uses the loop that has called this thread, and otherwise creates a loop for this call alone.
     caller = SyncToAsync.threadlocal
     saved_state = {**vars(SyncToAsync.threadlocal)}
@@ -144,7 +144,7 @@ def run_in(loop: asyncio.AbstractEventLoop, awaitable: Awaitable[Any]) -> Any:
             thread.join()
 
 
-def _drive(loop: asyncio.AbstractEventLoop, finished: threading.Event) -> None:
+def _run_loop(loop: asyncio.AbstractEventLoop, finished: threading.Event) -> None:
     while not finished.is_set():  # A task may stop the loop itself, or raise SystemExit through it.
         try:
             loop.run_forever()

@@ -22,7 +22,7 @@ from .event_loop import await_in_request, in_request, is_in_loop
 from .models import OutboxJob
 from .relay import STAND_IN, job_of
 
-LOOK_S: Final = 0.1
+POLL_INTERVAL_S: Final = 0.1
 
 
 class PendingJob(Handle):
@@ -66,15 +66,15 @@ class PendingJob(Handle):
 
     def wait(self, timeout: Duration | None = None) -> str:
         deadline = Deadline(timeout)
-        return self._awaited(deadline).wait(deadline.left_s)
+        return self._wait_for_job(deadline).wait(deadline.remaining_s)
 
     def result(self, timeout: Duration | None = None, *, remove: bool = False) -> Any:
         deadline = Deadline(timeout)
-        return self._awaited(deadline).result(deadline.left_s, remove=remove)
+        return self._wait_for_job(deadline).result(deadline.remaining_s, remove=remove)
 
-    def _awaited(self, deadline: Deadline) -> Job:
+    def _wait_for_job(self, deadline: Deadline) -> Job:
         while (job := self._find_in_time(deadline)) is None:
-            time.sleep(LOOK_S)
+            time.sleep(POLL_INTERVAL_S)
         return job
 
     def _find_in_time(self, deadline: Deadline) -> Job | None:
@@ -125,7 +125,7 @@ class AsyncPendingJob(Handle):
         async def call(*args: Any, **options: Any) -> Any:
             # This raises NotFound while the job is still in the outbox.
             await await_in_request(partial(getattr, self._pending, name))
-            return await getattr(await self._awaited(Deadline(0)), name)(*args, **options)
+            return await getattr(await self._wait_for_job(Deadline(0)), name)(*args, **options)
 
         return call
 
@@ -134,15 +134,15 @@ class AsyncPendingJob(Handle):
 
     async def wait(self, timeout: Duration | None = None) -> str:
         deadline = Deadline(timeout)
-        return await (await self._awaited(deadline)).wait(deadline.left_s)
+        return await (await self._wait_for_job(deadline)).wait(deadline.remaining_s)
 
     async def result(self, timeout: Duration | None = None, *, remove: bool = False) -> Any:
         deadline = Deadline(timeout)
-        return await (await self._awaited(deadline)).result(deadline.left_s, remove=remove)
+        return await (await self._wait_for_job(deadline)).result(deadline.remaining_s, remove=remove)
 
-    async def _awaited(self, deadline: Deadline) -> AsyncJob:
+    async def _wait_for_job(self, deadline: Deadline) -> AsyncJob:
         while (sync_job := await await_in_request(partial(self._pending._find_in_time, deadline))) is None:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
         job = (await defaults.async_client())._one_job(sync_job._ref, sync_job.offset)
         job._unpack = sync_job._unpack
         return job

@@ -43,7 +43,7 @@ def store(spec: JobSpec, args: Any, token: str = "") -> PendingJob | None:
 
 
 def _store(spec: JobSpec, args: Any, token: str) -> PendingJob | None:
-    open_connections = _in_transactions()
+    open_connections = _list_open_connections()
     if not open_connections and not any(is_stand_in(parent.id) for parent in parents_of(spec.options.get("after"))):
         return None
 
@@ -105,7 +105,7 @@ async def astore(spec: JobSpec, args: Any) -> tuple[JobSpec, AsyncPendingJob | N
     return await await_in_request(run_hooks_and_store)
 
 
-def _in_transactions() -> list[Any]:
+def _list_open_connections() -> list[Any]:
     """Return the connections that have an open transaction. The transaction of a `TestCase` does not count."""
     return [
         connection

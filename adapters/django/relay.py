@@ -23,7 +23,7 @@ from ...client import Client, Job, default_client
 from ...client.connection.clock import monotonic
 from ...client.connection.operations import create_queue, find_jobs
 from ...client.connection.queue_ref import QueueRef
-from ...client.jobs.inputs import replaced
+from ...client.jobs.inputs import replace_instances
 from ...client.jobs.spec import JobSpec
 from ...client.tables.rows import get_rows
 from ...client.types.job_ids import Parent, parse_id
@@ -41,16 +41,16 @@ TABLE: Final = OUTBOX_TABLE
 # Until a parent is submitted, its children name the only job of a queue whose name is this prefix and its token.
 STAND_IN: Final = "still-in-the-outbox."
 # Seconds for which the broker remembers that an outbox job was submitted, counted from the job's due time.
-KEPT_S: Final = 30 * 86_400
-SWEEP_S: Final = 1.0
+RETENTION_S: Final = 30 * 86_400
+SWEEP_INTERVAL_S: Final = 1.0
 SWEEP_ROWS: Final = 200
-REFUSED: Final = timedelta(seconds=30)  # The delay before retrying a job that the broker has refused.
+REFUSAL_DELAY: Final = timedelta(seconds=30)  # The delay before retrying a job that the broker has refused.
 # The process that waits for further commits before it submits a row counts as dead after this time. See `commits.py`.
-SILENT: Final = timedelta(seconds=10)
+SILENCE_MAX: Final = timedelta(seconds=10)
 WAITING: Final = "it waits for the commit of another database"
 # After the broker was unreachable, web requests do not contact it for this many seconds. Their jobs stay in the outbox
 # for `manage.py penstock_pool` to submit.
-DOWN_S: Final = 10.0
+OUTAGE_PAUSE_S: Final = 10.0
 _UNREACHABLE: Final = (Timeout, NoQuorum, SessionExpired)
 
 _down_until_s = 0.0
@@ -97,7 +97,7 @@ def relay_after_commit(row: OutboxJob) -> None:
         relay(row)
     except (PenstockError, DatabaseError) as error:
         if isinstance(error, _UNREACHABLE):
-            _down_until_s = monotonic() + DOWN_S
+            _down_until_s = monotonic() + OUTAGE_PAUSE_S
         log.warning("%s stays in the outbox, from where `manage.py penstock_pool` will submit it: %s", row, error)
 
 
@@ -145,7 +145,7 @@ def _with_parents(client: Client, call: Call) -> Call | None:
 
     after = [ids.get(entry.id, entry) for entry in after]
     return call._replace(
-        args=replaced(call.args, ParentValue, resolve_parent), options={**call.options, "after": after}
+        args=replace_instances(call.args, ParentValue, resolve_parent), options={**call.options, "after": after}
     )
 
 
@@ -185,7 +185,7 @@ def remember(client: Client, token: str, job: Job | str, due_s: float | None) ->
     The record is kept until `RETENTION_S` after the job is due. The incarnation of the job's queue has its own row,
     which earlier releases ignore.
     """
-    ttl = KEPT_S + max(0.0, (due_s or 0.0) - time.time())
+    ttl = RETENTION_S + max(0.0, (due_s or 0.0) - time.time())
     with client.transaction() as transaction:
         transaction.put(TABLE, token, job if isinstance(job, str) else job.offset, ttl=ttl)
         if not isinstance(job, str):
@@ -253,7 +253,10 @@ def sweep(alias: str, is_eager: bool = False) -> int:
         except PenstockError as error:
             if is_eager or isinstance(error, _UNREACHABLE):
                 raise
-            if rows.filter(pk=row.pk).update(sweep_at=timezone.now() + REFUSED, error=str(error)) and not row.error:
+            if (
+                rows.filter(pk=row.pk).update(sweep_at=timezone.now() + REFUSAL_DELAY, error=str(error))
+                and not row.error
+            ):
                 log.error("%s stays in the outbox, because the broker has refused it: %s", row, error)
     return count
 
@@ -265,7 +268,7 @@ def _is_ready(row: OutboxJob) -> bool:
     if not call.waits:
         return True
     if row.error != WAITING:
-        same_row.update(error=WAITING, sweep_at=timezone.now() + SILENT)
+        same_row.update(error=WAITING, sweep_at=timezone.now() + SILENCE_MAX)
         return False
 
     reason = f"its process has died before it had seen the commit of {', '.join(map(repr, call.waits))}"
@@ -294,7 +297,7 @@ class Sweeper:
         self._stopping.set()
 
     def _run(self) -> None:
-        while not self._stopping.wait(SWEEP_S):
+        while not self._stopping.wait(SWEEP_INTERVAL_S):
             for alias in databases():
                 self._sweep(alias)
 

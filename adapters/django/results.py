@@ -54,12 +54,12 @@ def body_of(task: Any, id: str, args: Sequence[Any], kwargs: Mapping[str, Any], 
 def new_result(task: Any, body: Mapping[str, Any], queue: str, id: str) -> Any:
     """Return a Django `TaskResult` for a job that has not started. `id` is used if the job's body has no result id."""
     about = body.get("about") or {}
-    task = task.using(queue_name=queue, priority=about.get("priority"), run_after=moment(about.get("run_after")))
+    task = task.using(queue_name=queue, priority=about.get("priority"), run_after=to_datetime(about.get("run_after")))
     return TaskResult(
         task=task,
         id=about.get("id", id),
         status=base.TaskResultStatus.READY,
-        enqueued_at=moment(about.get("enqueued_at")),
+        enqueued_at=to_datetime(about.get("enqueued_at")),
         started_at=None,
         last_attempted_at=None,
         finished_at=None,
@@ -71,13 +71,13 @@ def new_result(task: Any, body: Mapping[str, Any], queue: str, id: str) -> Any:
     )
 
 
-def change(result: Any, **fields: Any) -> None:
+def set_fields(result: Any, **fields: Any) -> None:
     """Set fields of a Django `TaskResult`, which is a frozen dataclass."""
     for name, value in fields.items():
         object.__setattr__(result, name, value)
 
 
-def moment(seconds: float | None) -> datetime | None:
+def to_datetime(seconds: float | None) -> datetime | None:
     return None if seconds is None else datetime.fromtimestamp(seconds, UTC if settings.USE_TZ else None)
 
 
@@ -95,25 +95,25 @@ def add_details(result: Any, job: JobDetails, raised: Mapping[str, str]) -> None
     failures = [step for step in job.history if step.what in _FAILURES and step.attempt]
     last_error = job.error or {}
     errors = [
-        _error(step.reason or step.what, last_error, step is failures[-1], raised.get(str(step.attempt)))
+        _make_task_error(step.reason or step.what, last_error, step is failures[-1], raised.get(str(step.attempt)))
         for step in failures
     ]
     if status == statuses.FAILED and job.status != JobStatus.DEAD:
         errors.append(base.TaskError(exception_class_path=_NO_EXCEPTION, traceback=job.reason or job.status))
 
-    change(
+    set_fields(
         result,
         status=status,
         errors=errors,
         worker_ids=[step.by or "" for step in leases],
-        enqueued_at=result.enqueued_at or moment(job.submitted_ms and job.submitted_ms / 1000),
-        started_at=moment(leases[0].at_ms / 1000) if leases else None,
-        last_attempted_at=moment(leases[-1].at_ms / 1000) if leases else None,
-        finished_at=moment(job.ended_ms and job.ended_ms / 1000),
+        enqueued_at=result.enqueued_at or to_datetime(job.submitted_ms and job.submitted_ms / 1000),
+        started_at=to_datetime(leases[0].at_ms / 1000) if leases else None,
+        last_attempted_at=to_datetime(leases[-1].at_ms / 1000) if leases else None,
+        finished_at=to_datetime(job.ended_ms and job.ended_ms / 1000),
     )
 
 
-def _error(reason: str, last_error: Mapping[str, Any], is_last: bool, known_path: str | None) -> Any:
+def _make_task_error(reason: str, last_error: Mapping[str, Any], is_last: bool, known_path: str | None) -> Any:
     """Return the `TaskError` of a failed attempt.
 
     The broker keeps only the last attempt's traceback. Without a `known_path`, the class path is sought there.

@@ -18,7 +18,7 @@ from ...common.warnings import warn_once
 T = TypeVar("T")
 
 
-def chosen_tenants() -> dict[str, Any]:
+def get_tenants() -> dict[str, Any]:
     """Return the tenant of each of the caller's connections that is not in the public schema."""
     public = getattr(settings, "PUBLIC_SCHEMA_NAME", "public")
     initialized = connections.all(initialized_only=True)
@@ -44,7 +44,7 @@ def with_tenants(function: Callable[[], T], outer_tenants: Mapping[str, Any], lo
     The `loop_tenants` only cause a warning, because concurrent requests may share a coroutine's connections.
     """
     with ExitStack() as stack:
-        for alias in outer_tenants.keys() - chosen_tenants().keys():
+        for alias in outer_tenants.keys() - get_tenants().keys():
             stack.callback(connections[alias].set_tenant, connections[alias].tenant)
             connections[alias].set_tenant(outer_tenants[alias])
             warn_of_outer_schema()

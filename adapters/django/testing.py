@@ -42,31 +42,31 @@ class Broker(testing.Broker):
         tasks = project_tasks()
         _sweep()
         while True:
-            by_queue = self._by_queue(tasks)
+            by_queue = self._group_by_queue(tasks)
             round_counts = copy_context().run(self._run_tasks, by_queue, None, None, until_empty)
             ran = ran.plus(round_counts)
-            if not _sweep() and (not round_counts.done or by_queue.keys() == self._by_queue(tasks).keys()):
+            if not _sweep() and (not round_counts.done or by_queue.keys() == self._group_by_queue(tasks).keys()):
                 return ran
 
     async def arun_jobs(self, *, until_empty: bool = False) -> testing.Ran:
         """Do the same as `run_jobs` in an async test. Coroutines run in the test's own event loop."""
-        return await self._beside_loop(partial(self.run_jobs, until_empty=until_empty))
+        return await self._run_in_thread(partial(self.run_jobs, until_empty=until_empty))
 
-    async def _beside_loop(self, run: Callable[[], testing.Ran]) -> testing.Ran:
+    async def _run_in_thread(self, run: Callable[[], testing.Ran]) -> testing.Ran:
         borrowed = await sync_to_async(connections.all)()
 
         def with_connections() -> testing.Ran:
             with using(borrowed):
                 return run()
 
-        return await super()._beside_loop(with_connections)
+        return await super()._run_in_thread(with_connections)
 
     def _advance(self, get_end_ms: Callable[[], int | None]) -> bool:
         with suppress(SynchronousOnlyOperation):  # In an async test, the jobs keep their due times in the outbox.
             _sweep()
         return super()._advance(get_end_ms)
 
-    def _by_queue(self, tasks: dict[str, Task[..., Any]]) -> dict[str, dict[str, Task[..., Any]]]:
+    def _group_by_queue(self, tasks: dict[str, Task[..., Any]]) -> dict[str, dict[str, Task[..., Any]]]:
         client = self._worker_client()
         queues = [info.name for info in client.list_queues() if not info.name.endswith(DEAD_SUFFIX)]
         by_queue = {queue: {name: task for name, task in tasks.items() if serves(task, queue)} for queue in queues}

@@ -28,7 +28,7 @@ def run(call: bytes) -> Any:
     return pickle.loads(call)()
 
 
-def shared_arrays(batch: Any) -> Counter[int]:
+def count_shared_arrays(batch: Any) -> Counter[int]:
     """Return the ids of the large arrays and tables that several calls of a batch share, with the number of calls."""
     arguments = [
         argument for _, args, kwargs in getattr(batch, "items", ()) for argument in _by_id(args, kwargs).values()
@@ -53,7 +53,7 @@ def run_isolated(batch: Any) -> Any:
 
     joblib's own workers get such an array read-only.
     """
-    remaining_uses = shared_arrays(batch)
+    remaining_uses = count_shared_arrays(batch)
 
     def call(function: Any, /, *args: Any, **kwargs: Any) -> Any:
         arguments = _by_id(args, kwargs)

@@ -15,7 +15,7 @@ from ...client.jobs.functions import FUNCTIONS_QUEUE
 from ...client.types.message_options import JobOptions
 from ...executor.executor import Executor, submitter_of
 from ...executor.futures.futures import JobFuture
-from .arrays import ArrayFolder, run, run_isolated, shared_arrays
+from .arrays import ArrayFolder, count_shared_arrays, run, run_isolated
 
 LEAST_JOBS: Final = 2  # With n_jobs=1, joblib would bypass the backend and run the calls in the calling process.
 NAMESPACE: Final = os.urandom(6).hex()
@@ -41,18 +41,18 @@ class PenstockBackend(AutoBatchingMixin, ParallelBackendBase):
     ) -> None:
         super().__init__(nesting_level=nesting_level, inner_max_num_threads=inner_max_num_threads)
         self._connect = partial(Executor, endpoint, queue=queue, pickled_results=True, **options)
-        self._connected: Executor | None = None
+        self._open_executor: Executor | None = None
         self._arrays: ArrayFolder | None = None
 
     @property
     def _executor(self) -> Executor:
-        if self._connected is None:
-            self._connected = self._connect()
-            submitter = submitter_of(self._connected)
+        if self._open_executor is None:
+            self._open_executor = self._connect()
+            submitter = submitter_of(self._open_executor)
             # Share one namespace, so that the workers' caches stay warm from one `Parallel` to the next, and let calls
             # write to a `numpy.memmap`. joblib's default backend, loky, behaves the same way.
             submitter.options = submitter.options._replace(namespace=f"{NAMESPACE}{os.getpid()}", writes_mapped=True)
-        return self._connected
+        return self._open_executor
 
     def effective_n_jobs(self, n_jobs: int | None) -> int:
         """Return the degree of parallelism. A negative `n_jobs` counts back from the pools' current number of ranks.
@@ -66,8 +66,8 @@ class PenstockBackend(AutoBatchingMixin, ParallelBackendBase):
         return max(LEAST_JOBS, self._count_ranks() + 1 + (n_jobs or -1))
 
     def _count_ranks(self) -> int:
-        if self._connected is not None:
-            return self._connected.num_workers
+        if self._open_executor is not None:
+            return self._open_executor.num_workers
         # Use a temporary connection, because joblib may never call `terminate` after a mere query.
         with self._connect() as executor:
             return executor.num_workers
@@ -91,7 +91,11 @@ class PenstockBackend(AutoBatchingMixin, ParallelBackendBase):
         return self.effective_n_jobs(n_jobs)
 
     def submit(self, func: Callable[[], Any], callback: Callable[[Future[Any]], object] | None = None) -> JobFuture:
-        if self._arrays is None and shared_arrays(func) and submitter_of(self._executor).call_maker().takes_blocks():
+        if (
+            self._arrays is None
+            and count_shared_arrays(func)
+            and submitter_of(self._executor).call_maker().takes_blocks()
+        ):
             future = self._executor.submit(run_isolated, func)
         elif self._arrays is None:
             future = self._executor.submit(func)
@@ -116,9 +120,9 @@ class PenstockBackend(AutoBatchingMixin, ParallelBackendBase):
         self._executor.cancel_all()
 
     def terminate(self) -> None:
-        if self._connected is not None:
-            self._connected.shutdown()
-            self._connected = None
+        if self._open_executor is not None:
+            self._open_executor.shutdown()
+            self._open_executor = None
         if self._arrays is not None:
             self._arrays.remove()
             self._arrays = None

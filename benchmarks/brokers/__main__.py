@@ -13,7 +13,7 @@ from tempfile import TemporaryDirectory
 import click
 from cells import format_cell
 
-from penstock.cli.bench.floor import bare_commits
+from penstock.cli.bench.floor import measure_bare_commits
 
 from .broker import Broker, program_path
 from .measure import BODY_BYTES, Figures, measure
@@ -114,7 +114,7 @@ def _details(broker: Broker, rounds: Sequence[Figures]) -> str:
 def _disk_rate(seconds: float) -> float:
     """Measure how many messages per second can be committed one at a time to the disk that the brokers use."""
     with TemporaryDirectory(prefix="penstock-brokers-") as folder:
-        done = bare_commits(BODY_BYTES, seconds, Path(folder))
+        done = measure_bare_commits(BODY_BYTES, seconds, Path(folder))
     return done.count / (done.last_s - done.first_s)
 
 

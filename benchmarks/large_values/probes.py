@@ -12,7 +12,7 @@ from job_systems.measure import WAIT_S
 from job_systems.systems import TRIAL_S
 
 import penstock
-from penstock.cli.bench.scale_cases import cpu_s
+from penstock.cli.bench.scale_cases import read_cpu_s
 
 from .cases import Runner, results
 
@@ -52,9 +52,9 @@ def _other_client(endpoint: str, broker_pid: int, parent: Connection) -> None:
     with penstock.connect(endpoint, retry_for=WAIT_S) as client:
         parent.send("ready")
         while not parent.poll(PAUSE_S) and monotonic() < end_s:
-            before_s = cpu_s(broker_pid)
+            before_s = read_cpu_s(broker_pid)
             client.describe("ramps")
-            longest_s = max(longest_s, cpu_s(broker_pid) - before_s)
+            longest_s = max(longest_s, read_cpu_s(broker_pid) - before_s)
     parent.send(longest_s)
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 import penstock
-from penstock.cli.bench.scale_cases import cpu_s
+from penstock.cli.bench.scale_cases import read_cpu_s
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.cli.local.processes import PENSTOCK
 
@@ -61,10 +61,10 @@ def times_s(jobs: int) -> list[float]:
         for line, exit_code in COMMANDS.items():
             words = line.format(jobs=jobs, last=jobs - 1, half=jobs // 2, table=table).split()
             program = [sys.executable, "-P", "-c", TO_PANDAS] if words[0] == "to_pandas" else PENSTOCK
-            before_s = cpu_s(daemon.pid) + _children_s()
+            before_s = read_cpu_s(daemon.pid) + _children_s()
             done = subprocess.run([*program, *words, "--endpoint", daemon.endpoint], capture_output=True, check=False)
             expect(f"{line} says {done.stderr[-300:]!r}, exit code", done.returncode, exit_code)
-            took_s.append(cpu_s(daemon.pid) + _children_s() - before_s)
+            took_s.append(read_cpu_s(daemon.pid) + _children_s() - before_s)
     return took_s
 
 

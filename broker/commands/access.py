@@ -40,7 +40,7 @@ KEYS_MAX = 1_000  # The most keys per user. Logins, tokens, and tokens issued by
 LOGIN_MS = 12 * 3_600_000  # The longest lifetime of a login key. Clients renew the key.
 # How long an expired key is kept. A client that logged in with the key may still acknowledge or return the messages
 # that it has leased (see `lease_max`).
-EXPIRED_KEPT_MS = 30 * 86_400_000
+EXPIRED_RETENTION_MS = 30 * 86_400_000
 # If passwords are disabled, an admin must have a token that is valid for at least this long.
 ADMIN_TOKEN_MIN_MS = 7 * 86_400_000
 
@@ -166,7 +166,7 @@ def set_role(state: State, entry: Entry, command: cmd.SetRole) -> Body:
     access = table_of(state)
     name = command.name
     _check_not_built_in(name)
-    grants = tuple(dict.fromkeys(_grants_in(state, command.grants)))
+    grants = tuple(dict.fromkeys(_parse_grants(state, command.grants)))
     # If custom roles could have the admin right, it would be hard to see who the admins are and whether a change
     # removes the last admin.
     if Grant(ADMIN) in grants:
@@ -202,7 +202,7 @@ def remove_role(state: State, entry: Entry, command: cmd.RemoveRole) -> Body:
     return follow_rights(state)
 
 
-def _grants_in(state: State, texts: Iterable[str]) -> Iterator[Grant]:
+def _parse_grants(state: State, texts: Iterable[str]) -> Iterator[Grant]:
     """Parse grant strings.
 
     Raises InvalidArgument if a grant is invalid or uses a right that older nodes do not know.
@@ -235,7 +235,7 @@ def owner_of(state: State, entry: Entry, name: str | None) -> User:
 
 def _change_keys(state: State, new_access: AccessTable) -> None:
     """Replace the state's table with one that may lack some keys, and remember who had those keys."""
-    state.access = new_access.remembering(state.access) if state.protocol >= TASKS_PROTOCOL else new_access
+    state.access = new_access.with_former_keys(state.access) if state.protocol >= TASKS_PROTOCOL else new_access
 
 
 def add_key(state: State, entry: Entry, command: cmd.AddKey) -> Body:
@@ -253,13 +253,13 @@ def add_key(state: State, entry: Entry, command: cmd.AddKey) -> Body:
         raise InvalidArgument(f"public has {len(public)} bytes", f"the public part of a key has {KEY_BYTES}")
     if command.kind != TOKEN and command.scope is not None:
         raise InvalidArgument(f"scope is given for a {command.kind} key", "only tokens have a scope")
-    scope = None if command.scope is None else tuple(_grants_in(state, command.scope))
+    scope = None if command.scope is None else tuple(_parse_grants(state, command.scope))
 
     existing_key = access.keys.get(public)
     if existing_key is not None and (existing_key.user, existing_key.kind) != (user.id, command.kind):
         raise AlreadyExists("this key is in use", "generate a new key pair")
     # A program that still has a revoked key would otherwise connect as the user who registers it.
-    if existing_key is None and access.was_of_another(public, user.id):
+    if existing_key is None and access.was_other_users_key(public, user.id):
         raise AlreadyExists("this key has belonged to another user", "generate a new key pair")
 
     keys = {public_key: key for public_key, key in access.keys.items() if not _is_forgotten(key, now_ms)}
@@ -283,7 +283,9 @@ def add_key(state: State, entry: Entry, command: cmd.AddKey) -> Body:
         _enforce_key_limit(keys, key, user.name, now_ms)
     _change_keys(state, replace(access, keys={**keys, public: key}))
 
-    valid_tokens = sorted(key.name for key in user_keys if key.kind == TOKEN and _lasts(key.expires_ms, now_ms))
+    valid_tokens = sorted(
+        key.name for key in user_keys if key.kind == TOKEN and _is_valid_until(key.expires_ms, now_ms)
+    )
     tokens = valid_tokens if command.kind == PASSWORD else []
     return {"expires_ms": expires_ms, "tokens": tokens}
 
@@ -327,7 +329,7 @@ def _is_expired_issued_token(key: Key, now_ms: int) -> bool:
 
 
 def _is_forgotten(key: Key, now_ms: int) -> bool:
-    return key.expires_ms is not None and key.expires_ms + EXPIRED_KEPT_MS <= now_ms
+    return key.expires_ms is not None and key.expires_ms + EXPIRED_RETENTION_MS <= now_ms
 
 
 def remove_key(state: State, entry: Entry, command: cmd.RemoveKey) -> Body:
@@ -342,11 +344,11 @@ def remove_key(state: State, entry: Entry, command: cmd.RemoveKey) -> Body:
     if command.public is not None:
         removed_keys = {command.public} & access.keys.keys()
     else:
-        removed_keys = access.named(owner_of(state, entry, command.user).id, command.name, command.logins)
+        removed_keys = access.find_keys(owner_of(state, entry, command.user).id, command.name, command.logins)
     if not removed_keys and not command.logins:
-        raise _no_such_key(state, entry, command)
+        raise _make_missing_key_error(state, entry, command)
 
-    removed_keys |= access.issued_with(removed_keys)
+    removed_keys |= access.find_issued(removed_keys)
     _change_keys(state, access.without_keys(removed_keys))
 
     now_ms = state.clock.at(entry.stamp_ms)
@@ -356,7 +358,7 @@ def remove_key(state: State, entry: Entry, command: cmd.RemoveKey) -> Body:
     return {"removed": len(removed_keys), **({"last_of_admins": True} if was_last_admin_token else {})}
 
 
-def _no_such_key(state: State, entry: Entry, command: cmd.RemoveKey) -> NotFound:
+def _make_missing_key_error(state: State, entry: Entry, command: cmd.RemoveKey) -> NotFound:
     if command.name is None:
         return NotFound("there is no such key", "look at the list of keys")
     return NotFound(
@@ -385,12 +387,12 @@ def _has_admin_token(access: AccessTable, now_ms: int) -> bool:
     """Return whether an admin has an unrestricted token that is still valid a week from now."""
     callers = [access.caller(public) for public, key in access.keys.items() if key.kind == TOKEN]
     return any(
-        caller is not None and caller.is_admin and _lasts(caller.expires_ms, now_ms + ADMIN_TOKEN_MIN_MS)
+        caller is not None and caller.is_admin and _is_valid_until(caller.expires_ms, now_ms + ADMIN_TOKEN_MIN_MS)
         for caller in callers
     )
 
 
-def _lasts(expires_ms: int | None, until_ms: int) -> bool:
+def _is_valid_until(expires_ms: int | None, until_ms: int) -> bool:
     return expires_ms is None or expires_ms > until_ms
 
 

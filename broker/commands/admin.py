@@ -34,9 +34,11 @@ HOLDS_MAX = 1_000  # The most holds (leases without messages) that one session c
 # The most rows and queues that can be bound to one session's leases. A single command may have to delete them all.
 BOUND_MAX = 1_000
 # What `configure` says about data that keeps an old time. Applying the new time instead could delete data.
-OLD_TTL = "existing rows keep their old expiry, or lack of one; the new ttl applies when a row is put again"
-OLD_DELAY = "messages that already wait for a retry keep their old time; the new delay applies from their next failure"
-OLD_UNIQUE = "existing deduplication ids keep their old time; the new value of unique applies to new messages"
+OLD_TTL_NOTE = "existing rows keep their old expiry, or lack of one; the new ttl applies when a row is put again"
+OLD_DELAY_NOTE = (
+    "messages that already wait for a retry keep their old time; the new delay applies from their next failure"
+)
+OLD_UNIQUE_NOTE = "existing deduplication ids keep their old time; the new value of unique applies to new messages"
 
 
 def create(state: State, entry: Entry, command: cmd.Create) -> Body:
@@ -72,7 +74,7 @@ def configure(state: State, entry: Entry, command: cmd.Configure) -> Body:
         has_rows_with_old_ttl = (
             table.rows and table.options.ttl_ms != old_ttl_ms and state.protocol >= LONG_LIFE_PROTOCOL
         )
-        return table_info(table, state.clock) | ({"notes": [OLD_TTL]} if has_rows_with_old_ttl else {})
+        return table_info(table, state.clock) | ({"notes": [OLD_TTL_NOTE]} if has_rows_with_old_ttl else {})
 
     queue = state.queue(command.name)
     changes = check_options(command.options, queue.kind)
@@ -106,16 +108,16 @@ def _switch_options(state: State, queue: Queue, options: Options, command: cmd.C
                 queue.set_options.pop(name, None)
             elif name in command.options:
                 queue.set_options[name] = True
-    state.note_unmeasured(queue)
+    state.request_measurement(queue)
     if options.rate is not None:
         queue.rate_limiter.change(old_options.rate, options.rate, state.stamp_ms)
 
     changed_names = {name for name, _ in old_overrides.items() ^ queue.overrides().items()}
     notes = []
     if changed_names - {"max_failures"} and any(group.pending.delayed for group in queue.groups.values()):
-        notes.append(OLD_DELAY)
+        notes.append(OLD_DELAY_NOTE)
     if options.unique_ms != old_options.unique_ms and queue.message_ids.count:
-        notes.append(OLD_UNIQUE)
+        notes.append(OLD_UNIQUE_NOTE)
     return notes
 
 
@@ -181,7 +183,7 @@ def purge(state: State, entry: Entry, command: cmd.Purge) -> Body:
         for first, end in waiting_ranges(state, queue, 0, queue.next):
             queue.job_records.drop(first, end)
             # Jobs that depend on a purged job treat it as failed.
-            state.parent_ends += queue.dependents.ended(first, end, "purged")
+            state.parent_ends += queue.dependents.record_ended(first, end, "purged")
     if queue.arrays.unfinished:
         for first, end in waiting_ranges(state, queue, 0, queue.next):
             queue.arrays.purged.add(first, end)

@@ -21,7 +21,7 @@ from ..state.state import State
 from .endings import NOBODY, Holder, holder_of, record_cancelled, record_outcome
 
 # For a range of fewer messages than this, `waiting_ranges` checks each message instead of scanning all leases.
-SHORT = 100
+SHORT_RANGE_MAX = 100
 
 
 def cancel(state: State, entry: Entry, command: cmd.Cancel) -> Body:
@@ -52,7 +52,7 @@ def cancel_range(state: State, queue: Queue, first: int, end: int, reason: str, 
     jobs = [(span, NOBODY) for span in take_waiting(state, queue, first, end)]
     # Leased jobs must be taken after the waiting jobs, because a job that was taken from its lease looks like a waiting
     # job.
-    jobs += _leased(state, queue, first, end)
+    jobs += _take_leased(state, queue, first, end)
 
     for span, holder in sorted(jobs):
         if keeps_messages:
@@ -69,7 +69,7 @@ def cancel_range(state: State, queue: Queue, first: int, end: int, reason: str, 
     return cancelled
 
 
-def _leased(state: State, queue: Queue, first: int, end: int) -> Iterator[tuple[Span, Holder]]:
+def _take_leased(state: State, queue: Queue, first: int, end: int) -> Iterator[tuple[Span, Holder]]:
     """Remove the jobs in [first, end) from their leases, and yield each removed range with the client that held it."""
     for lease in state.leases_of(queue):
         ranges = tuple(
@@ -104,7 +104,7 @@ def waiting_ranges(state: State, queue: Queue, first: int, end: int) -> Iterator
     end = min(end, queue.next)
 
     # For a short range, checking each message is faster than scanning every lease.
-    if end - first < max(SHORT, len(state.leases)):
+    if end - first < max(SHORT_RANGE_MAX, len(state.leases)):
         unfinished = (offset for start, stop in group.ended.gaps(first, end) for offset in range(start, stop))
         yield from RangeSet((offset, offset + 1) for offset in unfinished if group.waits(offset))
         return

@@ -35,7 +35,7 @@ def set_protocol(state: State, entry: Entry, command: cmd.SetProtocol) -> Body:
     if command.protocol not in PROTOCOLS:
         raise RuntimeError(f"the cluster speaks protocol {command.protocol}: install a newer version on this node")
     state.protocol = max(state.protocol, command.protocol)
-    state.note_unmeasured(*state.queues.loaded.values())
+    state.request_measurement(*state.queues.loaded.values())
     return {}
 
 
@@ -101,12 +101,12 @@ def discard_entries(state: State, entry: Entry, command: cmd.DiscardEntries) -> 
         remove(state, entry, cmd.RemoveSchedule(schedule.name))
     for queue in [queue for queue in state.queues.load_all().values() if queue.kind == QUEUE and not queue.deleted]:
         _forget_results(state, queue, entry_indexes)
-        for first, end in list(_ranges_in(queue, entry_indexes)):
+        for first, end in list(_find_ranges_in_entries(queue, entry_indexes)):
             cancel_range(state, queue, first, end, DAMAGED)
     return {}
 
 
-def _ranges_in(queue: Queue, entry_indexes: Collection[int]) -> Iterator[tuple[int, int]]:
+def _find_ranges_in_entries(queue: Queue, entry_indexes: Collection[int]) -> Iterator[tuple[int, int]]:
     """Yield the ranges of the queue's messages that are stored in the given log entries."""
     offset = queue.dropped
     while offset < queue.next:

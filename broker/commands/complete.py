@@ -12,23 +12,23 @@ from ...peers.entry import Entry
 from ...protocol.headers import JOB, STATUS
 from ...protocol.job_status import JobStatus
 from ...protocol.queue_options import QUEUE, Options
-from ...protocol.runs import within
+from ...protocol.runs import slice_runs
 from ..queues.consumer_group import Group
 from ..queues.leases import Lease
 from ..queues.message_ranges import Span
 from ..queues.queue import Queue
 from ..state.sessions import Body
-from ..state.state import SAVED, State
+from ..state.state import SAVED_TABLE, State
 from .continued_calls import drop_saved
 from .delivery import finish, take_from_lease
 from .endings import check_room, holder_of, record_outcome
 from .measure import sizes_in
 from .publish import Bodies, add, add_all
 
-Taken: TypeAlias = tuple[Queue, Group, list[Span]]
+TakenJobs: TypeAlias = tuple[Queue, Group, list[Span]]
 
 
-class Wanted:
+class Additions:
     """The total number of messages and bytes that one command is about to add to each queue."""
 
     def __init__(self) -> None:
@@ -66,7 +66,7 @@ class Wanted:
 
 def complete(state: State, entry: Entry, command: cmd.Complete) -> Body:
     lease = state.leases.get(command.lease)
-    additions = Wanted()
+    additions = Additions()
     if lease is not None and state.is_held_by(lease, entry.session):
         for name, count, size, *_ in command.outputs:
             additions.add(name, count, size)
@@ -81,7 +81,9 @@ def complete(state: State, entry: Entry, command: cmd.Complete) -> Body:
     return {}
 
 
-def take_jobs(state: State, entry: Entry, lease_id: int, ranges: cmd.Ranges, start: int, runs: cmd.Runs = ()) -> Taken:
+def take_jobs(
+    state: State, entry: Entry, lease_id: int, ranges: cmd.Ranges, start: int, runs: cmd.Runs = ()
+) -> TakenJobs:
     """Remove jobs from their lease and record them as done.
 
     Their results are the bodies in the entry's payload, starting at index `start`. Raises LeaseLost without changing
@@ -90,18 +92,18 @@ def take_jobs(state: State, entry: Entry, lease_id: int, ranges: cmd.Ranges, sta
     holder = holder_of(state, state.leases.get(lease_id))
     queue, group, spans = take_from_lease(state, entry, lease_id, ranges, runs=runs)
     for span in spans:
-        span_runs = runs and within(runs, span.first, span.end)
-        record_outcome(state, queue, span, JobStatus.DONE, holder=holder, start=start, each=True, runs=span_runs)
+        span_runs = runs and slice_runs(runs, span.first, span.end)
+        record_outcome(state, queue, span, JobStatus.DONE, holder=holder, start=start, is_per_job=True, runs=span_runs)
         start += span.end - span.first
     return queue, group, spans
 
 
-def end_jobs(state: State, entry: Entry, jobs: Taken, results: Bodies, size: int, is_headerless: bool) -> None:
+def end_jobs(state: State, entry: Entry, jobs: TakenJobs, results: Bodies, size: int, is_headerless: bool) -> None:
     """Finish the jobs from `take_jobs`, and append their results (`size` bytes) to the result queue, if any."""
     queue, group, spans = jobs
     if queue.options.result_queue is not None:
         _append_results(state, entry, queue, spans, results, size, is_headerless)
-    if queue.has_properties and queue.job_records.rows and SAVED in state.tables:
+    if queue.has_properties and queue.job_records.rows and SAVED_TABLE in state.tables:
         drop_saved(state, queue, spans)
     finish(state, queue, group, spans, "job.done")
 

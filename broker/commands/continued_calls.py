@@ -19,7 +19,7 @@ from ..queues.submitters import user_of
 from ..state.state import State
 
 
-def left_by(queue: Queue, offset: int) -> SavedValues | None:
+def find_leftover_values(queue: Queue, offset: int) -> SavedValues | None:
     """Return the saved values of a job that has finished without a result, or None."""
     record = queue.job_records.at(offset)
     if record is None or record.saved is None or record.again is not None or OTHER_CODE in record.saved.names:
@@ -30,12 +30,14 @@ def left_by(queue: Queue, offset: int) -> SavedValues | None:
     return record.saved._replace(stamp_ms=record.saved.stamp_ms or outcome.submitted_ms)
 
 
-def take_over(state: State, queue: Queue, properties: Mapping[str, Any], user: int) -> dict[str, Any] | None:
+def take_over_saved_values(
+    state: State, queue: Queue, properties: Mapping[str, Any], user: int
+) -> dict[str, Any] | None:
     """Move or delete the saved values of the user's jobs whose ids the next batch takes. Return the batch's headers."""
     if queue.job_records.rows:
         for id in properties.get("ids", ()):
             known_id = queue.message_ids.find(id)
-            if known_id is None or (saved := left_by(queue, known_id.offset)) is None:
+            if known_id is None or (saved := find_leftover_values(queue, known_id.offset)) is None:
                 continue
             if user_of(queue.submitters.run_at(known_id.offset)[0].submitter) != user:
                 continue

@@ -16,7 +16,7 @@ from ...protocol.queue_options import QUEUE, Options
 from ...protocol.version import RESULTS_PROTOCOL
 from ..queues.consumer_group import Group
 from ..queues.kind_index import UNKNOWN
-from ..queues.message_ranges import Extent, Span, shared_properties
+from ..queues.message_ranges import Extent, Span, select_lasting_properties
 from ..queues.queue import Queue
 from ..state.headers import lasting_headers
 from ..state.queue_info import dead_letter_name
@@ -29,7 +29,7 @@ def move_to_dead_letters(state: State, queue: Queue, group: Group, spans: list[S
     if not spans:
         return
 
-    dead_queue = _dead_letter_queue(state, queue)
+    dead_queue = _ensure_dead_letter_queue(state, queue)
     for span in spans:
         dead_offset = dead_queue.next
         for extent, start, stop in queue.extents.between(span.first, span.end):
@@ -66,7 +66,7 @@ def move_to_dead_letters(state: State, queue: Queue, group: Group, spans: list[S
     state.drop_unneeded(queue)
 
 
-def _dead_letter_queue(state: State, queue: Queue) -> Queue:
+def _ensure_dead_letter_queue(state: State, queue: Queue) -> Queue:
     """Return the dead-letter queue of a queue or topic, creating it if necessary."""
     name = dead_letter_name(state, queue)
     return state.queues.get(name) or state.new_queue(name, QUEUE, Options(max_failures=None), queue.user)
@@ -107,14 +107,14 @@ def append_shared(
         queue,
         Extent(
             first, count, extent.entry_index, extent.start + shift, extent.total, size, state.stamp_ms, extent.plain,
-            headers, shared_properties(extent, state.protocol >= RESULTS_PROTOCOL), keys,
+            headers, select_lasting_properties(extent, state.protocol >= RESULTS_PROTOCOL), keys,
         ),
         # These messages were published in one log entry, so they all have the same submitter.
         source.submitters.run_at(start)[0].submitter,
         source.groups[""].kinds.between(start, stop) if source.kind == QUEUE else UNKNOWN,
     )  # fmt: skip
 
-    if source.sizes.knows(start):
-        queue.measure(queue.extents.at(first), source.sizes.each(extent, start, stop))
-    state.note_unmeasured(queue)
+    if source.sizes.is_measured(start):
+        queue.measure(queue.extents.at(first), source.sizes.list_sizes(extent, start, stop))
+    state.request_measurement(queue)
     return first

@@ -26,7 +26,7 @@ from .endings import FailureReason, holder_of, record_failure, record_runs
 from .retries import fail, interrupt, requeue
 
 ACKED = "message.acked"  # The name of the event for an acknowledged message.
-NO_MORE: dict[str, Any] = {}  # Used for events that have no extra fields.
+NO_FIELDS: dict[str, Any] = {}  # Used for events that have no extra fields.
 # The most ranges of missing messages that a LeaseLost error lists. Errors must be small, because sessions store their
 # replies.
 MISSING_MAX = 100
@@ -46,7 +46,7 @@ def pull(state: State, entry: Entry, command: cmd.Pull) -> Body:
 
     state.touched_queues.add(queue.id)
     bounds = command.messages, command.size_max, command.ranges_max
-    figures = state.job_figures.counting(queue, entry.index)
+    figures = state.job_figures.get_for_update(queue, entry.index)
     count_wait = None if figures is None else figures.wait.add
     joins_blocked = state.protocol >= TASKS_PROTOCOL
     pieces = group.grant(
@@ -61,26 +61,26 @@ def pull(state: State, entry: Entry, command: cmd.Pull) -> Body:
         queue.rate_limiter.take(queue.options.rate, entry.stamp_ms, sum([span.end - span.first for _, span in pieces]))
     ends_ms = entry.stamp_ms + command.lease_ms
     state.work += RANGE_WORK * len(pieces)
-    spans = _joined([span for _, span in pieces])
+    spans = _merge_spans([span for _, span in pieces])
     shared_by = state.submitter_of(entry.session) if command.shared else None
     lease = Lease(entry.index, queue.id, group, entry.session, command.pull, spans, ends_ms, entry.stamp_ms, shared_by)
     state.add_lease(lease)
 
     if isinstance(shares := group.pending.shares, FairShares):
         if shares.can_follow(lease):
-            shares.note_leased(lease)
+            shares.on_leased(lease)
         else:
             group.pending.shares = None
     state.timers.append(Timer(ends_ms, lease.id, queue.name, group.name))
 
     if queue.kind == QUEUE:
         for span in spans:
-            event_fields = {"attempt": span.attempt} if span.attempt > 1 else NO_MORE
+            event_fields = {"attempt": span.attempt} if span.attempt > 1 else NO_FIELDS
             state.emit("job.leased", queue.name, span.first, span.end - span.first, **event_fields)
     return {"lease": lease.id, "ends_ms": ends_ms, "pieces": pieces}
 
 
-def _joined(spans: list[Span]) -> list[Span]:
+def _merge_spans(spans: list[Span]) -> list[Span]:
     """Sort ranges of messages by offset, and merge adjacent ranges that have the same attempt and failure counts."""
     if len(spans) == 1:
         return spans
@@ -109,15 +109,15 @@ def pieces_of(state: State, lease: Lease) -> list[Piece]:
 # -- acknowledging, failing and releasing messages ---------------------------------------------------------------------
 
 
-def own_lease(state: State, entry: Entry, lease_id: int) -> Lease:
+def require_lease(state: State, entry: Entry, lease_id: int) -> Lease:
     """Return the lease if the session that sent the command holds or shares it. Otherwise raise LeaseLost."""
     lease = state.leases.get(lease_id)
     if lease is None or not state.is_held_by(lease, entry.session):
-        raise lost(lease_id)
+        raise make_lease_lost_error(lease_id)
     return lease
 
 
-def lost(lease_id: int) -> LeaseLost:
+def make_lease_lost_error(lease_id: int) -> LeaseLost:
     """Build the error for a lease that has ended or belongs to another session."""
     return LeaseLost(
         f"lease {lease_id} has ended or is not yours",
@@ -133,16 +133,16 @@ def take_from_lease(
     `is_settled` means that the consumer worked on the messages, so their run time is recorded. Raises LeaseLost without
     changing anything.
     """
-    lease = own_lease(state, entry, lease_id)
+    lease = require_lease(state, entry, lease_id)
     spans = lease.take(ranges)
     state.work += RANGE_WORK * len(ranges)
     if spans is None:
-        raise not_held(lease, ranges)
+        raise make_not_held_error(lease, ranges)
 
     queue = state.queues.of(lease)
     count = sum([span.end - span.first for span in spans])
     state.count_returned(lease, spans, runs if is_settled or runs else None)
-    if is_settled and (figures := state.job_figures.counting(queue, entry.index)) is not None:
+    if is_settled and (figures := state.job_figures.get_for_update(queue, entry.index)) is not None:
         kind_names = lease.group.kinds.names
         run_ms = entry.stamp_ms - lease.since_ms
         if len(kind_names) == 1:
@@ -156,7 +156,7 @@ def take_from_lease(
     return queue, lease.group, spans
 
 
-def not_held(lease: Lease, ranges: cmd.Ranges) -> LeaseLost:
+def make_not_held_error(lease: Lease, ranges: cmd.Ranges) -> LeaseLost:
     """Build the error for a lease that does not hold all of the messages in `ranges`."""
     return LeaseLost(
         f"lease {lease.id} does not hold all of {[list(offset_range) for offset_range in ranges[:5]]}",
@@ -176,17 +176,17 @@ def ack(state: State, entry: Entry, command: cmd.Ack) -> Body:
 
 def finish(state: State, queue: Queue, group: Group, spans: list[Span], event: str) -> None:
     """Mark messages as done after they were removed from their lease."""
-    event_fields = NO_MORE if queue.kind == QUEUE else {"group": group.name}
+    event_fields = NO_FIELDS if queue.kind == QUEUE else {"group": group.name}
     # Attempt counts no longer matter, so messages that were delivered separately can finish as one range.
     if len(spans) > 1:
-        spans = _joined([span._replace(attempt=0, failures=0) for span in spans])
+        spans = _merge_spans([span._replace(attempt=0, failures=0) for span in spans])
 
     for first, end, _, _ in spans:
         group.done += end - first
         state.emit(event, queue.name, first, end - first, **event_fields)
         state.finish(queue, group, first, end)
         if queue.kind == QUEUE and event == ACKED:
-            queue.outcomes.note_acked(first, end)
+            queue.outcomes.record_acked(first, end)
 
     # The group may have fewer than `max_leased` leased messages again, so waiting pulls may proceed.
     state.wake_group(queue.name, group.name)
@@ -197,8 +197,8 @@ def nack(state: State, entry: Entry, command: cmd.Nack) -> Body:
     holder = holder_of(state, state.leases.get(command.lease))
     queue, group, spans = take_from_lease(state, entry, command.lease, command.ranges, runs=command.runs)
     record_runs(queue, spans, command.runs, holder)
-    error = _error(entry, command.has_error)
-    reason = FailureReason(FAILED_TOO_OFTEN, job_records.NACKED, holder, command.reason, error).shared_by(spans)
+    error = _read_error(entry, command.has_error)
+    reason = FailureReason(FAILED_TOO_OFTEN, job_records.NACKED, holder, command.reason, error).shorten_for(spans)
     return {"dead": fail(state, queue, group, spans, command.delay_ms, reason)}
 
 
@@ -208,10 +208,10 @@ def reject(state: State, entry: Entry, command: cmd.Reject) -> Body:
     record_runs(queue, spans, command.runs, holder)
 
     failed_spans = [span._replace(failures=span.failures + 1) for span in spans]
-    error = _error(entry, command.has_error)
+    error = _read_error(entry, command.has_error)
     text = command.error_text or command.reason
     reason = FailureReason(command.reason or "it was rejected", job_records.REJECTED, holder, text, error)
-    reason = reason.shared_by(spans)
+    reason = reason.shorten_for(spans)
 
     for span in failed_spans:
         record_failure(state, queue, span, reason)
@@ -219,7 +219,7 @@ def reject(state: State, entry: Entry, command: cmd.Reject) -> Body:
     return {"dead": sum(span.end - span.first for span in failed_spans)}
 
 
-def _error(entry: Entry, has_error: bool) -> bytes | None:
+def _read_error(entry: Entry, has_error: bool) -> bytes | None:
     return unpack_payload(entry.payload)[0][0] if has_error else None
 
 
@@ -251,9 +251,9 @@ def extend(state: State, entry: Entry, command: cmd.Extend) -> Body:
     ends_ms = entry.stamp_ms + command.lease_ms
     if command.ranges is not None:
         state.work += RANGE_WORK * len(command.ranges)
-        only_lease = own_lease(state, entry, command.leases[0])
+        only_lease = require_lease(state, entry, command.leases[0])
         if only_lease.split(command.ranges) is None:
-            raise not_held(only_lease, command.ranges)
+            raise make_not_held_error(only_lease, command.ranges)
 
     for lease_id in command.leases:
         lease = state.leases.get(lease_id)

@@ -19,7 +19,7 @@ from ...peers.entry import Entry
 from ...protocol.incarnations import INCARNATIONS
 from ...protocol.job_status import PARENT_FAILED, JobStatus
 from ...protocol.queue_options import QUEUE
-from ...protocol.refusal_texts import cause_of
+from ...protocol.refusal_texts import describe_cause
 from ...protocol.version import LONG_LIFE_PROTOCOL
 from ..queues.consumer_group import Group
 from ..queues.dependents import ParentEnd, WaitingBatch
@@ -33,7 +33,7 @@ from .endings import TTL_OVER, end_messages, record_cancelled
 # The values of `on_failure`, which decides what happens to a job when one of its parents fails.
 CANCEL = "cancel"
 RELEASE = "release"
-RESOLVED_MAX = 250  # The most batches that one command resolves; see `State.step`.
+RESOLVED_MAX = 250  # The most batches that one command resolves; see `State.step_limit`.
 Parents = Sequence[tuple[str, int, int]]  # Each item is a range of jobs: (queue name, first offset, count).
 
 
@@ -66,11 +66,15 @@ def wait_for_parents(
     for name, start, parent_count in after:
         parent = state.queue(name)
         stop = start + parent_count
-        unfinished = parent.groups[""].unfinished_between(start, stop)
+        unfinished = parent.groups[""].count_unfinished_between(start, stop)
         total_unfinished += unfinished
-        if not has_failed and on_failure == CANCEL and (outcome := _first_failed(parent, start, stop)) is not None:
+        if (
+            not has_failed
+            and on_failure == CANCEL
+            and (outcome := _find_first_failure(parent, start, stop)) is not None
+        ):
             has_failed = True
-            cause = cause_of(state.named(parent), outcome.first, outcome.status)
+            cause = describe_cause(state.name_for_parent_end(parent), outcome.first, outcome.status)
         if unfinished:
             parent.dependents.add(start, stop, child, unfinished)
             state.touched_queues.add(parent.id)
@@ -83,7 +87,7 @@ def wait_for_parents(
     return True
 
 
-def _first_failed(queue: Queue, start: int, stop: int) -> Outcome | None:
+def _find_first_failure(queue: Queue, start: int, stop: int) -> Outcome | None:
     if not any(count for status, count in queue.outcomes.counts.totals.items() if status != JobStatus.DONE):
         return None  # No job of this queue has failed, so there is no need to scan what may be a million outcomes.
     return next((outcome for outcome in queue.outcomes.between(start, stop) if outcome.status != JobStatus.DONE), None)
@@ -96,7 +100,7 @@ def resolve(state: State, entry: Entry, command: cmd.ResolveDependencies) -> Bod
 
 def resolve_dependencies(state: State) -> None:
     """Process up to RESOLVED_MAX batches whose parents have finished, making each batch ready or cancelling it."""
-    for _ in range(state.step(RESOLVED_MAX)):
+    for _ in range(state.step_limit(RESOLVED_MAX)):
         if not state.parent_ends:
             return
         queue_id, first, ended_count, has_failed, cause = state.parent_ends.popleft()
@@ -106,10 +110,10 @@ def resolve_dependencies(state: State) -> None:
             continue
 
         state.touched_queues.add(queue_id)
-        batch = batch._replace(left=batch.left - ended_count)
+        batch = batch._replace(unfinished=batch.unfinished - ended_count)
         if has_failed and batch.on_failure == CANCEL:
             _cancel(state, queue, first, batch.end, f"{PARENT_FAILED}: {cause}" if cause else PARENT_FAILED)
-        elif batch.left <= 0:
+        elif batch.unfinished <= 0:
             _release(state, queue, first, batch)
         else:
             queue.waiting_batches.put((first,), batch)
@@ -156,12 +160,12 @@ def _waiting_ranges(group: Group, first: int, end: int) -> list[PendingRange]:
 
 def forget_queue(state: State, queue: Queue) -> None:
     """Handle the deletion of a queue: batches that wait for its jobs treat those jobs as failed."""
-    cause = state.named(queue) and f"the queue {queue.name} was deleted"
+    cause = state.name_for_parent_end(queue) and f"the queue {queue.name} was deleted"
     is_counted = state.protocol >= LONG_LIFE_PROTOCOL
     for child, unfinished in queue.dependents.take_all():
         state.parent_ends.append(ParentEnd(*child, unfinished if is_counted else 0, True, cause))
     queue.waiting_batches.clear()
-    state.children.note_deleted(queue)
+    state.children.on_queue_deleted(queue)
 
 
 def end_orphans(state: State, entry: Entry, command: cmd.EndOrphans) -> Body:
@@ -171,7 +175,7 @@ def end_orphans(state: State, entry: Entry, command: cmd.EndOrphans) -> Body:
     child = (queue.id, command.first)
     extent = queue.extents.at(command.first)
 
-    if command.parent not in state.queues.deleted_parents(properties := extent.properties or {}):
+    if command.parent not in state.queues.find_deleted_parents(properties := extent.properties or {}):
         marks = {INCARNATIONS: (*properties.get(INCARNATIONS, ()), (command.parent, "deleted"))}
         queue.extents.replace(extent, marked_extent := extent._replace(properties=properties | marks))
         state.children.remove(queue, extent)
@@ -184,12 +188,12 @@ def end_orphans(state: State, entry: Entry, command: cmd.EndOrphans) -> Body:
             awaited = parent.dependents.awaited.values if (parent := state.queues.get(reference[0])) else {}
             unfinished += sum(
                 [
-                    awaited_range.left * awaited_range.times
+                    awaited_range.unfinished * awaited_range.times
                     for jobs in ranges
                     if (awaited_range := awaited.get((*jobs, *child)))
                 ]
             )
-        state.parent_ends.append(ParentEnd(*child, batch.left - unfinished, False))
+        state.parent_ends.append(ParentEnd(*child, batch.unfinished - unfinished, False))
 
     for first, count in command.jobs:
         cancel_range(state, queue, first, first + count, reason, keeps_messages=True)

@@ -16,12 +16,12 @@ from ...peers.entry import Entry
 from ...protocol.job_status import JobStatus
 from ...protocol.limits import OWNER_MAX, REASON_KEPT_MAX, REASON_LISTED_MAX
 from ...protocol.queue_options import DROP_OLDEST, QUEUE
-from ...protocol.runs import within
+from ...protocol.runs import slice_runs
 from ...protocol.version import LONG_LIFE_PROTOCOL, RESULTS_PROTOCOL, TASKS_PROTOCOL
 from ..queues import job_records
 from ..queues.consumer_group import Group
 from ..queues.leases import Lease
-from ..queues.message_ranges import Failure, Outcome, Span, StoredRun, shared_properties
+from ..queues.message_ranges import Failure, Outcome, Span, StoredRun, select_lasting_properties
 from ..queues.queue import Queue
 from ..queues.submitters import name_of
 from ..state.sessions import Body
@@ -57,7 +57,7 @@ class FailureReason(NamedTuple):
     text: str = ""
     error: bytes | None = None
 
-    def shared_by(self, spans: list[Span]) -> FailureReason:
+    def shorten_for(self, spans: list[Span]) -> FailureReason:
         """Return a copy of this reason, shortened so that it can be stored once for each message in `spans`.
 
         The full error remains in its log entry, where the outcomes of the jobs can find it.
@@ -95,7 +95,7 @@ def record_runs(queue: Queue, spans: list[Span], runs: cmd.Runs, holder: Holder,
     """Add the runs of the jobs in `spans` to their records. See `StoredRun` for `open_ms`."""
     if runs and queue.kind == QUEUE:
         for span in spans:
-            for run in within(runs, span.first, span.end):
+            for run in slice_runs(runs, span.first, span.end):
                 change = job_records.with_run(StoredRun(span.attempt, holder.owner, run, open_ms))
                 queue.job_records.change(run[0], run[0] + run[1], change)
 
@@ -143,7 +143,11 @@ def record_cancelled(
     for extent, first, end in queue.extents.between(span.first, span.end):
         message = None
         if is_stalled or extent.size <= (queue.options.max_kept_arguments + HEADERS_BYTES) * extent.count:
-            message = extent.entry_index, extent.start + first - extent.first, shared_properties(extent, is_stalled)
+            message = (
+                extent.entry_index,
+                extent.start + first - extent.first,
+                select_lasting_properties(extent, is_stalled),
+            )
             state.references.add(extent.entry_index, state.applied)
         part = span._replace(first=first, end=end)
         record_outcome(state, queue, part, JobStatus.CANCELLED, reason, holder=holder, message=message)
@@ -214,7 +218,7 @@ def drop_oldest(state: State, queue: Queue, count: int, size: int | None) -> Non
     while True:
         excess = 0
         if options.max_messages is not None:
-            excess = group.unfinished_count(queue.next) - group.leased + count - options.max_messages
+            excess = group.count_unfinished(queue.next) - group.leased + count - options.max_messages
         # Batches that have yet to be measured do not count, because most of their messages may have finished.
         stored_bytes = queue.sizes.bytes if state.protocol >= LONG_LIFE_PROTOCOL else queue.bytes
         excess_bytes = 0 if size is None or options.max_bytes is None else stored_bytes + size - options.max_bytes
@@ -226,7 +230,7 @@ def drop_oldest(state: State, queue: Queue, count: int, size: int | None) -> Non
             return
         extent = queue.extents.at(first)
         end = min(extent.end, first + excess) if excess > 0 else extent.end
-        if excess <= 0 and queue.sizes.knows(first):
+        if excess <= 0 and queue.sizes.is_measured(first):
             end = bisect_left(range(end), excess_bytes, first + 1, key=partial(queue.sizes.size, extent, first))
 
         item = group.pending.at(first)

@@ -45,26 +45,26 @@ def keep_array(state: State, entry: Entry, command: cmd.KeepArray) -> Body:
         if command.ended_ms is None:
             for other_id in next(arrays.along(*jobs[0])).ids:
                 if arrays[other_id][:2] == (user, jobs):
-                    _limit(state, queue, other_id, command.max_dead)
+                    _set_dead_limit(state, queue, other_id, command.max_dead)
                     return {"array": other_id}
 
     if command.ended_ms is None:  # The exporting broker has applied the limits already.
         parts = [*islice((part for job_range in jobs for part in arrays.along(*job_range)), RANGES_MAX + 1)]
         crowded_ids = {part.ids for part in parts if len(part.ids) >= ARRAYS_OF_JOB_MAX}
-        if len(parts) > RANGES_MAX or any(all(arrays[other_id].left for other_id in ids) for ids in crowded_ids):
+        if len(parts) > RANGES_MAX or any(all(arrays[other_id].unfinished for other_id in ids) for ids in crowded_ids):
             raise LimitReached("these jobs belong to too many other arrays", "raise the queue's result_ttl instead")
 
     if command.ended_ms:
         ended_ms = min(state.stamp_ms, max(1, command.ended_ms - state.clock.offset_ms))
         arrays.add(id, user, jobs, ended_ms, lambda first, end: 0)
     else:
-        arrays.add(id, user, jobs, state.stamp_ms, queue.groups[""].unfinished_between)
-    _limit(state, queue, id, command.max_dead)
+        arrays.add(id, user, jobs, state.stamp_ms, queue.groups[""].count_unfinished_between)
+    _set_dead_limit(state, queue, id, command.max_dead)
     state.touched_queues.add(queue.id)
     return {"array": id}
 
 
-def _limit(state: State, queue: Queue, id: int, max_dead: int) -> None:
+def _set_dead_limit(state: State, queue: Queue, id: int, max_dead: int) -> None:
     """Let an array stop at `max_dead` dead jobs, including those that have died already."""
     if max_dead:
         outcomes = (outcome for job_range in queue.arrays[id].jobs for outcome in queue.outcomes.between(*job_range))
@@ -87,7 +87,9 @@ def stop_arrays(state: State) -> None:
                 cancel_range(state, queue, first, min(end, queue.next), TOO_MANY_DEAD, keeps_messages=True)
 
 
-def keep_sent(state: State, entry: Entry, batches: Sequence[cmd.AppendMessages], offsets: Sequence[int]) -> None:
+def keep_batches_as_arrays(
+    state: State, entry: Entry, batches: Sequence[cmd.AppendMessages], offsets: Sequence[int]
+) -> None:
     """Declare the jobs that this entry has just appended at `offsets` as one array for each queue."""
     jobs_by_queue: dict[str, list[Range]] = {}
     if state.protocol >= RESULTS_PROTOCOL:
@@ -95,7 +97,7 @@ def keep_sent(state: State, entry: Entry, batches: Sequence[cmd.AppendMessages],
             jobs_by_queue.setdefault(batch.queue, []).append((first, first + batch.count))
     for name, jobs in jobs_by_queue.items():
         if jobs[-1][1] - jobs[0][0] > 1 and (queue := state.queue(name)).kind == QUEUE:
-            count_unfinished = queue.groups[""].unfinished_between
+            count_unfinished = queue.groups[""].count_unfinished_between
             queue.arrays.add(entry.index, state.user_in(entry.session), jobs, state.stamp_ms, count_unfinished)
 
 

@@ -11,7 +11,7 @@ from ...protocol.limits import SAVED_MAX
 from ...protocol.notices import NOTICES
 from ...protocol.queue_options import QUEUE, Options
 from ...protocol.reuse import SAVED_VALUES
-from ...protocol.runs import Run, within
+from ...protocol.runs import Run, slice_runs
 from ...protocol.version import RESULTS_PROTOCOL
 from ...protocol.wire import unpack_payload
 from ..queues import job_records
@@ -28,7 +28,7 @@ from .endings import holder_of, record_runs
 
 
 def progress(state: State, entry: Entry, command: cmd.Progress) -> Body:
-    queue = _running_job(state, entry, command.lease, command.offset)
+    queue = _mark_running(state, entry, command.lease, command.offset)
     if command.runs and (parts := (lease := state.leases[command.lease]).split(((command.offset, 1),))):
         record_runs(queue, parts[0], command.runs, holder_of(state, lease), state.stamp_ms)
     if command.progress is None:
@@ -50,7 +50,7 @@ def start_jobs(state: State, entry: Entry, command: cmd.StartJobs) -> Body:
 
     started: list[int] = []
     for span in lease.spans:
-        runs = within(command.runs, span.first, span.end)
+        runs = slice_runs(command.runs, span.first, span.end)
         offsets = [
             offset for first, count, *_ in runs for offset in range(first, first + count) if offset not in lease.running
         ]
@@ -65,13 +65,13 @@ def start_jobs(state: State, entry: Entry, command: cmd.StartJobs) -> Body:
 
 
 def log(state: State, entry: Entry, command: cmd.LogLines) -> Body:
-    queue = _running_job(state, entry, command.lease, command.offset)
+    queue = _mark_running(state, entry, command.lease, command.offset)
     lines = [line.decode() for line in unpack_payload(entry.payload)[0]]
     queue.job_records.change(command.offset, command.offset + 1, job_records.with_lines(lines))
     return {}
 
 
-def _running_job(state: State, entry: Entry, lease_id: int, offset: int) -> Queue:
+def _mark_running(state: State, entry: Entry, lease_id: int, offset: int) -> Queue:
     """Check that the session holds the job under this lease, and return the job's queue.
 
     The first report about a job also marks the job as running. Raises LeaseLost or InvalidArgument.
@@ -150,7 +150,7 @@ def save(state: State, entry: Entry, command: cmd.SaveValue) -> Body:
 
 def set_watch(state: State, entry: Entry, command: cmd.SetWatch) -> Body:
     table = state.tables.get(NOTICES) or state.new_table(NOTICES, Options())
-    old_row = table.stored(command.key)
+    old_row = table.get_stored(command.key)
     if not command.is_on:
         state.replace_row(table, command.key, old_row, None)
     elif old_row is None:
@@ -193,7 +193,7 @@ def forget_jobs(state: State, entry: Entry, command: cmd.ForgetJobs) -> Body:
 
     # Jobs that were acked without a result, or are already forgotten, have no outcome.
     outcomes = list(queue.outcomes.between(first, end))
-    held_jobs = queue.outcomes.held
+    held_jobs = queue.outcomes.retained
     body = {"forgotten": sum([outcome.count for outcome in outcomes])}
     if command.held or held_jobs.total:
         state.touched_queues.add(queue.id)

@@ -9,7 +9,7 @@ from msgpack import packb
 
 from ...peers import commands as cmd
 from ...peers.entry import Entry
-from ...protocol.large_values import inline_size, listed_in
+from ...protocol.large_values import inline_size, read_header_ids
 from ...protocol.wire import Headers, unpack_payload
 from ..state.sessions import Body
 from ..state.state import State
@@ -26,7 +26,7 @@ def weights_of(state: State, bodies: Sequence[bytes], headers: Headers) -> Weigh
     for body, header in zip(bodies, headers or [None] * len(bodies), strict=True):
         values_size = 0
         if header:
-            for id in listed_in(header):
+            for id in read_header_ids(header):
                 if id not in seen_ids and (value := state.values.get(id)) is not None and not value.is_code:
                     values_size += value.size
                 seen_ids.add(id)
@@ -54,9 +54,9 @@ def sizes_in(state: State, entry: Entry, start: int, count: int, total: int) -> 
     """Divide `total` bytes among `count` messages of the entry that is being applied, from index `start` on."""
     if count == 1:
         return [total]
-    if state.weighed[0] != entry.index:  # A transaction may have many batches in one payload.
-        state.weighed = entry.index, weights_of(state, *unpack_payload(entry.payload))
-    return shares_of(total, state.weighed[1][start : start + count])
+    if state.sizes_cache[0] != entry.index:  # A transaction may have many batches in one payload.
+        state.sizes_cache = entry.index, weights_of(state, *unpack_payload(entry.payload))
+    return shares_of(total, state.sizes_cache[1][start : start + count])
 
 
 def measure(state: State, entry: Entry, command: cmd.Measure) -> Body:
@@ -65,7 +65,7 @@ def measure(state: State, entry: Entry, command: cmd.Measure) -> Body:
     if queue is None or queue.deleted:
         return {}
     for first, sizes in zip(command.offsets, command.sizes, strict=True):
-        if first >= queue.dropped and queue.holes.end_at(first) is None and not queue.sizes.knows(first):
+        if first >= queue.dropped and queue.holes.end_at(first) is None and not queue.sizes.is_measured(first):
             queue.measure(queue.extents.at(first), sizes)
             state.changes += len(sizes)
     state.touched_queues.add(queue.id)

@@ -35,7 +35,7 @@ def move(state: State, entry: Entry, command: cmd.Move) -> Body:
             f"target is {target.name}, the queue that the messages are already in", "name another queue"
         )
 
-    parts = oldest_ready(state, queue, command.limit)
+    parts = find_oldest_ready(state, queue, command.limit)
     make_room_for(state, target, parts, may_drop=True)
     first = target.next
     count = sum([stop - start for _, start, stop in parts])
@@ -49,7 +49,7 @@ def move(state: State, entry: Entry, command: cmd.Move) -> Body:
     return {"moved": count}
 
 
-def oldest_ready(state: State, queue: Queue, limit: int) -> list[QueuePart]:
+def find_oldest_ready(state: State, queue: Queue, limit: int) -> list[QueuePart]:
     """Return the oldest `limit` messages that can be moved."""
     group = queue.groups[""]
     pending = group.pending.ready_ranges(state.stamp_ms, blocked=True)
@@ -146,7 +146,7 @@ def _record_retry(
             queue.job_records.change(start, stop, with_retry(target.name, new_offset - dead_job, inherited))
             if target is queue:
                 queue.arrays.add_retries(
-                    start, stop, new_offset - dead_job, state.stamp_ms, queue.groups[""].unfinished_between
+                    start, stop, new_offset - dead_job, state.stamp_ms, queue.groups[""].count_unfinished_between
                 )
             for offset, saved in (inherited or {}).items():
                 offset += new_offset - dead_job

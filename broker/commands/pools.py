@@ -10,7 +10,7 @@ from ..state.sessions import Body
 from ..state.state import State
 
 
-def note_pool(state: State, entry: Entry, command: cmd.NotePool) -> Body:
+def record_pool(state: State, entry: Entry, command: cmd.NotePool) -> Body:
     """Record that a pool has started, has another number of ranks, or has returned after it was lost."""
     session = state.sessions.get(command.session)
     now_ms = state.clock.at(state.stamp_ms)

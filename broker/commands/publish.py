@@ -19,16 +19,16 @@ from ..queues.submitters import Submitter, user_of
 from ..queues.wall_clock import MOMENT
 from ..state.sessions import Body
 from ..state.state import State
-from .continued_calls import take_over
+from .continued_calls import take_over_saved_values
 from .dependencies import CANCEL, check_parents, wait_for_parents
 from .endings import drop_oldest, make_room
-from .job_arrays import keep_sent
+from .job_arrays import keep_batches_as_arrays
 from .measure import sizes_in
 from .task_options import with_priority
 
 RECHECK_MS = 60_000  # How long to wait before checking a deduplication id again if its job has not finished.
-OF_QUEUES = ("priority", "delay_ms", "due_ms", "ttl_ms", "ids", "after", "tenant", "array", SAVED_VALUES)
-KEPT = (
+QUEUE_ONLY_PROPERTIES = ("priority", "delay_ms", "due_ms", "ttl_ms", "ids", "after", "tenant", "array", SAVED_VALUES)
+STORED_PROPERTIES = (
     "tenant",
     "priority",
     "max_failures",
@@ -74,7 +74,7 @@ def append(
     bodies = Bodies(entry_index or entry.index, 0, command.count)
     first = add(state, entry, queue, command, bodies, headers, submitter)
     if command.properties is not None and "array" in command.properties:
-        keep_sent(state, entry, [command], [first])
+        keep_batches_as_arrays(state, entry, [command], [first])
     return with_incarnation({"offset": first, "count": command.count, "index": entry.index}, queue)
 
 
@@ -97,7 +97,7 @@ def add(
 ) -> int:
     """Append an already checked batch to its queue or topic, and return the offset of its first message.
 
-    `may_exceed` is passed to `make_room`. Raises QueueFull without changing anything.
+    `may_exceed` is passed to `free_space_hint`. Raises QueueFull without changing anything.
     """
     options = queue.options
     count = batch.count
@@ -109,7 +109,7 @@ def add(
 
     if queue.task_options:
         properties = with_priority(queue, batch.kinds, properties)
-    stored_properties = None if properties is None else kept_properties(properties, state) or None
+    stored_properties = None if properties is None else select_stored_properties(properties, state) or None
     if stored_properties is not None and "after" in stored_properties:
         parents = {
             name: incarnation
@@ -119,7 +119,7 @@ def add(
         if parents:
             stored_properties[INCARNATIONS] = tuple(parents.items())
     if properties is not None and SAVED_VALUES in properties:
-        headers = take_over(state, queue, properties, state.user_in(entry.session)) or headers
+        headers = take_over_saved_values(state, queue, properties, state.user_in(entry.session)) or headers
 
     keys = batch.keys if options.ordered_by else None
     first = queue.next
@@ -137,7 +137,7 @@ def add(
             until_ms = state.stamp_ms + options.unique_ms
             for position, id in enumerate(properties.get("ids", ())):
                 queue.message_ids.put(id, KnownId(first + position, until_ms, until_ms))
-            place(
+            add_to_pending(
                 state,
                 queue,
                 Span(first, first + count, 0, 0),
@@ -169,7 +169,7 @@ def check(state: State, queue: Queue, properties: dict[str, Any]) -> None:
     Raises InvalidArgument, AlreadyExists or NotFound.
     """
     if queue.kind != QUEUE:
-        for name in OF_QUEUES:
+        for name in QUEUE_ONLY_PROPERTIES:
             if name in properties:
                 raise InvalidArgument(f"{name} is for queues", f"{queue.name} is a topic: leave it out")
     if queue.options.ordered_by and properties.get("priority"):
@@ -191,9 +191,9 @@ def holder_of(state: State, queue: Queue, id: str) -> int | None:
     return known_id.offset
 
 
-def kept_properties(properties: dict[str, Any], state: State) -> dict[str, Any]:
+def select_stored_properties(properties: dict[str, Any], state: State) -> dict[str, Any]:
     """Return the message properties that are still needed after publishing."""
-    stored = {name: properties[name] for name in KEPT if name in properties}
+    stored = {name: properties[name] for name in STORED_PROPERTIES if name in properties}
     if "ttl_ms" in properties:
         stored["expires_ms"] = state.stamp_ms + properties["ttl_ms"]
     if "after" in properties:
@@ -203,7 +203,7 @@ def kept_properties(properties: dict[str, Any], state: State) -> dict[str, Any]:
     return stored
 
 
-def place(state: State, queue: Queue, span: Span, properties: dict[str, Any], expires_ms: int) -> None:
+def add_to_pending(state: State, queue: Queue, span: Span, properties: dict[str, Any], expires_ms: int) -> None:
     """Add new messages to the queue's pending set if they cannot simply be delivered in offset order.
 
     This applies to messages that have a priority, a delay, a TTL or parent jobs, or were delivered before.
@@ -211,7 +211,7 @@ def place(state: State, queue: Queue, span: Span, properties: dict[str, Any], ex
     first, end, attempt, failures = span
     priority = properties.get("priority", 0)
     after = properties.get("after")
-    due_times = _due_times(properties, state, end - first)
+    due_times = _compute_due_times(properties, state, end - first)
     if not (priority or after or expires_ms or attempt or any(due_times)):
         return
 
@@ -225,7 +225,7 @@ def place(state: State, queue: Queue, span: Span, properties: dict[str, Any], ex
     state.set_group_timer(queue, group, state.stamp_ms)
 
 
-def _due_times(properties: dict[str, Any], state: State, count: int) -> list[int]:
+def _compute_due_times(properties: dict[str, Any], state: State, count: int) -> list[int]:
     """Return the time at which each message may be delivered, or READY if it may be delivered immediately.
 
     Delays are measured in log time, which changes of the system clock do not affect. Absolute due times follow the wall

@@ -50,8 +50,8 @@ def _restore(state: State, entry: Entry, queue: Queue, command: cmd.Reclaim) -> 
 
     for first, count, attempt, failures in command.jobs:
         for start, stop, record in [*queue.job_records.along(first, first + count)]:
-            if last_attempt := _last_expired(record, session, attempt):
-                spans = _take(state, queue, range(start, stop), last_attempt, command.lease, newer_leases)
+            if last_attempt := _find_last_expired_attempt(record, session, attempt):
+                spans = _take_back_jobs(state, queue, range(start, stop), last_attempt, command.lease, newer_leases)
                 # The consumer has survived, so the end of its lease was no failure of the job.
                 reclaimed += [span._replace(failures=min(span.failures, failures)) for span in spans]
     if not reclaimed:
@@ -74,7 +74,7 @@ def _restore(state: State, entry: Entry, queue: Queue, command: cmd.Reclaim) -> 
     return lease
 
 
-def _last_expired(record: JobRecord | None, session: Session, attempt: int) -> int:
+def _find_last_expired_attempt(record: JobRecord | None, session: Session, attempt: int) -> int:
     """Return the last recorded attempt if every attempt from `attempt` on expired with this consumer, and else 0."""
     failures = [failure for failure in record.failures if failure.attempt >= attempt] if record else []
     attempts = {failure.attempt for failure in failures}
@@ -84,7 +84,7 @@ def _last_expired(record: JobRecord | None, session: Session, attempt: int) -> i
     return max(attempts) if failures and is_same_consumer and len(attempts) == max(attempts) - attempt + 1 else 0
 
 
-def _take(
+def _take_back_jobs(
     state: State, queue: Queue, offsets: range, attempt: int, lease_id: int, newer_leases: dict[int, tuple[Lease, Span]]
 ) -> Iterator[Span]:
     """Take the jobs that have waited since this attempt, or whose next attempt is in one of `newer_leases`."""

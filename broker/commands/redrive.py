@@ -51,7 +51,7 @@ def retry(state: State, entry: Entry, command: cmd.Retry) -> Body:
 def letters_of(state: State, queue: Queue, command: cmd.Retry | cmd.RetryDead) -> list[DeadLetters]:
     """Return the dead letters that a command resubmits. Raises NotFound or InvalidArgument."""
     if isinstance(command, cmd.RetryDead):
-        return _first_letters(state, queue, command.limit)
+        return _collect_oldest_letters(state, queue, command.limit)
     first = command.offset
     end = command.offset + command.count
     if command.count == 1:
@@ -73,7 +73,7 @@ def letter_of(state: State, queue: Queue, offset: int) -> DeadLetters:
         if info["status"] in (JobStatus.DONE, JobStatus.CANCELLED):
             hint = f"submit it again, or run `penstock job retry {queue.name}/{offset} --status {info['status']}`"
         raise InvalidArgument(f"job {queue.name}/{offset} is not dead but {info['status']}", hint)
-    return _find(queue, dead_letter_queues(state, queue), info["dead_offset"], offset)
+    return _find_letter(queue, dead_letter_queues(state, queue), info["dead_offset"], offset)
 
 
 def _letters_between(state: State, queue: Queue, first: int, end: int) -> Iterator[DeadLetters]:
@@ -84,12 +84,12 @@ def _letters_between(state: State, queue: Queue, first: int, end: int) -> Iterat
             continue
         for offset in range(outcome.first, outcome.first + outcome.count):
             try:
-                yield _find(queue, dead_queues, outcome.dead_offset + offset - outcome.first, offset)
+                yield _find_letter(queue, dead_queues, outcome.dead_offset + offset - outcome.first, offset)
             except PenstockError:
                 continue
 
 
-def _find(queue: Queue, dead_queues: list[Queue], dead_offset: int, offset: int) -> DeadLetters:
+def _find_letter(queue: Queue, dead_queues: list[Queue], dead_offset: int, offset: int) -> DeadLetters:
     """Return the dead letter of the job at `offset`, which is at `dead_offset` in one of `dead_queues`.
 
     Raises NotFound if the dead letter is gone, and InvalidArgument if it is leased.
@@ -101,7 +101,7 @@ def _find(queue: Queue, dead_queues: list[Queue], dead_offset: int, offset: int)
 
         extent = dead_queue.extents.at(dead_offset)
         headers = extent.extra_headers or {}
-        if headers.get(ORIGIN_QUEUE) != queue.name or _origin(extent, dead_offset) != offset:
+        if headers.get(ORIGIN_QUEUE) != queue.name or _origin_offset(extent, dead_offset) != offset:
             continue
         if not group.waits(dead_offset):
             raise InvalidArgument(
@@ -114,7 +114,7 @@ def _find(queue: Queue, dead_queues: list[Queue], dead_offset: int, offset: int)
     )
 
 
-def _origin(extent: Extent, dead_offset: int) -> int:
+def _origin_offset(extent: Extent, dead_offset: int) -> int:
     """Return the offset that a dead letter had in its original queue or topic."""
     headers = extent.extra_headers or {}
     origin: int = headers[ORIGIN_OFFSET]
@@ -132,18 +132,18 @@ def retry_dead(state: State, entry: Entry, command: cmd.RetryDead) -> Body:
     return _submit_again(state, queue, letters_of(state, queue, command), command.fresh)
 
 
-def _first_letters(state: State, queue: Queue, limit: int) -> list[DeadLetters]:
+def _collect_oldest_letters(state: State, queue: Queue, limit: int) -> list[DeadLetters]:
     letters: list[DeadLetters] = []
-    for dead_queue, extent, first, end in _oldest(state, queue):
+    for dead_queue, extent, first, end in _scan_waiting_letters(state, queue):
         end = min(end, first + limit)
-        letters.append(DeadLetters(dead_queue, first, end, _origin(extent, first)))
+        letters.append(DeadLetters(dead_queue, first, end, _origin_offset(extent, first)))
         limit -= end - first
         if not limit:
             break
     return letters
 
 
-def _oldest(state: State, source: Queue) -> Iterator[tuple[Queue, Extent, int, int]]:
+def _scan_waiting_letters(state: State, source: Queue) -> Iterator[tuple[Queue, Extent, int, int]]:
     """Yield the dead letters that came from `source` and are not leased, oldest first.
 
     Each yielded tuple is (dead-letter queue, `Extent` that locates the messages in the log, first offset, end offset).
@@ -174,14 +174,14 @@ def _submit_again(state: State, queue: Queue, letters: list[DeadLetters], is_fre
         else:
             retried.append([origin, end - first, new_offset])
 
-    _clean_up(state, letters)
+    _drop_unneeded_letters(state, letters)
     for old_offset, job_count, new_offset in retried:
         state.emit("job.queued", queue.name, new_offset, job_count, retry_of=old_offset)
     count = sum(job_count for _, job_count, _ in retried)
     return with_incarnation({"offset": retried[0][2] if retried else None, "count": count, "retried": retried}, queue)
 
 
-def _clean_up(state: State, letters: list[DeadLetters]) -> None:
+def _drop_unneeded_letters(state: State, letters: list[DeadLetters]) -> None:
     """Drop the storage that the dead-letter queues no longer need after `letters` were removed."""
     for dead_queue in {letter.queue.id: letter.queue for letter in letters}.values():
         state.drop_unneeded(dead_queue)
@@ -201,7 +201,7 @@ def retry_group(state: State, entry: Entry, command: cmd.RetryGroup) -> Body:
             group.pending.put(PendingRange(start, stop, attempt, 0, 0, READY, NEVER))
             state.emit_of_group("job.queued", topic, group, Span(start, stop, attempt, 0))
         remove_letters(state, letters)
-    _clean_up(state, [letters for letters, _ in group_letters])
+    _drop_unneeded_letters(state, [letters for letters, _ in group_letters])
 
     state.touched_queues.add(topic.id)
     state.wake_group(topic.name, group.name)
@@ -210,17 +210,17 @@ def retry_group(state: State, entry: Entry, command: cmd.RetryGroup) -> Body:
 
 def _letters_of_group(state: State, topic: Queue, group: str, limit: int) -> Iterator[tuple[DeadLetters, int]]:
     """Yield a group's dead letters whose messages are still in the topic, each with the number of its last attempt."""
-    for dead_queue, extent, first, end in _oldest(state, topic):
+    for dead_queue, extent, first, end in _scan_waiting_letters(state, topic):
         headers = extent.extra_headers or {}
         if headers.get(ORIGIN_GROUP) != group:
             continue
 
-        origin = _origin(extent, first)
+        origin = _origin_offset(extent, first)
         trimmed = max(0, topic.trimmed - origin)
         first = first + trimmed
         origin = origin + trimmed
         end = min(end, first + limit)
-        if first >= end or not _is_same(topic, origin, extent, first):
+        if first >= end or not _is_same_message(topic, origin, extent, first):
             continue
 
         # Earlier releases did not write the attempt header. In those releases every attempt counted as a failure.
@@ -230,7 +230,7 @@ def _letters_of_group(state: State, topic: Queue, group: str, limit: int) -> Ite
             return
 
 
-def _is_same(topic: Queue, offset: int, letters: Extent, dead_offset: int) -> bool:
+def _is_same_message(topic: Queue, offset: int, letters: Extent, dead_offset: int) -> bool:
     """Return whether the topic's message at `offset` is the one that this dead letter refers to.
 
     It is a different message if the topic was deleted and created again.

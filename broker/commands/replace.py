@@ -26,7 +26,7 @@ def replace(state: State, entry: Entry, command: cmd.Replace) -> Body:
     properties = dict(job.properties or {})
     (id,), user = properties["ids"], state.user_in(entry.session)
 
-    holder = _unfinished_holder(queue, id)
+    holder = _find_unfinished_holder(queue, id)
     if holder is not None and user_of(queue.submitters.run_at(holder)[0].submitter) != user:
         raise AlreadyExists(f"the id {id!r} belongs to a job of another user", "give another id")
     is_waiting = holder is not None and any(waiting_ranges(state, queue, holder, holder + 1))
@@ -36,7 +36,7 @@ def replace(state: State, entry: Entry, command: cmd.Replace) -> Body:
 
     predecessor = holder
     if holder is not None and is_waiting:
-        predecessor = _followed_by(queue, holder, id)
+        predecessor = _find_predecessor(queue, holder, id)
         cancel_range(state, queue, holder, holder + 1, f"it was replaced by {queue.name}/{queue.next}")
     if predecessor is not None:
         properties |= {"after": ((queue.name, predecessor, 1),), "on_failure": RELEASE}
@@ -45,12 +45,12 @@ def replace(state: State, entry: Entry, command: cmd.Replace) -> Body:
     return publish.with_incarnation({"offset": offset, "count": 1, "index": entry.index}, queue)
 
 
-def _unfinished_holder(queue: Queue, id: str) -> int | None:
+def _find_unfinished_holder(queue: Queue, id: str) -> int | None:
     known_id = queue.message_ids.find(id)
     return None if known_id is None or queue.groups[""].has_ended(known_id.offset) else known_id.offset
 
 
-def _followed_by(queue: Queue, offset: int, id: str) -> int | None:
+def _find_predecessor(queue: Queue, offset: int, id: str) -> int | None:
     """Return the offset of the unfinished parent of the job at `offset` that has the deduplication id `id`, or None."""
     for name, parent, count in (queue.extents.at(offset).properties or {}).get("after", ()):
         if name == queue.name and count == 1 and not queue.groups[""].has_ended(parent):

@@ -43,7 +43,7 @@ def rerun(state: State, entry: Entry, command: cmd.Rerun) -> Body:
         first, first + batch.count, with_retry(letter and queue.name, new_offset - first, inherited)
     )
     queue.arrays.add_retries(
-        first, first + batch.count, new_offset - first, state.stamp_ms, queue.groups[""].unfinished_between
+        first, first + batch.count, new_offset - first, state.stamp_ms, queue.groups[""].count_unfinished_between
     )
     for saved in (inherited or {}).values():
         queue.job_records.change(new_offset, new_offset + 1, with_saved(saved))

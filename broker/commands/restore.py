@@ -19,7 +19,7 @@ from ...protocol.headers import ORIGIN_GROUP, ORIGIN_OFFSET, ORIGIN_QUEUE
 from ...protocol.job_needs import JobKind
 from ...protocol.job_status import JobStatus
 from ...protocol.queue_options import QUEUE
-from ...protocol.runs import within
+from ...protocol.runs import slice_runs
 from ...protocol.version import LONG_LIFE_PROTOCOL
 from ...protocol.wire import unpack_payload
 from ..queues.consumer_group import Group
@@ -102,7 +102,7 @@ def restore(state: State, entry: Entry, command: cmd.Restore) -> Body:
     for fields in command.records:
         _add_record(queue, fields, translator, *attempts.get(fields[0], (0, (), ())))
     for first, count in acked:
-        queue.outcomes.note_acked(first, first + count)
+        queue.outcomes.record_acked(first, first + count)
 
     values = unpack_payload(entry.payload)[0][starts[-1] :] if command.saved else []
     for (offset, name), value in zip(command.saved, values, strict=True):
@@ -113,7 +113,7 @@ def restore(state: State, entry: Entry, command: cmd.Restore) -> Body:
     for group in groups:
         _add_group(queue, group, translator)
 
-    state.note_unmeasured(queue)
+    state.request_measurement(queue)
     state.wake(queue)
     state.drop_unneeded(queue)
     return {"next": queue.next}
@@ -238,7 +238,7 @@ def _skip_to(state: State, queue: Queue, end: int, status: str = JobStatus.DONE)
         queue.arrays.finish(first, end, state.stamp_ms)
     state.queues_with_ended_jobs[queue.name] = None
     if queue.dependents:
-        state.parent_ends += queue.dependents.ended(first, end, status)
+        state.parent_ends += queue.dependents.record_ended(first, end, status)
 
 
 def _add_messages(
@@ -249,7 +249,7 @@ def _add_messages(
     first = part.first
     end = part.first + part.count
     properties = part.properties or {}
-    stored_properties = extra_properties | publish.kept_properties(properties, state)
+    stored_properties = extra_properties | publish.select_stored_properties(properties, state)
     expires_ms = translator.expires_ms(part.expires_ms)
     if state.protocol >= LONG_LIFE_PROTOCOL:
         stored_properties |= extra_properties  # A waiting job may also have parents in a deleted queue.
@@ -261,17 +261,17 @@ def _add_messages(
     extent = Extent(
         first, part.count, *bodies, part.size, stamp_ms, is_headerless, headers, stored_properties or None, part.keys
     )
-    if ORIGIN_GROUP in part.headers and (location := _in_topic(state, part)) is not None:
+    if ORIGIN_GROUP in part.headers and (location := _locate_in_topic(state, part)) is not None:
         extent = extent._replace(**location)
 
     state.append(queue, extent, submitter_of(part.submitter, translator.users.get(part.user, 0)), part.kinds)
     if queue.kind == QUEUE:
-        publish.place(state, queue, Span(first, end, part.attempt, part.failures), properties, expires_ms)
+        publish.add_to_pending(state, queue, Span(first, end, part.attempt, part.failures), properties, expires_ms)
         if part.attempt:
             _claim_keys(queue, queue.groups[""], first, end)
 
 
-def _in_topic(state: State, part: cmd.StoredMessages) -> dict[str, Any] | None:
+def _locate_in_topic(state: State, part: cmd.StoredMessages) -> dict[str, Any] | None:
     """Return where in the log the original topic message of an imported dead letter is stored.
 
     Returns None if the topic no longer has the message. `group_retry` uses this location to match the dead letter to
@@ -315,7 +315,7 @@ def _add_outcome(
             part.first, part.count, state.applied, start if part.bodies else -1, part.status == JobStatus.DONE,
             part.status, part.reason, part.attempt, part.failures, translator.stamp_ms(part.ended_ms), part.dead_offset,
             translator.stamp_ms(part.submitted_ms), translator.stamp_ms(part.leased_ms), part.owner,
-            runs=within(runs, part.first, part.first + part.count),
+            runs=slice_runs(runs, part.first, part.first + part.count),
         )  # fmt: skip
         if message_properties is not None:
             outcome = outcome._replace(start=-1, message=(state.applied, start, message_properties or None))

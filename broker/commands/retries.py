@@ -64,15 +64,15 @@ def is_isolated(queue: Queue, group: Group, piece: Piece) -> bool:
     deaths = 0 if group.suspects is None else group.suspects.deaths(span.first, span.end)
     if deaths < ISOLATED_MIN:
         return False
-    _, properties = next(_with_task_options(queue, span, extent.properties or NO_PROPERTIES))
+    _, properties = next(_split_by_task(queue, span, extent.properties or NO_PROPERTIES))
     max_failures = retry_policy(queue.options, properties).max_failures
     return deaths == DEATHS_MAX or (max_failures is not None and deaths >= max_failures - 1)
 
 
 def find_last_attempts(queue: Queue, span: Span) -> Iterator[Span]:
     """Yield the parts of a range of messages that become dead letters at their next failure."""
-    for span_and_properties in _by_properties(queue, [span]):
-        for part, properties in _with_task_options(queue, *span_and_properties):
+    for span_and_properties in _split_by_properties(queue, [span]):
+        for part, properties in _split_by_task(queue, *span_and_properties):
             max_failures = retry_policy(queue.options, properties).max_failures
             if max_failures is not None and part.failures + 1 >= max_failures:
                 yield part
@@ -90,8 +90,8 @@ def fail(
     queue_policy = retry_policy(queue.options, NO_PROPERTIES)
     parts = (
         part
-        for span_and_properties in _by_properties(queue, spans)
-        for part in _with_task_options(queue, *span_and_properties)
+        for span_and_properties in _split_by_properties(queue, spans)
+        for part in _split_by_task(queue, *span_and_properties)
     )
     for span, properties in parts:
         policy = queue_policy if properties is NO_PROPERTIES else retry_policy(queue.options, properties)
@@ -105,7 +105,7 @@ def fail(
         has_jitter = bool(policy.retry_jitter) and requested_delay_ms is None
         if has_jitter:
             state.work += PUT_BACK_WORK * (failed.end - failed.first)
-        for part in _one_by_one(failed) if has_jitter else (failed,):
+        for part in _split_into_messages(failed) if has_jitter else (failed,):
             delay_ms = requested_delay_ms
             if delay_ms is None:
                 # All nodes must compute the same delay, so the jitter comes from a checksum.
@@ -147,14 +147,14 @@ def interrupt(state: State, queue: Queue, group: Group, spans: list[Span], reaso
 
 def requeue(state: State, queue: Queue, group: Group, spans: list[Span], delay_ms: int = 0) -> None:
     """Make messages that were removed from their lease available again, without counting a failure."""
-    for span, properties in _by_properties(queue, spans):
+    for span, properties in _split_by_properties(queue, spans):
         _put_back(state, queue, group, span, properties, delay_ms)
     state.set_group_timer(queue, group, state.stamp_ms)
     state.wake_group(queue.name, group.name)
     state.drop_unneeded(queue)
 
 
-def _by_properties(queue: Queue, spans: list[Span]) -> Iterator[tuple[Span, dict[str, Any]]]:
+def _split_by_properties(queue: Queue, spans: list[Span]) -> Iterator[tuple[Span, dict[str, Any]]]:
     """Split ranges of messages wherever the message properties change, and yield each part with its properties."""
     for span in spans:
         if not queue.has_properties:
@@ -164,7 +164,7 @@ def _by_properties(queue: Queue, spans: list[Span]) -> Iterator[tuple[Span, dict
             yield span._replace(first=first, end=stop), extent.properties or NO_PROPERTIES
 
 
-def _with_task_options(queue: Queue, span: Span, properties: dict[str, Any]) -> Iterator[tuple[Span, dict[str, Any]]]:
+def _split_by_task(queue: Queue, span: Span, properties: dict[str, Any]) -> Iterator[tuple[Span, dict[str, Any]]]:
     """Split a range of jobs by task, and yield each part with `properties` plus its task's retry options."""
     if not queue.task_options:
         yield span, properties
@@ -177,7 +177,7 @@ def _with_task_options(queue: Queue, span: Span, properties: dict[str, Any]) -> 
         first = end
 
 
-def _one_by_one(span: Span) -> Iterator[Span]:
+def _split_into_messages(span: Span) -> Iterator[Span]:
     for offset in range(span.first, span.end):
         yield span._replace(first=offset, end=offset + 1)
 

@@ -84,7 +84,7 @@ def may_run(access: AccessTable, schedule: Schedule) -> bool:
     return not access.realm or not schedule.user or PUSH in rights_on(schedule.queue, access.grants_of(schedule.user))
 
 
-def lost_right(schedule: Schedule) -> str:
+def format_lost_right(schedule: Schedule) -> str:
     """Return the pause reason for a schedule whose owner has lost the right to push."""
     return f"its owner may no longer push to {schedule.queue}"
 
@@ -104,14 +104,14 @@ def follow_rights(state: State) -> Body:
         if may_run(state.access, schedule):
             resume_allowed(state, schedule)
         elif not schedule.paused:
-            _pause(state, schedule, lost_right(schedule))
+            _pause(state, schedule, format_lost_right(schedule))
             paused.append(schedule.name)
     return {"stopped_schedules": paused[:STOPPED_LISTED_MAX]} if paused else {}
 
 
 def resume_allowed(state: State, schedule: Schedule) -> None:
     """Resume a schedule if it was paused because its owner lost the right to push. The caller has checked the right."""
-    if schedule.paused and schedule.reason == lost_right(schedule) and schedule.queue in state.queues:
+    if schedule.paused and schedule.reason == format_lost_right(schedule) and schedule.queue in state.queues:
         state.schedules.resume(schedule)
         state.emit("schedule.resumed", schedule.queue, schedule=schedule.name)
 

@@ -46,24 +46,24 @@ def end_session(state: State, entry: Entry, command: cmd.EndSession) -> Body:
         raise SessionExpired("the session has ended already", "open a new one")
     if command.expired:
         fail_leases(state, session, _leases_of(state, session), "its consumer fell silent")
-    _end(state, session, command.expired)
+    _remove_session(state, session, command.expired)
     return {}
 
 
 def end_sessions_of(state: State, user: int) -> None:
     """End all sessions of a user as if their clients had closed them, and release the user's shared leases."""
     for id in [id for id, session in state.sessions.items() if session.user == user]:
-        _end(state, state.sessions[id], False)
+        _remove_session(state, state.sessions[id], False)
     if user in state.shared_leases:
         _release_all(state, [state.leases[id] for id in sorted(state.shared_leases[user].leases.values())])
 
 
-def _end(state: State, session: Session, expired: bool) -> None:
+def _remove_session(state: State, session: Session, expired: bool) -> None:
     _end_holds(state, session)
     _release_all(state, _leases_of(state, session))
     end_pool(state, session.id, state.stamp_ms, LOST if expired else STOPPED)
     if expired:
-        state.values.note_expired(session.id, state.stamp_ms)
+        state.values.record_expired(session.id, state.stamp_ms)
     del state.sessions[session.id]
     state.rows.write("state", key_of(session.id), None)
     state.emit("session.ended", session=session.id, expired=expired)
@@ -126,7 +126,7 @@ def fail_leases(state: State, session: Session | None, leases: list[Lease], caus
     lease, so each is treated as a separate consumer.
     """
     # Find the groups in which the session has several leases now, because the loop below ends the leases.
-    shared_groups = set() if session is None else _groups_with_several(state, session, leases)
+    shared_groups = set() if session is None else _find_groups_with_several_leases(state, session, leases)
     verdicts = [lease.group not in shared_groups and _is_guilty(state, session, lease) for lease in leases]
 
     for lease, is_guilty in zip(leases, verdicts, strict=True):
@@ -152,7 +152,7 @@ def fail_leases(state: State, session: Session | None, leases: list[Lease], caus
         requeue(state, queue, group, spans)
 
 
-def _groups_with_several(state: State, session: Session, leases: list[Lease]) -> set[Group]:
+def _find_groups_with_several_leases(state: State, session: Session, leases: list[Lease]) -> set[Group]:
     """Return the consumer groups in which the session holds more than one lease.
 
     A session may have thousands of leases, so if `leases` has only one item, only that lease's group is checked.

@@ -18,7 +18,7 @@ from ...common.errors import InternalError, PenstockError, SessionExpired
 from ...peers import commands as cmd
 from ...peers.entry import Entry
 from ..rows.row_store import CheckpointReader
-from ..state.once import keep_answer, repeated_answer
+from ..state.once import find_repeated_answer, keep_answer
 from ..state.sessions import Answer, Body, refusal
 from ..state.state import State
 from . import (
@@ -116,7 +116,7 @@ HANDLERS: dict[type[Any], Handler] = {
     cmd.UseSequence: sessions.use_sequence,
     cmd.RecordRefusal: sessions.record_refusal,
     # Commands for the history of pools.
-    cmd.NotePool: pools.note_pool,
+    cmd.NotePool: pools.record_pool,
     cmd.DrainPools: pools.drain_pools,
     cmd.LosePool: pools.lose_pool,
     # Commands for users, roles and keys.
@@ -181,7 +181,7 @@ class StateMachine:
 
         had_parent_ends = bool(state.parent_ends)
         try:
-            answer = repeated_answer(state, entry) if entry.once else None
+            answer = find_repeated_answer(state, entry) if entry.once else None
             if answer is None:
                 answer = Answer("ok", HANDLERS[type(entry.command)](state, entry, entry.command))
                 if state.stopping:

@@ -41,7 +41,7 @@ def start_offset(topic: Queue, start: str, at: int) -> int:
     if start == LATEST:
         return topic.next
     if start == TIME:
-        return first_since(topic, at - topic.clock.offset_ms)
+        return find_first_since(topic, at - topic.clock.offset_ms)
     if at > topic.next:
         raise InvalidArgument(
             f"offset {at} is beyond the end of topic {topic.name}, whose next message will be {topic.next}",
@@ -50,7 +50,7 @@ def start_offset(topic: Queue, start: str, at: int) -> int:
     return max(at, topic.trimmed)
 
 
-def first_since(topic: Queue, at_ms: int) -> int:
+def find_first_since(topic: Queue, at_ms: int) -> int:
     """Return the offset of the first message published at or after log time `at_ms`, or else `topic.next`."""
     # Binary search works because messages with higher offsets never have earlier timestamps.
     low = topic.trimmed
@@ -129,10 +129,10 @@ class PastRetention(NamedTuple):
     """
 
     before: int
-    more: bool
+    has_more: bool
 
 
-def past_retention(topic: Queue, now_ms: int) -> PastRetention:
+def find_past_retention(topic: Queue, now_ms: int) -> PastRetention:
     """Find the messages of a topic that are past their retention, examining at most TRIM_MAX published batches.
 
     `retention_bytes` never deletes the newest batch.

@@ -22,9 +22,9 @@ from ..state.sessions import Body
 from ..state.state import State
 from ..tables.table import Row, Table, size_of
 from .admin import check_bound
-from .complete import Wanted, end_jobs, take_jobs
-from .delivery import ack, not_held, own_lease
-from .job_arrays import keep_sent
+from .complete import Additions, end_jobs, take_jobs
+from .delivery import ack, make_not_held_error, require_lease
+from .job_arrays import keep_batches_as_arrays
 from .publish import Bodies, add_all, check
 
 ABSENT: Final = 0  # If a transaction expects this version of a row, the row must not exist.
@@ -52,15 +52,15 @@ def transact(state: State, entry: Entry, command: cmd.Transact) -> Body:
     """
     bodies = unpack_payload(entry.payload)[0] if command.puts else []
     for expect in command.expects:
-        _expected(state, *expect)
-    writes, sums = _writes(state, entry, command, bodies)
+        _check_row_version(state, *expect)
+    writes, sums = _plan_writes(state, entry, command, bodies)
     if any(put[4] is not None for put in command.puts):
         _check_leases(state, entry, writes)
     _check_tables(writes)
     _check_queues(state, entry, command)
 
     try:
-        return {"version": entry.index, "sums": sums, "offsets": _carry_out(state, entry, command, writes)}
+        return {"version": entry.index, "sums": sums, "offsets": _apply_transaction(state, entry, command, writes)}
     except PenstockError as error:
         raise RuntimeError(f"a transaction was refused when it was half done: {error}") from error
 
@@ -68,14 +68,14 @@ def transact(state: State, entry: Entry, command: cmd.Transact) -> Body:
 # -- checks ------------------------------------------------------------------------------------------------------------
 
 
-def _expected(state: State, name: str, key: str, version: int | None) -> tuple[Table, Row | None, Row | None]:
+def _check_row_version(state: State, name: str, key: str, version: int | None) -> tuple[Table, Row | None, Row | None]:
     """Look up a row and check its version, raising Conflict on a mismatch.
 
     Returns the table, the stored row (which may have expired), and the live row (None if it has expired).
     """
     table = state.table(name)
-    stored = table.stored(key)
-    row = None if stored is None or stored.is_over(state.stamp_ms) else stored
+    stored = table.get_stored(key)
+    row = None if stored is None or stored.is_expired(state.stamp_ms) else stored
     actual_version = ABSENT if row is None else row.version
     if version is None or version == actual_version or (version == PRESENT and row is not None):
         return table, stored, row
@@ -89,7 +89,9 @@ def _expected(state: State, name: str, key: str, version: int | None) -> tuple[T
     )  # fmt: skip
 
 
-def _writes(state: State, entry: Entry, command: cmd.Transact, bodies: list[bytes]) -> tuple[list[Write], list[int]]:
+def _plan_writes(
+    state: State, entry: Entry, command: cmd.Transact, bodies: list[bytes]
+) -> tuple[list[Write], list[int]]:
     """Compute a transaction's row changes and the results of its increments (`adds`), without applying them.
 
     Raises Conflict or InvalidArgument.
@@ -97,25 +99,25 @@ def _writes(state: State, entry: Entry, command: cmd.Transact, bodies: list[byte
     writes: list[Write] = []
     sums: list[int] = []
     for value, put in zip(bodies, (cmd.Put(*fields) for fields in command.puts), strict=False):
-        table, stored, live_row = _expected(state, put.table, put.key, put.version)
+        table, stored, live_row = _check_row_version(state, put.table, put.key, put.version)
         ttl_ms = table.options.ttl_ms if put.ttl_ms is None else put.ttl_ms
-        writes.append(Write(table, put.key, stored, _row(entry, value, live_row, ttl_ms, put.lease or 0)))
+        writes.append(Write(table, put.key, stored, _make_row(entry, value, live_row, ttl_ms, put.lease or 0)))
 
     for increment in (cmd.Add(*fields) for fields in command.adds):
-        table, stored, live_row = _expected(state, increment.table, increment.key, None)
-        sums.append(_sum(increment, live_row))
-        row = _row(entry, msgpack.packb(sums[-1]), live_row, table.options.ttl_ms, 0)
+        table, stored, live_row = _check_row_version(state, increment.table, increment.key, None)
+        sums.append(_compute_sum(increment, live_row))
+        row = _make_row(entry, msgpack.packb(sums[-1]), live_row, table.options.ttl_ms, 0)
         if live_row is not None:
             row = row._replace(expires_ms=live_row.expires_ms, lease=live_row.lease)
         writes.append(Write(table, increment.key, stored, row))
 
     for removal in (cmd.Remove(*fields) for fields in command.removes):
-        table, stored, _ = _expected(state, *removal)
+        table, stored, _ = _check_row_version(state, *removal)
         writes.append(Write(table, removal.key, stored, None))
     return writes, sums
 
 
-def _row(entry: Entry, value: bytes, old_row: Row | None, ttl_ms: int | None, lease: int) -> Row:
+def _make_row(entry: Entry, value: bytes, old_row: Row | None, ttl_ms: int | None, lease: int) -> Row:
     created = entry.index if old_row is None else old_row.created
     return Row(value, entry.index, created, 0 if ttl_ms is None else entry.stamp_ms + ttl_ms, lease)
 
@@ -137,7 +139,7 @@ def _check_leases(state: State, entry: Entry, writes: list[Write]) -> None:
         check_bound(state, entry, new_count)
 
 
-def _integer(value: bytes) -> int | None:
+def _decode_integer(value: bytes) -> int | None:
     """Decode a row's value as an integer. Return None if a client has stored anything else."""
     try:
         number = msgpack.unpackb(value) if len(value) <= INTEGER_BYTES else None
@@ -146,9 +148,9 @@ def _integer(value: bytes) -> int | None:
     return number if type(number) is int else None
 
 
-def _sum(change: cmd.Add, old_row: Row | None) -> int:
+def _compute_sum(change: cmd.Add, old_row: Row | None) -> int:
     name = f"{change.key!r} of {change.table}"
-    number = 0 if old_row is None else _integer(old_row.value)
+    number = 0 if old_row is None else _decode_integer(old_row.value)
     if number is None:
         raise InvalidArgument(f"the row {name} is no integer", "add works only on rows that hold an integer")
     total = number + change.amount
@@ -186,17 +188,17 @@ def _check_queues(state: State, entry: Entry, command: cmd.Transact) -> None:
 
     Raises LeaseLost, QueueFull and other errors.
     """
-    additions = Wanted()
+    additions = Additions()
     settled: defaultdict[int, list[tuple[int, int]]] = defaultdict(list)
     for lease_id, ranges in command.acks:
         settled[lease_id] += ranges
     for lease_id, ranges, size in command.completes:
         settled[lease_id] += ranges
-        additions.add_results(state, own_lease(state, entry, lease_id), ranges, size)
+        additions.add_results(state, require_lease(state, entry, lease_id), ranges, size)
     for lease_id, all_ranges in settled.items():
-        lease = own_lease(state, entry, lease_id)
+        lease = require_lease(state, entry, lease_id)
         if lease.split(tuple(all_ranges)) is None:
-            raise not_held(lease, tuple(all_ranges))
+            raise make_not_held_error(lease, tuple(all_ranges))
 
     kinds: defaultdict[str, list[str | None]] = defaultdict(list)
     ids: set[tuple[str, str]] = set()
@@ -226,7 +228,7 @@ def _check_queues(state: State, entry: Entry, command: cmd.Transact) -> None:
 # -- changes -----------------------------------------------------------------------------------------------------------
 
 
-def _carry_out(state: State, entry: Entry, command: cmd.Transact, writes: list[Write]) -> list[int]:
+def _apply_transaction(state: State, entry: Entry, command: cmd.Transact, writes: list[Write]) -> list[int]:
     """Apply a checked transaction, and return the first offset of each published batch.
 
     Rows are written first, so that a row is deleted again if the same transaction ends the lease that it is bound to.
@@ -248,7 +250,7 @@ def _carry_out(state: State, entry: Entry, command: cmd.Transact, writes: list[W
     batches = [cmd.AppendMessages(*fields) for fields in command.sends]
     offsets = add_all(state, entry, batches, bodies)
     if total - bodies.start > 1:
-        keep_sent(state, entry, batches, offsets)
+        keep_batches_as_arrays(state, entry, batches, offsets)
     return offsets
 
 
@@ -260,7 +262,7 @@ def expire_rows(state: State, entry: Entry, command: cmd.ExpireRows) -> Body:
     table = state.tables_by_id.get(command.table_id)
     if table is not None and not table.deleted:
         for key in command.keys:
-            row = table.stored(key)
-            if row is not None and row.is_over(state.stamp_ms):
+            row = table.get_stored(key)
+            if row is not None and row.is_expired(state.stamp_ms):
                 state.replace_row(table, key, row, None)
     return {}

@@ -5,7 +5,7 @@ from __future__ import annotations
 from ...common.errors import InvalidArgument
 from ...peers import commands as cmd
 from ...peers.entry import Entry
-from ...protocol.large_values import missing
+from ...protocol.large_values import make_missing_error
 from ..state.sessions import Body
 from ..state.state import State
 from ..state.values import Value
@@ -21,7 +21,7 @@ def put(state: State, entry: Entry, command: cmd.PutValue) -> Body:
     if value.size != command.size:
         raise InvalidArgument(f"the value {id} has {value.size} bytes, and not {command.size}", "give it another id")
     if command.start > value.stored:
-        raise missing(id)
+        raise make_missing_error(id)
 
     if command.job is not None:
         value = value._replace(job=command.job)

@@ -19,9 +19,9 @@ class AuditHash:
 
     def __init__(self) -> None:
         self._due_ms = 0
-        self._logged = 0  # The sequence number of the last audit record whose hash was logged.
+        self._last_logged = 0  # The sequence number of the last audit record whose hash was logged.
 
-    def look(self, now_ms: int, audit: AuditLog, commit: int) -> None:
+    def log_if_due(self, now_ms: int, audit: AuditLog, commit: int) -> None:
         """Log the newest audit record's hash if an hour has passed.
 
         `commit` is the index of the last committed log entry.
@@ -37,7 +37,7 @@ class AuditHash:
         newest = audit.next - 1
         if not newest or audit.index > commit:
             return False
-        if newest != self._logged:
-            self._logged = newest
+        if newest != self._last_logged:
+            self._last_logged = newest
             logger.info("record=%d sha256=%s", newest, audit.newest)
         return True

@@ -37,11 +37,11 @@ class Arrival:
     __slots__ = (
         "greeted",
         "held_bytes",
+        "last_counts",
         "name",
         "number",
         "read_bytes",
         "read_count",
-        "seen",
         "since_s",
         "socket",
         "weight",
@@ -54,7 +54,7 @@ class Arrival:
         self.name: bytes | None = None
         self.greeted = False
         self.read_bytes = self.read_count = self.held_bytes = 0
-        self.seen = 0, 0  # The values of `read_bytes` and `read_count` at the last backlog check.
+        self.last_counts = 0, 0  # The values of `read_bytes` and `read_count` at the last backlog check.
         self.weight = 1.0  # The estimated bytes of memory used per byte of unread requests.
 
     def backlog_bytes(self) -> float:
@@ -62,13 +62,13 @@ class Arrival:
 
         The size of the unread requests is estimated from the requests that the loop has read since the last check.
         """
-        previous = self.seen
-        self.seen = (self.read_bytes, self.read_count)
-        size = self.seen[0] - previous[0]
-        count = self.seen[1] - previous[1]
+        previous = self.last_counts
+        self.last_counts = (self.read_bytes, self.read_count)
+        size = self.last_counts[0] - previous[0]
+        count = self.last_counts[1] - previous[1]
         if count:
             self.weight = 1 + REQUEST_BYTES * count / max(size, 1)
-        return self.held_bytes + self.weight * max(0, self.socket.received_bytes() - self.read_bytes)
+        return self.held_bytes + self.weight * max(0, self.socket.count_received_bytes() - self.read_bytes)
 
 
 class Backlog:
@@ -79,40 +79,40 @@ class Backlog:
     """
 
     def __init__(self, arrivals: Mapping[int, Arrival]) -> None:
-        self.look_s = self.all_s = 0.0
-        self._used_s = time.process_time()
+        self.next_check_s = self.next_full_check_s = 0.0
+        self._cpu_time_s = time.process_time()
         self._arrivals = arrivals
         # The bytes of unprocessed requests at the last check, keyed by the connection's file descriptor.
         self._bytes: dict[int, float] = {}
-        self._changes = system.Traffic()
-        self.fileno = self._changes.fileno
-        self.close = self._changes.close
+        self._traffic = system.Traffic()
+        self.fileno = self._traffic.fileno
+        self.close = self._traffic.close
 
     def watch(self, connection: KernelSocket) -> None:
         """Start watching a connection. The kernel stops watching it automatically when it is closed."""
         try:
-            self._changes.watch(connection.fd)
+            self._traffic.watch(connection.fd)
         except OSError:  # The connection has closed, or the kernel has no memory to watch it.
-            connection.shut()
+            connection.shut_down()
 
     def forget(self, descriptor: int) -> None:
         self._bytes.pop(descriptor, None)
 
-    def look(self, bytes_max: int, number_limit: int) -> Arrival | None:
+    def check(self, bytes_max: int, number_limit: int) -> Arrival | None:
         """Return the connection with the most unprocessed data if the total exceeds `bytes_max`, or else None.
 
         Only connections whose `number` is lower than `number_limit` can be returned.
         """
-        active_fds = self._changes.changed(len(self._arrivals) + 1)
+        active_fds = self._traffic.poll_changed(len(self._arrivals) + 1)
         now_s = time.monotonic()
-        if now_s >= self.all_s:
-            self.all_s = now_s + max(ALL_MS, len(self._arrivals)) / 1000
-            if (cpu_time_s := time.process_time()) - self._used_s >= BUSY_S:
-                self._used_s = cpu_time_s
+        if now_s >= self.next_full_check_s:
+            self.next_full_check_s = now_s + max(ALL_MS, len(self._arrivals)) / 1000
+            if (cpu_time_s := time.process_time()) - self._cpu_time_s >= BUSY_S:
+                self._cpu_time_s = cpu_time_s
                 active_fds = [*self._arrivals]
 
         # A check takes about 15 us per connection, so it runs less often when there are many connections.
-        self.look_s = now_s + max(BACKLOG_MS, len(active_fds)) / 1000 if active_fds else now_s
+        self.next_check_s = now_s + max(BACKLOG_MS, len(active_fds)) / 1000 if active_fds else now_s
         self._bytes |= {fd: self._arrivals[fd].backlog_bytes() for fd in active_fds if fd in self._arrivals}
         if sum(self._bytes.values()) <= bytes_max:
             return None

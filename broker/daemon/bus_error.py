@@ -18,7 +18,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from ...common.stderr_log import add_priority, is_journal
-from ..storage.data_folder import make_room
+from ..storage.data_folder import free_space_hint
 from ..storage.disk_reserve import is_full
 
 
@@ -34,7 +34,7 @@ def explaining_bus_errors(directory: Path) -> Iterator[None]:
         try:
             if is_full(directory):
                 _write_error(
-                    f"error: the broker stopped: the disk of {directory} is full\nhint: {make_room(directory)}\n"
+                    f"error: the broker stopped: the disk of {directory} is full\nhint: {free_space_hint(directory)}\n"
                 )
                 os._exit(1)  # LMDB is in the middle of a call, so the store cannot be closed.
             _write_error("Fatal Python error: Bus error\n\n")

@@ -48,80 +48,82 @@ class ClientAccess:
         """
         self._node = node
         self._client_socket = client_socket
-        self._own = node.around.about["key"] = public_key
+        self._public_key = node.surroundings.node_info["key"] = public_key
         self._files = files
-        self._seen: tuple[object, ...] = ()
+        self._synced_state: tuple[object, ...] = ()
         self._passwords: set[bytes] = set()  # The public keys derived from the first user's password.
-        self._knows_all = False
-        self._first: cmd.Secure | None = None
+        self._knows_all_keys = False
+        self._first_user_command: cmd.Secure | None = None
         self._password = ""
-        self._is_tried = False  # Whether this node has proposed the command that creates the initial admin user.
+        self._has_proposed = False  # Whether this node has proposed the command that creates the initial admin user.
         if not node.context.state.access.realm:
-            self._first, self._password = _first_user()
+            self._first_user_command, self._password = _make_first_user()
 
-    def look(self) -> None:
+    def sync(self) -> None:
         """Update the accepted client keys and the `address` file, and propose the initial admin user if needed."""
         node = self._node
         raft = self._node.raft
         state = self._node.context.state
 
-        if not self._knows_all:
+        if not self._knows_all_keys:
             # A replica may still lack the newest user keys and refuse a client. That is harmless, because clients try
             # all nodes and the primary has the keys.
-            self._knows_all = raft.has_committed or raft.primary not in (0, raft.node)
+            self._knows_all_keys = raft.has_committed or raft.primary not in (0, raft.node)
 
-        needs_first_user = not state.access.realm and self._first is not None and raft.has_committed
+        needs_first_user = not state.access.realm and self._first_user_command is not None and raft.has_committed
         # Write the password file before proposing the user, so that a crash cannot lose the password.
-        if needs_first_user and node.first_user is None and self._has_password_file():
-            node.first_user = self._first
-            self._is_tried = True
+        if needs_first_user and node.first_user is None and self._ensure_password_file():
+            node.first_user = self._first_user_command
+            self._has_proposed = True
 
-        current_state = state.access, self._knows_all, raft.member_history[-1]
-        if current_state == self._seen:
+        current_state = state.access, self._knows_all_keys, raft.member_history[-1]
+        if current_state == self._synced_state:
             return
-        self._seen = current_state
+        self._synced_state = current_state
 
-        nodes = nodes_for_clients(raft, state, node.around.about)
+        nodes = nodes_for_clients(raft, state, node.surroundings.node_info)
         if state.access.realm:
-            self._follow(state.access)
+            self._on_users_changed(state.access)
             self._files.write(ADDRESS_FILE, f"{Address(state.access.realm, nodes, raft.member_history[-1][0])}\n")
 
-        old_node_keys = {*node.around.node_keys}
-        node_keys = {raw(key) for key in (self._own, *nodes.values()) if key}
-        node.around.node_keys.clear()
+        old_node_keys = {*node.surroundings.node_keys}
+        node_keys = {raw(key) for key in (self._public_key, *nodes.values()) if key}
+        node.surroundings.node_keys.clear()
         # Update the set in place, because other objects hold a reference to it.
-        node.around.node_keys.update(node_keys)
+        node.surroundings.node_keys.update(node_keys)
 
         gate = self._client_socket.gate
         # Node keys come last, so that a user cannot override one by adding the same key.
-        gate.keys = node.accepted_keys() | dict.fromkeys(node_keys)
+        gate.keys = node.collect_accepted_keys() | dict.fromkeys(node_keys)
         gate.caller_of = lambda public: None if public in node_keys else state.access.caller(public)
-        gate.knows_all_keys = self._knows_all and bool(state.access.realm)
-        self._client_socket.cut(name for name, key in node.around.keys.items() if key in old_node_keys - node_keys)
+        gate.knows_all_keys = self._knows_all_keys and bool(state.access.realm)
+        self._client_socket.cut(
+            name for name, key in node.surroundings.keys.items() if key in old_node_keys - node_keys
+        )
 
-    def _has_password_file(self) -> bool:
+    def _ensure_password_file(self) -> bool:
         return not self._password or self._files.write(LOGIN_FILE, f"{self._password}\n")
 
-    def _follow(self, access: AccessTable) -> None:
+    def _on_users_changed(self, access: AccessTable) -> None:
         """Handle a change of users: delete the initial password file once its password is no longer valid."""
         passwords = {public for public, key in access.keys.items() if (key.kind, key.user) == (PASSWORD, ADMIN_ID)}
-        command = self._first
-        self._first = None
+        command = self._first_user_command
+        self._first_user_command = None
         # Another node may have created the initial admin user first, with a different password.
-        had_proposed = self._is_tried
+        had_proposed = self._has_proposed
         self._node.first_user = None
 
         if self._passwords - passwords or (had_proposed and command is not None and access.realm != command.realm):
             self._files.remove(LOGIN_FILE)
         elif had_proposed and self._password:
-            logger.info("the first user is %s, with the password in %s", ADMIN, self._files.folder / LOGIN_FILE)
+            logger.info("the first user is %s, with the password in %s", ADMIN, self._files.directory / LOGIN_FILE)
 
         self._passwords = passwords
         self._password = ""
-        self._is_tried = False
+        self._has_proposed = False
 
 
-def _first_user() -> tuple[cmd.Secure, str]:
+def _make_first_user() -> tuple[cmd.Secure, str]:
     """Return the command that creates the admin user, and the generated password ("" if it came from a file)."""
     path = os.environ.get(PASSWORD_VARIABLE)
     password = secrets.token_urlsafe(PASSWORD_BYTES)

@@ -31,7 +31,7 @@ from ..node.outbox import Frames, Message
 from ..node.turn_context import READERS, Counters
 from ..storage.data_folder import StartError
 from .connection_gate import KEY, NO_KEY, REVOKED_S, ZAP_DOMAIN, ConnectionGate, host_of
-from .flow_control import LOOK_MS, Connection, FlowControl
+from .flow_control import POLL_INTERVAL_MS, Connection, FlowControl
 
 # The receive high-water mark is unlimited. With a limit, libzmq stops reading a connection that has reached it, and if
 # the client then disconnects, the next heartbeat aborts the process (libzmq issue 3937). The connection gate limits the
@@ -63,7 +63,7 @@ class Guests(NamedTuple):
     """
 
     for_readers: str
-    own: KeyPair | None = None
+    node_keys: KeyPair | None = None
     for_nodes: str = ""
     pools: str = ""
     readers: str = ""
@@ -116,7 +116,7 @@ class ClientSocket:
         self._poller, self._without_clients = zmq.Poller(), zmq.Poller()
         self._poller.register(self._socket, zmq.POLLIN)
         # Polling this list is faster than reading the socket's EVENTS option, which goes through an enum.
-        self._alone = [(self._socket, POLLIN)]
+        self._socket_poll_list = [(self._socket, POLLIN)]
 
         # The client connections, keyed by connection number as the string that libzmq reports.
         self._connections: dict[str, Connection] = {}
@@ -124,8 +124,8 @@ class ClientSocket:
         self._names: dict[bytes, Connection] = {}
         # Whether `receive` reads new requests before it returns previously postponed ones. This alternates from call to
         # call.
-        self._new_first = False
-        self._drained = False  # Whether the last `receive` emptied the socket.
+        self._reads_new_first = False
+        self._is_drained = False  # Whether the last `receive` emptied the socket.
 
     def _use_keys(self, node_keys: KeyPair) -> None:
         """Accept only encrypted connections on endpoints that are bound after this call."""
@@ -133,18 +133,18 @@ class ClientSocket:
         self._socket.setsockopt(zmq.CURVE_SERVER, 1)
         self._socket.setsockopt(zmq.CURVE_SECRETKEY, node_keys.secret.encode())
 
-    def let_in(self, guests: Guests) -> None:
+    def admit_guests(self, guests: Guests) -> None:
         """Listen for the guests of a private broker, and add their endpoints to `endpoints`. Raises StartError.
 
         libzmq applies the options that a socket had when an endpoint was bound, so earlier endpoints stay as they are.
         """
         self._socket.setsockopt(zmq.ZAP_DOMAIN, READERS)
         self.endpoints.append(self._bind(guests.for_readers))
-        if guests.own is not None:
+        if guests.node_keys is not None:
             self.gate.guests = {raw(guests.pools): b"", raw(guests.readers): READERS}
             self._socket.setsockopt(zmq.ZAP_DOMAIN, ZAP_DOMAIN)
             self._socket.setsockopt(zmq.CURVE_SERVER, 1)
-            self._socket.setsockopt(zmq.CURVE_SECRETKEY, guests.own.secret.encode())
+            self._socket.setsockopt(zmq.CURVE_SECRETKEY, guests.node_keys.secret.encode())
             self.endpoints.append(self._bind(guests.for_nodes))
 
     def encrypt(self, node_keys: KeyPair) -> None:
@@ -246,24 +246,24 @@ class ClientSocket:
         size = 0
         new_max = messages_max
 
-        if flow.held:
+        if flow.held_connections:
             flow.release()
         if flow.lines and messages_max:
-            self._new_first = not self._new_first
-            if not self._new_first:
+            self._reads_new_first = not self._reads_new_first
+            if not self._reads_new_first:
                 received = flow.take(messages_max, bytes_max)
                 size = sum([len(frame) for _, frames in received for frame in frames])
                 new_max = messages_max if size < bytes_max else 0
-        elif not (messages_max and zmq_poll(self._alone, 0)) and not self._wait(wait_ms(), messages_max > 0):
-            self._drained = messages_max > 0
+        elif not (messages_max and zmq_poll(self._socket_poll_list, 0)) and not self._wait(wait_ms(), messages_max > 0):
+            self._is_drained = messages_max > 0
             return received
 
-        self._drained = False
+        self._is_drained = False
         for count in range(new_max):
             try:
                 route_frame = receive(NOBLOCK, copy=False)
             except zmq.Again:
-                self._drained = True
+                self._is_drained = True
                 break
             number = route_frame.get(NUMBER)
             connection = connections[number] if number in connections else self._register_connection(route_frame)
@@ -290,11 +290,11 @@ class ClientSocket:
                 break
             # The first request is usually the only one waiting, and polling for more is cheaper than catching
             # `zmq.Again`.
-            if not count and not zmq_poll(self._alone, 0):
-                self._drained = True
+            if not count and not zmq_poll(self._socket_poll_list, 0):
+                self._is_drained = True
                 break
 
-        if self._new_first and flow.lines and size < bytes_max:
+        if self._reads_new_first and flow.lines and size < bytes_max:
             received += flow.take(messages_max, bytes_max - size)
         return received
 
@@ -305,7 +305,9 @@ class ClientSocket:
         poller = self._poller if with_clients else self._without_clients
         if with_clients:
             self.gate.read_s = math.inf
-        ready = dict(zmq_poll(poller.sockets, min(wait_ms, LOOK_MS) if self.flow.held else wait_ms))
+        ready = dict(
+            zmq_poll(poller.sockets, min(wait_ms, POLL_INTERVAL_MS) if self.flow.held_connections else wait_ms)
+        )
         self.signalled = self._fd in ready
         if with_clients:
             self.gate.read_s = time.monotonic()
@@ -325,12 +327,12 @@ class ClientSocket:
         number = str(route_frame.get(NUMBER))
         route = route_frame.bytes
         name = number.encode()
-        arrival = self.gate.arrival(int(route_frame.get(zmq.SRCFD)), int(number), name)
+        arrival = self.gate.claim_arrival(int(route_frame.get(zmq.SRCFD)), int(number), name)
         connection = self._connections[number] = self._names[name] = Connection(name, route, arrival)
         # The Peer-Address property is available even if the client has already disconnected.
         connection.host = host_of(str(route_frame.get(PEER)))
 
-        if route[:1] == b"\0" and not self._is_given(route):
+        if route[:1] == b"\0" and not self._is_assigned_route(route):
             # This client chose a routing id that libzmq may later assign itself, which would abort the process. Ignore
             # the client, exactly as if the id were in use, so that it cannot probe which ids are in use.
             connection.is_held = True
@@ -340,10 +342,10 @@ class ClientSocket:
         connection.seal_bytes = SEAL_BYTES if key not in (NO_KEY, READERS) else 0
         connection.load = load = self.gate.load_of(key)
         if load is not None:
-            load.met += 1
+            load.identified += 1
         return connection
 
-    def _is_given(self, route: bytes) -> bool:
+    def _is_assigned_route(self, route: bytes) -> bool:
         """Return whether libzmq itself could have assigned this routing id to a connection."""
         return len(route) == 5 and (int.from_bytes(route[1:]) - self._first_route) % 2**32 <= self.gate.last_number
 
@@ -399,7 +401,7 @@ class ClientSocket:
         names: list[bytes] = []
         ended = self.gate.ended
         cutoff_s = time.monotonic() - LAST_MESSAGES_S
-        while ended and self._drained and ended[0][0] < cutoff_s:
+        while ended and self._is_drained and ended[0][0] < cutoff_s:
             _, name = ended.popleft()
             connection = self._names.pop(name, None)
             if connection is not None:
@@ -407,7 +409,7 @@ class ClientSocket:
                 self.keys.pop(name, None)
                 self.flow.forget(connection)
                 if connection.load is not None:
-                    connection.load.left += 1
+                    connection.load.closed += 1
                 names.append(name)
         return names
 

@@ -44,7 +44,7 @@ from ..node.turn_context import READERS, Counters
 from ..state.access import Caller
 from .backlog import Arrival, Backlog
 from .guesses import Guesses
-from .system import free_files
+from .system import count_free_files
 from .user_load import UserLoad
 
 ZAP_ENDPOINT = "inproc://zeromq.zap.01"  # This address is fixed by RFC 27. Each ZeroMQ context has its own.
@@ -59,7 +59,7 @@ UNGREETED_MAX = 1_000  # The most connections that have not sent a hello. Beyond
 UNGREETED_BYTES = 64 << 10  # The most that a client may send before its hello is accepted.
 # The interval between checks of the connections that have not sent a hello yet. It grows by this much for every 20 of
 # these connections.
-LOOK_MS = 2
+POLL_INTERVAL_MS = 2
 KEY = b"Key"  # The name of the message property that holds a client's public key.
 NO_KEY = b""  # The placeholder for the public key of a client that connected while authentication was disabled.
 ACCEPTED_KEY = b"200"
@@ -100,7 +100,7 @@ class ConnectionGate:
         self.user_connections = self.user_connection_rate = 0  # The per-user limits from the configuration.
         self.loads: dict[int, UserLoad] = {}  # Each user's connection count and rate limiters, keyed by user id.
 
-        self._files = free_files()
+        self._free_files = count_free_files()
         # Connections to close, each with the time at which to close it.
         self.revoked: deque[tuple[float, KernelSocket]] = deque()
         # The addresses of clients without a valid key, for the audit log.
@@ -110,7 +110,7 @@ class ConnectionGate:
         self._undecided: deque[list[bytes]] = deque(maxlen=UNDECIDED_MAX)
         self._guesses = Guesses()
         # A heap of authentication requests that are delayed to slow password guessing, ordered by when to answer them.
-        self._late: list[tuple[float, int, list[bytes]]] = []
+        self._delayed_requests: list[tuple[float, int, list[bytes]]] = []
         # The monotonic time up to which the broker's loop has read all requests. It is infinite while the loop is idle.
         self.read_s = 0.0
 
@@ -152,7 +152,7 @@ class ConnectionGate:
 
     # -- called by the broker's loop ---------------------------------------------------------------------------------
 
-    def arrival(self, fd: int, number: int, name: bytes) -> Arrival:
+    def claim_arrival(self, fd: int, number: int, name: bytes) -> Arrival:
         """Return the `Arrival` record of the connection whose first message came from `fd` and carried `number`.
 
         If the connection has already closed, the result is an `Arrival` without a socket.
@@ -172,7 +172,7 @@ class ConnectionGate:
 
     def close_connection(self, connection: KernelSocket, reason: str) -> None:
         """Close a connection and log the reason. This method is thread-safe."""
-        connection.shut()
+        connection.shut_down()
         self.log(f"closed the connection of {connection.address}", reason)
         with self._lock:
             self._counters.closed_connections += 1
@@ -199,22 +199,22 @@ class ConnectionGate:
                 # then the events, and answer last.
                 requests = self._read(self._zap)
                 for event in self._read(self._monitor):
-                    self._follow(event)
+                    self._on_monitor_event(event)
 
                 if self._undecided:
                     requests = [*self._undecided, *requests]
                     self._undecided.clear()
                 for request in requests:
                     self._admit(request)
-                while self._late and time.monotonic() >= self._late[0][0]:
-                    self._admit(heappop(self._late)[-1], has_waited=True)
+                while self._delayed_requests and time.monotonic() >= self._delayed_requests[0][0]:
+                    self._admit(heappop(self._delayed_requests)[-1], has_waited=True)
                 while self.revoked and time.monotonic() >= self.revoked[0][0]:
                     self.close_connection(self.revoked.popleft()[1], "its key was revoked, or its client was kicked")
 
                 if self._ungreeted:
-                    self._look_at_ungreeted(number_limit)
-                if self._backlog.fileno() in ready or time.monotonic() >= self._backlog.all_s:
-                    self._look_at_backlog(number_limit)
+                    self._check_ungreeted(number_limit)
+                if self._backlog.fileno() in ready or time.monotonic() >= self._backlog.next_full_check_s:
+                    self._check_backlog(number_limit)
         # The broker's loop re-raises this error, because no client can connect once this thread has died.
         except BaseException as error:
             self.error = error
@@ -232,15 +232,15 @@ class ConnectionGate:
         """Block until there is something to do, and return the sources that are readable."""
         now_s = time.monotonic()
         backlog = self._backlog
-        is_resting = now_s < backlog.look_s
+        is_resting = now_s < backlog.next_check_s
         poller.register(backlog.fileno(), 0 if is_resting else zmq.POLLIN)
         # This short timeout also serves delayed authentication requests, whose connections have not sent a hello yet.
         if self._ungreeted or self.revoked:
-            return dict(poller.poll(LOOK_MS * (1 + len(self._ungreeted) // 20)))
-        until_s = backlog.look_s if is_resting else backlog.all_s
+            return dict(poller.poll(POLL_INTERVAL_MS * (1 + len(self._ungreeted) // 20)))
+        until_s = backlog.next_check_s if is_resting else backlog.next_full_check_s
         return dict(poller.poll(math.ceil(max(0, until_s - now_s) * 1000) if self._arrivals or is_resting else None))
 
-    def _follow(self, message: list[bytes]) -> None:
+    def _on_monitor_event(self, message: list[bytes]) -> None:
         """Handle a socket monitor event: a connection was accepted or closed, or an endpoint was unbound."""
         event = socket_event(message)
         fd = event.value
@@ -300,14 +300,14 @@ class ConnectionGate:
                 )
                 return False
             if wait_s:
-                heappush(self._late, (now_s + wait_s, next(self._numbers), request))
+                heappush(self._delayed_requests, (now_s + wait_s, next(self._numbers), request))
                 return False
 
         if not is_accepted:
             self.refused.append(host_of(address))
             self._refuse(request, BAD_KEY, f"a client at {address}", "no user has its key, or the password was wrong")
             return False
-        if caller is not None and (reason := self._refusal_reason(caller)):
+        if caller is not None and (reason := self._check_user_limits(caller)):
             self._refuse(request, NO_ROOM, f"a connection of {caller.name} from {address}", reason)
             return False
         return True
@@ -321,13 +321,13 @@ class ConnectionGate:
         until_ms = keys.get(key)
         return key in keys and (until_ms is None or time.time() * 1000 < until_ms)
 
-    def _refusal_reason(self, caller: Caller) -> str:
+    def _check_user_limits(self, caller: Caller) -> str:
         """Return the reason why this user may not open another connection, or count the connection and return ""."""
         load = self.loads.setdefault(caller.user, UserLoad())
         now_s = time.monotonic()
-        if not caller.is_admin and len(self._arrivals) > self._files - RESERVED:
+        if not caller.is_admin and len(self._arrivals) > self._free_files - RESERVED:
             return "the process may not open more files: raise its limit (ulimit -n)"
-        if load.connections(now_s - self.hello_timeout_s) >= self.user_connections:
+        if load.count_connections(now_s - self.hello_timeout_s) >= self.user_connections:
             return f"[limits] user_connections is {self.user_connections}"
         if not load.arrivals.allowance(self.user_connection_rate, now_s):
             return f"[limits] user_connection_rate is {self.user_connection_rate}"
@@ -335,7 +335,7 @@ class ConnectionGate:
         load.admit(now_s)
         return ""
 
-    def _look_at_ungreeted(self, number_limit: int) -> None:
+    def _check_ungreeted(self, number_limit: int) -> None:
         """Close connections that take too long to send a hello, or that send too much before it.
 
         Only connections with a number below `number_limit` are checked. A newer connection may already have closed
@@ -352,15 +352,15 @@ class ConnectionGate:
                 self._close_ungreeted(fd, "it did not say hello in time")
             # Check `greeted` again: the hello may just have been accepted, and these bytes may be the first large
             # request.
-            elif arrival.socket.received_bytes() > UNGREETED_BYTES and not arrival.greeted:
+            elif arrival.socket.count_received_bytes() > UNGREETED_BYTES and not arrival.greeted:
                 self._close_ungreeted(
                     fd, f"it sent more than {UNGREETED_BYTES >> 10} KiB before its hello was accepted"
                 )
             elif len(self._ungreeted) > UNGREETED_MAX:
                 self._close_ungreeted(fd, f"more than {UNGREETED_MAX} connections had not said hello")
 
-    def _look_at_backlog(self, number_limit: int) -> None:
-        if (largest := self._backlog.look(self.backlog_bytes, number_limit)) is not None:
+    def _check_backlog(self, number_limit: int) -> None:
+        if (largest := self._backlog.check(self.backlog_bytes, number_limit)) is not None:
             self.close_connection(largest.socket, "it sent requests much faster than they can be handled")
 
     def _close_ungreeted(self, fd: int, reason: str) -> None:

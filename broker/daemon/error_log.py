@@ -7,7 +7,9 @@ import logging
 from ..node.internal_errors import Unexpected
 from ..node.node import Node
 
-AGAIN_MS = 60_000  # A repeated error is logged again after this time, together with the number of occurrences.
+REPEAT_INTERVAL_MS = (
+    60_000  # A repeated error is logged again after this time, together with the number of occurrences.
+)
 logger = logging.getLogger("penstock.daemon")
 
 
@@ -19,24 +21,28 @@ class ErrorLog:
 
     def __init__(self) -> None:
         self._logged_ms: dict[str, int] = {}  # Maps each error id to the time when it was last logged.
-        self._more: dict[str, int] = {}  # Maps each error id to its number of occurrences since it was last logged.
-        self._failed = 0  # The index of the last replicated log entry for which a "cannot be applied" error was logged.
+        self._repeat_counts: dict[
+            str, int
+        ] = {}  # Maps each error id to its number of occurrences since it was last logged.
+        self._failed_index = (
+            0  # The index of the last replicated log entry for which a "cannot be applied" error was logged.
+        )
         # The indexes of the skipped entries of the replicated log for which an error was already logged.
         self._skipped: set[int] = set()
 
-    def look(self, node: Node, now_ms: int) -> None:
+    def log_new_errors(self, node: Node, now_ms: int) -> None:
         """Log new errors. Call this when `node.errors.unlogged` is not empty."""
         for unexpected in node.errors.take():
-            if now_ms - self._logged_ms.get(unexpected.id, -AGAIN_MS) >= AGAIN_MS:
+            if now_ms - self._logged_ms.get(unexpected.id, -REPEAT_INTERVAL_MS) >= REPEAT_INTERVAL_MS:
                 self._logged_ms[unexpected.id] = now_ms
-                self._log(unexpected, self._more.pop(unexpected.id, 0))
+                self._log(unexpected, self._repeat_counts.pop(unexpected.id, 0))
             else:
-                self._more[unexpected.id] = self._more.get(unexpected.id, 0) + 1
+                self._repeat_counts[unexpected.id] = self._repeat_counts.get(unexpected.id, 0) + 1
 
         state = node.context.state
         failed = node.context.applier.failed
-        if failed is not None and failed.index != self._failed:
-            self._failed = failed.index
+        if failed is not None and failed.index != self._failed_index:
+            self._failed_index = failed.index
             logger.error(
                 "log entry %d (%s) cannot be applied on this node: it keeps copying the log, and will try again. Start "
                 "the version that the other nodes run. If that does not help, replace the node with a new one",
@@ -54,4 +60,4 @@ class ErrorLog:
 
     def _log(self, unexpected: Unexpected, repeat_count: int) -> None:
         suffix = f"; {repeat_count} times more since it was last logged" if repeat_count else ""
-        logger.error("error id %s: %s failed%s", unexpected.id, unexpected.doing, suffix, exc_info=unexpected.fault)
+        logger.error("error id %s: %s failed%s", unexpected.id, unexpected.activity, suffix, exc_info=unexpected.fault)

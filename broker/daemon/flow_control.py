@@ -28,7 +28,7 @@ from .user_load import AVERAGED_S, UserLoad
 # The most bytes of requests that are queued for a paused or rate-limited connection before it is closed.
 HELD_MAX_BYTES = 128 << 20
 REQUEST_BYTES = 500  # The memory that a small request uses in addition to its frames.
-LOOK_MS = 10  # The interval between checks of whether paused or rate-limited connections can resume.
+POLL_INTERVAL_MS = 10  # The interval between checks of whether paused or rate-limited connections can resume.
 # The most requests that one rate-limited connection may pass on per check, so that the user's other connections are
 # served too.
 SLOWED_COUNT = 20
@@ -60,14 +60,14 @@ class Connection:
     is_slowed: bool = False
     is_served: bool = True  # If false, everything that the client sends is dropped.
     # Requests received while the connection is paused or rate-limited.
-    held: list[Frames] = field(default_factory=list)
+    held_requests: list[Frames] = field(default_factory=list)
     # Requests that wait only because the node has had no time for them. They are handled before `held_requests`.
     line: deque[Frames] = field(default_factory=deque)
-    counted: int = 0  # How many of the connection's requests have been counted against its user's rate limit.
+    counted_requests: int = 0  # How many of the connection's requests have been counted against its user's rate limit.
     # The kernel's counts of acknowledged and queued bytes for the socket. They stop changing if the client stops
     # reading.
-    mark: tuple[int | None, int] = (None, 0)
-    mark_s: float = 0.0  # The time at which the socket's send counters (`mark`) last changed.
+    send_counters: tuple[int | None, int] = (None, 0)
+    progress_s: float = 0.0  # The time at which the socket's send counters (`send_counters`) last changed.
 
 
 class FlowControl:
@@ -83,11 +83,11 @@ class FlowControl:
         self.unread_timeout_s = 0.0
         self.request_rate = 0  # The limit on requests per second for each user.
         self.paused: set[bytes] = set()
-        self.held: dict[bytes, Connection] = {}
+        self.held_connections: dict[bytes, Connection] = {}
         self.lines: dict[bytes, Connection] = {}
         self._gate = gate
         self._counters = counters
-        self._look_s = 0.0
+        self._next_poll_s = 0.0
 
     def check(self, connection: Connection) -> None:
         """Pause the connection if more than `unread_bytes` of its replies have not reached the client.
@@ -96,7 +96,7 @@ class FlowControl:
         """
         if connection.name in self.paused or self._has_caught_up(connection):
             return
-        connection.mark_s = time.monotonic()
+        connection.progress_s = time.monotonic()
         self._hold_back(connection)
         self.paused.add(connection.name)
         self._counters.paused_connections += 1
@@ -107,18 +107,18 @@ class FlowControl:
 
     def _hold_back(self, connection: Connection) -> None:
         connection.is_held = True
-        self.held[connection.name] = connection
+        self.held_connections[connection.name] = connection
 
     def _has_caught_up(self, connection: Connection) -> bool:
-        send_counters = acked, queued = connection.arrival.socket.sending()
+        send_counters = acked, queued = connection.arrival.socket.count_outgoing_bytes()
         # Everything was delivered. Correct `sent_bytes`, which assumes the largest possible frame headers.
         if not queued:
             connection.sent_bytes = connection.arrived_bytes = acked or connection.sent_bytes
         elif acked is not None:  # For IPC connections, the kernel does not report how much was delivered.
             connection.arrived_bytes = acked
         connection.allowed_bytes = connection.arrived_bytes + self.unread_bytes + connection.announced_bytes
-        if send_counters != connection.mark:
-            connection.mark, connection.mark_s = send_counters, time.monotonic()
+        if send_counters != connection.send_counters:
+            connection.send_counters, connection.progress_s = send_counters, time.monotonic()
         return connection.sent_bytes <= connection.allowed_bytes
 
     def slow_down(self, connections: Iterable[Connection]) -> None:
@@ -130,9 +130,9 @@ class FlowControl:
         rate = self.request_rate
         user_connections = [(connection, connection.load) for connection in connections if connection.load is not None]
         for connection, load in user_connections:
-            count = connection.arrival.read_count - connection.counted
+            count = connection.arrival.read_count - connection.counted_requests
             if count and not connection.is_slowed:
-                connection.counted += count
+                connection.counted_requests += count
                 load.requests.count(rate, now_s, count)
 
         overloaded = {load for _, load in user_connections if not load.requests.allowance(rate, now_s)}
@@ -151,11 +151,11 @@ class FlowControl:
         if not connection.is_served:
             return
         connection.arrival.held_bytes += _size_of(frames)
-        if connection.name not in self.held:
+        if connection.name not in self.held_connections:
             connection.line.append(frames)
             return
 
-        connection.held.append(frames)
+        connection.held_requests.append(frames)
         if connection.arrival.held_bytes > HELD_MAX_BYTES:
             is_paused = connection.name in self.paused
             complaint = "does not read the replies" if is_paused else "does not wait for the replies"
@@ -184,7 +184,7 @@ class FlowControl:
                 break
             del self.lines[connection.name]
             if connection.name in self.paused:
-                connection.held[:0] = connection.line
+                connection.held_requests[:0] = connection.line
                 connection.line.clear()
                 continue
 
@@ -199,22 +199,22 @@ class FlowControl:
             if connection.line:
                 self.lines[connection.name] = connection
             else:
-                connection.is_held = connection.name in self.held
+                connection.is_held = connection.name in self.held_connections
         return requests
 
     def release(self) -> None:
         """Resume paused and rate-limited connections where possible, and pass on their held-back requests."""
         now_s = time.monotonic()
-        if now_s < self._look_s:
+        if now_s < self._next_poll_s:
             return
-        self._look_s = now_s + LOOK_MS / 1000
+        self._next_poll_s = now_s + POLL_INTERVAL_MS / 1000
 
-        for connection in list(self.held.values()):
+        for connection in list(self.held_connections.values()):
             if not connection.is_served:
                 continue  # The connection is being closed, and `forget` will remove it.
             if connection.name in self.paused:
                 if not self._has_caught_up(connection):
-                    if now_s - connection.mark_s > self.unread_timeout_s:
+                    if now_s - connection.progress_s > self.unread_timeout_s:
                         self._close(connection, "it did not read its replies")
                     continue
                 self.paused.discard(connection.name)
@@ -226,24 +226,24 @@ class FlowControl:
 
     def _release_slowly(self, connection: Connection, load: UserLoad, now_s: float) -> None:
         allowance = load.requests.allowance(self.request_rate, now_s)
-        requests = connection.held[: min(SLOWED_COUNT, allowance)]
+        requests = connection.held_requests[: min(SLOWED_COUNT, allowance)]
         if requests:
             load.requests.count(self.request_rate, now_s, len(requests))
-            del connection.held[: len(requests)]
+            del connection.held_requests[: len(requests)]
             connection.line += requests
             self.lines.setdefault(connection.name, connection)
             # Move this connection to the end, so that the user's other connections come first next time.
-            self.held[connection.name] = self.held.pop(connection.name)
-        elif not connection.held and allowance > self.request_rate * AVERAGED_S / 2:
-            connection.counted = connection.arrival.read_count
+            self.held_connections[connection.name] = self.held_connections.pop(connection.name)
+        elif not connection.held_requests and allowance > self.request_rate * AVERAGED_S / 2:
+            connection.counted_requests = connection.arrival.read_count
             connection.is_slowed = False
             self._resume(connection)
 
     def _resume(self, connection: Connection) -> None:
         """Stop holding back the requests of a connection whose pause or rate limiting has ended."""
-        del self.held[connection.name]
-        connection.line += connection.held
-        connection.held = []
+        del self.held_connections[connection.name]
+        connection.line += connection.held_requests
+        connection.held_requests = []
         connection.is_held = bool(connection.line)
         if connection.line:
             self.lines.setdefault(connection.name, connection)
@@ -259,11 +259,11 @@ class FlowControl:
         The replies could not be delivered anyway, and clients repeat unanswered requests.
         """
         self._drop(connection)
-        self.held.pop(connection.name, None)
+        self.held_connections.pop(connection.name, None)
         self.paused.discard(connection.name)
 
     def _drop(self, connection: Connection) -> None:
-        connection.held = []
+        connection.held_requests = []
         connection.arrival.held_bytes = 0
         connection.line.clear()
         self.lines.pop(connection.name, None)

@@ -8,7 +8,7 @@ import shutil
 from ..node.turn_context import TurnContext
 from ..storage.store import Store
 
-AGAIN_MS = 60_000  # The interval between repeated warnings.
+REPEAT_INTERVAL_MS = 60_000  # The interval between repeated warnings.
 logger = logging.getLogger("penstock.daemon")
 
 
@@ -16,14 +16,14 @@ class FullLog:
     def __init__(self) -> None:
         self._due_ms = 0
 
-    def look(self, context: TurnContext, store: Store, now_ms: int) -> None:
+    def warn_if_due(self, context: TurnContext, store: Store, now_ms: int) -> None:
         """Log the disk-full warning, at most once per REPEAT_INTERVAL_MS.
 
         Call this when a publish was just refused, or the other nodes are continuing without a node whose disk is full.
         """
         if now_ms < self._due_ms:
             return
-        self._due_ms = now_ms + AGAIN_MS
+        self._due_ms = now_ms + REPEAT_INTERVAL_MS
 
         passed_over = context.cluster_room.passed_over
         if passed_over:
@@ -39,12 +39,12 @@ class FullLog:
         elif store.is_over_quota:
             logger.warning(
                 "storage full: a publish was refused, because the file system grants no more space in %s: check your "
-                "disk quota", store.folder,
+                "disk quota", store.directory,
             )  # fmt: skip
         else:
             usage = store.usage()
             logger.warning(
                 "storage full: a publish was refused, %d bytes may still be published; %d are used of "
                 "storage.map_size=%d, and the disk has %d free", usage["room_bytes"], usage["used_bytes"],
-                usage["map_bytes"], shutil.disk_usage(store.folder).free,
+                usage["map_bytes"], shutil.disk_usage(store.directory).free,
             )  # fmt: skip

@@ -40,19 +40,19 @@ class GcSchedule:
 
     def __enter__(self) -> Self:
         self._collect()
-        self._before = gc.get_threshold()
+        self._old_thresholds = gc.get_threshold()
         gc.freeze()  # The objects that exist at startup live until exit, so collections need not visit them.
-        young, middle, _ = self._before
+        young, middle, _ = self._old_thresholds
         gc.set_threshold(young, middle, NEVER)
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        gc.set_threshold(*self._before)
+        gc.set_threshold(*self._old_thresholds)
         gc.unfreeze()
 
-    def look(self, now_ms: int, has_requests: bool) -> None:
+    def run_if_due(self, now_ms: int, has_requests: bool) -> None:
         """Run a full garbage collection or release memory if either is due.
 
         The main loop calls this after every iteration, so at least once a second. `has_requests` says whether the
@@ -62,12 +62,12 @@ class GcSchedule:
             self._received_ms = now_ms
         is_idle = now_ms - self._received_ms >= QUIET_MS
         if now_ms - self._full_ms >= (DUE_MS if is_idle else FORCED_MS):
-            self.clear(now_ms)
+            self.collect_now(now_ms)
         if is_idle and self._returned_ms < self._received_ms and now_ms - self._returned_ms >= TRIM_MS:
             self._return_memory()
             self._returned_ms = now_ms
 
-    def clear(self, now_ms: int) -> None:
+    def collect_now(self, now_ms: int) -> None:
         """Run a full collection immediately, for example after a large structure with reference cycles was dropped."""
         self._collect()
         self._full_ms = now_ms

@@ -42,11 +42,13 @@ def source_of(address: str) -> Hashable:
 
 
 class _Source:
-    __slots__ = ("full_s", "tried")
+    __slots__ = ("refilled_s", "tried_keys")
 
     def __init__(self) -> None:
-        self.full_s = 0.0  # The time at which this client address may again try BURST_MAX keys without delay.
-        self.tried: dict[bytes, None] = {}  # The unknown keys that this client address has tried, most recent last.
+        self.refilled_s = 0.0  # The time at which this client address may again try BURST_MAX keys without delay.
+        self.tried_keys: dict[
+            bytes, None
+        ] = {}  # The unknown keys that this client address has tried, most recent last.
 
 
 class Guesses:
@@ -68,23 +70,23 @@ class Guesses:
             self._evict_sources(now_s)
             source = self._sources[name] = _Source()
 
-        if key in source.tried:
-            source.tried[key] = source.tried.pop(key)
+        if key in source.tried_keys:
+            source.tried_keys[key] = source.tried_keys.pop(key)
             return 0.0
-        wait_s = max(0.0, source.full_s - now_s - (BURST_MAX - 1) * PAUSE_S)
+        wait_s = max(0.0, source.refilled_s - now_s - (BURST_MAX - 1) * PAUSE_S)
         if wait_s > WAIT_MAX_S:
             return None
 
         if not is_known:
-            source.full_s = max(source.full_s, now_s) + PAUSE_S
-            source.tried[key] = None
-            if len(source.tried) > REMEMBERED_MAX:
-                del source.tried[next(iter(source.tried))]
+            source.refilled_s = max(source.refilled_s, now_s) + PAUSE_S
+            source.tried_keys[key] = None
+            if len(source.tried_keys) > REMEMBERED_MAX:
+                del source.tried_keys[next(iter(source.tried_keys))]
         return wait_s
 
     def _evict_sources(self, now_s: float) -> None:
         """Forget client addresses if SOURCES_MAX are tracked, starting with those that have not guessed recently."""
         if len(self._sources) >= SOURCES_MAX:
-            self._sources = {name: source for name, source in self._sources.items() if source.full_s > now_s}
+            self._sources = {name: source for name, source in self._sources.items() if source.refilled_s > now_s}
         if len(self._sources) >= SOURCES_MAX:
             del self._sources[next(iter(self._sources))]

@@ -36,7 +36,7 @@ from ..node.turn_context import Counters
 from ..replication.cluster_log import ClusterLog
 from ..requests.membership import explain_ignored_peers
 from ..storage import damaged_entries
-from ..storage.data_folder import StartError, make_room
+from ..storage.data_folder import StartError, free_space_hint
 from ..storage.late_files import LateFiles
 from ..storage.recovery import load_state_machine
 from ..storage.store import Store
@@ -52,13 +52,13 @@ from .node_keys import keys_for_clients
 from .peer_io import PeerIo
 from .settings import Settings
 from .signals import Signals
-from .startup import join, make_node, read_data
+from .startup import connect_to_peers, make_node, read_data
 from .system import tell_systemd
 
 __all__ = ["StartError", "serve"]
 
 # The interval between periodic checks, such as whether the data file still exists and whether users send too much.
-LOOK_MS = 250
+CHECK_INTERVAL_MS = 250
 logger = logging.getLogger("penstock.daemon")
 
 
@@ -74,13 +74,13 @@ def serve(config: Config, source: str | None = None, is_private: bool = False, g
     with contextlib.ExitStack() as exit_stack:
         daemon = Daemon(config, source, exit_stack, is_private)
         if guests is not None:
-            daemon.client_socket.let_in(guests)
+            daemon.client_socket.admit_guests(guests)
         try:
             daemon.run()
         except CorruptEntry as error:
             # Record which log entry is damaged, so that the next start fetches it from the other nodes.
             if daemon.peer_io is not None:
-                damaged_entries.record_damage(daemon.store.folder, [error.index])
+                damaged_entries.record_damage(daemon.store.directory, [error.index])
             raise
 
 
@@ -107,13 +107,13 @@ class Daemon:
         )
         exit_stack.callback(self.client_socket.close)
 
-        self._value_files = ValueFiles.of(self.store.folder, is_private)
+        self._value_files = ValueFiles.of(self.store.directory, is_private)
         self._is_private = is_private
         self.node = make_node(
             settings, self.store, start, self.client_socket, counters, self.clock.now_ms(), self._value_files
         )
         if is_private and self._value_files is not None:
-            self.node.around.files = {
+            self.node.surroundings.files = {
                 "directory": str(self._value_files.directory),
                 "durable": storage.durability != "interval",
             }
@@ -122,21 +122,21 @@ class Daemon:
         self.client_socket.watch(self.signals.fileno())
         self.peer_io: PeerIo | None = None
         if config.cluster.peers:
-            self.peer_io = join(
+            self.peer_io = connect_to_peers(
                 settings, self.node, self.store, start.saved, self.client_socket, exit_stack, self.clock.now_ms()
             )
             self._add_flusher()
 
-        now_ms = self._flush_ms = self._look_ms = self.clock.now_ms()
+        now_ms = self._flush_ms = self._next_check_ms = self.clock.now_ms()
         self.gc_schedule = exit_stack.enter_context(GcSchedule(now_ms))
         addresses = {} if self.peer_io is None else self.peer_io.transport.addresses
-        self._cluster_log = ClusterLog(self.node.raft, addresses, self.node.around.refusals, now_ms)
+        self._cluster_log = ClusterLog(self.node.raft, addresses, self.node.surroundings.refusals, now_ms)
         self._clock_log = ClockLog(self.node.context, now_ms)
         self._error_log = ErrorLog()
         self._full_log = FullLog()
         self._audit_hash = AuditHash()
 
-        self._files = LateFiles(self.store.folder)
+        self._files = LateFiles(self.store.directory)
         self._client_access: ClientAccess | None = None
         if client_keys is None:
             self._files.remove(ADDRESS_FILE)
@@ -178,7 +178,7 @@ class Daemon:
                 if clock.slept_ms:
                     logger.info("this machine was suspended for %s", duration_text(clock.slept_ms))
                     node.housekeeping.extend_leases(clock.slept_ms)
-                self._clock_log.look(now_ms, node.context)
+                self._clock_log.check(now_ms, node.context)
 
             if self.peer_io is None:
                 turn = node.turn(now_ms, received, lost)
@@ -188,7 +188,7 @@ class Daemon:
                 turn = node.turn(now_ms, received, lost, peer_messages, broken, drained, has_flush_ended)
             lost = self._write_and_send(turn)
             self._between_turns(now_ms)
-            self.gc_schedule.look(now_ms, bool(received))
+            self.gc_schedule.run_if_due(now_ms, bool(received))
 
         if not self._is_private:
             tell_systemd("STOPPING=1")
@@ -228,7 +228,7 @@ class Daemon:
         if self.store.commit(turn.writes, turn.may_flush_later):
             replies = replies + node.writes_durable()
         else:
-            node.overlap.note_flushing()
+            node.overlap.mark_flushing()
 
         if turn.greeted or self._client_access is not None or node.context.state.access.realm:
             self._admit_clients(turn)
@@ -249,16 +249,16 @@ class Daemon:
     def _admit_clients(self, turn: Turn) -> None:
         """Prepare for what clients do as soon as they have their replies."""
         if self._client_access is None and self.node.context.state.access.realm:
-            self._client_access = self._begin_with_users()
+            self._client_access = self._enable_authentication()
         if self._client_access is not None:
             # Update the accepted keys before replying, because a client may connect with a new key immediately.
-            self._client_access.look()
+            self._client_access.sync()
         if turn.greeted:
             # Mark the hello as accepted before replying. That lifts the connection's size limit, and the client may
             # send a lot as soon as it has the reply.
             self.client_socket.greet(turn.greeted)
 
-    def _begin_with_users(self) -> ClientAccess:
+    def _enable_authentication(self) -> ClientAccess:
         """Enable authentication on a node that started without it and has found users in the log."""
         keys = keys_for_clients(self.settings.config, self.settings.source, self.node.context.state)
         assert keys is not None
@@ -272,7 +272,7 @@ class Daemon:
     def _reset(self, state_machine: StateMachine) -> None:
         """Replace the node's state machine with one that was loaded from disk."""
         self.node.reset(state_machine, self.clock.now_ms())
-        self.gc_schedule.clear(self.clock.now_ms())
+        self.gc_schedule.collect_now(self.clock.now_ms())
 
     def _wait_ms(self) -> int:
         """Return how long the broker may wait for the next request."""
@@ -289,26 +289,26 @@ class Daemon:
     def _between_turns(self, now_ms: int) -> None:
         if self.peer_io is not None:
             awaited = self.peer_io.awaited if self.peer_io.founders else ()
-            self._cluster_log.look(now_ms, self.node.around.connected, awaited)
+            self._cluster_log.log_changes(now_ms, self.node.surroundings.connected, awaited)
         if self.store.durability == "interval" and now_ms >= self._flush_ms:
             self.store.flush()
             self._flush_ms = self.clock.now_ms() + self.settings.config.storage.interval_ms
         if self.node.context.full or self.node.context.cluster_room.passed_over:
-            self._full_log.look(self.node.context, self.store, now_ms)
+            self._full_log.warn_if_due(self.node.context, self.store, now_ms)
 
-        if now_ms >= self._look_ms:
-            self._look_ms = now_ms + LOOK_MS
+        if now_ms >= self._next_check_ms:
+            self._next_check_ms = now_ms + CHECK_INTERVAL_MS
             self.store.check_in_place()
-            self._audit_hash.look(now_ms, self.node.context.state.audit, self.node.raft.log.commit)
-            self.store.reserve.keep()
-            self._files.look()
+            self._audit_hash.log_if_due(now_ms, self.node.context.state.audit, self.node.raft.log.commit)
+            self.store.reserve.maintain()
+            self._files.write_outstanding()
             if self._client_access is not None:
                 self.client_socket.slow_down()
 
         if self._value_files is not None:
             self._value_files.delete_freed(self.node.context.state.values)
         if self.node.errors.unlogged:
-            self._error_log.look(self.node, now_ms)
+            self._error_log.log_new_errors(self.node, now_ms)
         self.store.grow()
 
         if self.client_socket.gate.ended:
@@ -322,27 +322,27 @@ class Daemon:
     def _log_started(self) -> None:
         config = self.settings.config
         node = self.node
-        node.around.about["recovery_ms"] = recovery_ms = round((time.monotonic() - self._started_s) * 1000)
+        node.surroundings.node_info["recovery_ms"] = recovery_ms = round((time.monotonic() - self._started_s) * 1000)
         endpoints = "".join(f"{endpoint}\n" for endpoint in self.client_socket.endpoints)
         is_announced = self._files.write("endpoint", endpoints)
         if self._is_private and not is_announced:  # The program that has started this broker waits for the file.
-            raise StartError(f"the disk of {self.store.folder} is full", make_room(self.store.folder))
+            raise StartError(f"the disk of {self.store.directory} is full", free_space_hint(self.store.directory))
 
         logger.info(
             "started node=%d data=%s listen=%s applied=%d recovery_ms=%d durability=%s",
-            config.node.id, self.store.folder.absolute(), ",".join(self.client_socket.endpoints),
+            config.node.id, self.store.directory.absolute(), ",".join(self.client_socket.endpoints),
             node.context.state.applied, recovery_ms, config.storage.durability,
         )  # fmt: skip
         if not self._is_private:  # A private broker is not the service of the program that has started it.
             tell_systemd("READY=1")
 
-        if warning := explain_ignored_peers(node.raft, node.context.state, node.around.addresses):
+        if warning := explain_ignored_peers(node.raft, node.context.state, node.surroundings.addresses):
             logger.warning("%s", warning)
-        if (system := file_system_of(self.store.folder)).is_shared:
+        if (system := file_system_of(self.store.directory)).is_shared:
             logger.warning(
                 "the data directory %s is on a network or FUSE file system (%s), where an outage or a full quota can "
                 "stop the broker: prefer a local disk (--data), and use this directory from one machine only",
-                self.store.folder.absolute(), system.kind,
+                self.store.directory.absolute(), system.kind,
             )  # fmt: skip
         if config.storage.durability == "interval":
             logger.warning(

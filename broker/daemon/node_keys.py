@@ -65,7 +65,7 @@ def is_key_of(address: Path, keys: KeyPair) -> bool:
     return keys.public in Address.parse(address.read_text()).nodes.values()
 
 
-def advertised(config: Config, endpoint: str) -> str:
+def advertised_endpoint(config: Config, endpoint: str) -> str:
     """Return the address at which clients can reach this node, given the endpoint that it listens on."""
     if config.node.advertise:
         return config.node.advertise

@@ -33,7 +33,7 @@ from ...peers.transport.messages import (
     unpack_members,
 )
 from ...peers.transport.node_identity import IdentityConflict
-from ...peers.transport.transfers import Way
+from ...peers.transport.transfers import Direction
 from ...peers.transport.transport import PeerAddress, PeerTransport
 from ...protocol.version import FRAMES_PROTOCOL
 from ..commands.state_machine import StateMachine
@@ -43,7 +43,7 @@ from ..replication.entry_repair import EntryRepair, RepairMessage
 from ..replication.snapshot_service import SnapshotService
 from ..requests.membership import NO_ADDRESS
 from ..storage.damaged_entries import DamagedEntries
-from ..storage.data_folder import StartError, join_anew
+from ..storage.data_folder import StartError, rejoin_hint
 from ..storage.store import Store
 from .client_socket import ClientSocket
 
@@ -83,29 +83,29 @@ class PeerIo:
         self.awaited = {*founders} or {*node.raft.members.everyone} - {node.raft.node}
 
         # How many more times this starting node greets the other nodes before it stops waiting for their replies.
-        self._asks_left = node.raft.timing.election_ms // heartbeat_ms
+        self._greetings_left = node.raft.timing.election_ms // heartbeat_ms
         self._reports_ms = now_ms + REPORTS_MS
         self._greet_ms = 0
         self._room_ms = now_ms
         self._new_bytes = 0  # Bytes received since the last check of free disk space.
         self._missing_bytes = 0  # The size of the log data that arrived while there was no disk space for it.
-        self._seen: object = None  # The membership state that `_follow_members` last handled.
+        self._synced_members: object = None  # The membership state that `_follow_members` last handled.
         self._reported_members: dict[
             int, Address
         ] = {}  # The cluster's members according to the other nodes, as of log index `_reported_index`.
         self._reported_index = 0
 
-        node.around.disks = self.disks.known
-        node.around.refusals = transport.refusals.reasons
+        node.surroundings.disks = self.disks.disk_ids
+        node.surroundings.refusals = transport.refusals.reasons
         self.snapshots = SnapshotService(node.raft, store)
-        self.repair = EntryRepair(node.raft, DamagedEntries(store.folder, store), node.admits_copy)
+        self.repair = EntryRepair(node.raft, DamagedEntries(store.directory, store), node.admits_copy)
         self._heartbeat_ms = heartbeat_ms
-        self._pieces: list[SnapshotChunk | SnapshotChunkAck] = []
-        self._copies: list[RepairMessage] = []
+        self._snapshot_messages: list[SnapshotChunk | SnapshotChunkAck] = []
+        self._repair_messages: list[RepairMessage] = []
         self._listed_keys = {node: address.key for node, address in transport.addresses.items()}
         # The address at which other nodes reach this node. The node itself may listen on all interfaces.
-        self._own_listen = node.around.addresses[node.raft.node].listen
-        self._heard_ms = 0
+        self._own_listen = node.surroundings.addresses[node.raft.node].listen
+        self._last_receive_ms = 0
         self._grace_ms = 0
 
         client_socket.share(transport.register)
@@ -115,10 +115,10 @@ class PeerIo:
 
     def receive(self, now_ms: int) -> tuple[list[RaftMessage], list[int], bool]:
         """Return the Raft messages received, the nodes whose connection broke, and whether all messages were read."""
-        if now_ms - self._heard_ms > 2 * self._heartbeat_ms:
+        if now_ms - self._last_receive_ms > 2 * self._heartbeat_ms:
             # This process was stalled (by a long fsync or SIGSTOP), so messages may still be in transit in the kernel.
             self._grace_ms = now_ms + self._heartbeat_ms
-        self._heard_ms = now_ms
+        self._last_receive_ms = now_ms
 
         peer_messages: list[RaftMessage] = []
         for message in self.transport.receive(now_ms):
@@ -130,49 +130,49 @@ class PeerIo:
                 if not self.node.raft.is_known(message.sender):
                     continue  # An unknown node may neither read nor replace any part of the log.
                 if isinstance(message, (SnapshotChunk, SnapshotChunkAck)):
-                    self._pieces.append(message)
+                    self._snapshot_messages.append(message)
                 else:
-                    self._copies.append(message)
+                    self._repair_messages.append(message)
             else:
                 peer_messages.append(message)
 
         for node, way in self.transport.moving:
-            self._note_movement(node, way, now_ms)
+            self._on_transfer_progress(node, way, now_ms)
         self.transport.cuts_frames = self.node.context.state.protocol >= FRAMES_PROTOCOL
-        self.node.around.connected = self.transport.connected()
-        self._look_at_disks(now_ms)
+        self.node.surroundings.connected = self.transport.get_connected()
+        self._check_disk_identities(now_ms)
 
-        lost = self.transport.lost()
+        lost = self.transport.take_lost()
         self._new_bytes += self.transport.received_bytes
-        if now_ms >= self._room_ms or self._new_bytes > min(LARGE_BYTES, self.disks.own.room_bytes):
+        if now_ms >= self._room_ms or self._new_bytes > min(LARGE_BYTES, self.disks.local_report.room_bytes):
             self._check_disk_space(now_ms)
 
         if self.awaited:
             if self.founders:
                 self.node.raft.postpone_election(now_ms)
-            self._pieces.clear()
-            self._copies.clear()
+            self._snapshot_messages.clear()
+            self._repair_messages.clear()
             return [], [], False
         return peer_messages, lost, self.transport.drained and now_ms >= self._grace_ms
 
-    def _note_movement(self, node: int, direction: Way, now_ms: int) -> None:
+    def _on_transfer_progress(self, node: int, direction: Direction, now_ms: int) -> None:
         """Tell the timers that large messages are under way, so that they neither give up nor send them again."""
-        if direction is Way.TO_PEER:
-            self.node.raft.note_leaving(node, now_ms)
-            self.snapshots.note_leaving(node, now_ms)
+        if direction is Direction.TO_PEER:
+            self.node.raft.on_data_leaving(node, now_ms)
+            self.snapshots.on_data_leaving(node, now_ms)
             return
-        self.node.raft.note_arriving(node, direction is Way.FROM_PEER, now_ms)
-        if direction is Way.FROM_PEER:
-            self.repair.note_arriving(node, now_ms)
+        self.node.raft.on_data_arriving(node, direction is Direction.FROM_PEER, now_ms)
+        if direction is Direction.FROM_PEER:
+            self.repair.on_data_arriving(node, now_ms)
 
     def _check_disk_space(self, now_ms: int) -> None:
         """Report this node's free disk space to the other nodes, and pass their reports to the `Node`."""
         self._room_ms = now_ms + ROOM_MS
         self._new_bytes = 0
         room_bytes = self._store.room_bytes(self.transport.received_bytes)
-        self.disks.own = self.disks.own._replace(room_bytes=room_bytes)
-        connected = self.node.around.connected
-        self.node.note_rooms(
+        self.disks.local_report = self.disks.local_report._replace(room_bytes=room_bytes)
+        connected = self.node.surroundings.connected
+        self.node.record_free_space(
             room_bytes, {node: report.room_bytes for node, report in self.disks.reports.items() if node in connected}
         )
 
@@ -183,24 +183,24 @@ class PeerIo:
         # The log data that did not fit will be sent again, so the disk counts as full until at least that much is free.
         self._missing_bytes = max(self._missing_bytes, received_bytes)
         if raft.has_room is not self._store.has_room_for_log(self._missing_bytes, raft.has_room):
-            raft.change_room(not raft.has_room)
+            raft.set_has_room(not raft.has_room)
             if raft.has_room:
                 logger.info("the disk has room again: this node copies the log")
             else:
                 logger.error("the disk is full: this node copies no more of the log until there is room again")
 
-    def _look_at_disks(self, now_ms: int) -> None:
+    def _check_disk_identities(self, now_ms: int) -> None:
         """Save the id of each other node's data directory, before processing any message that relies on the id.
 
         Raises StartError if another node remembers this node with a different directory, or with newer data.
         """
         disks = self.disks
         if disks.refusal is not None:
-            raise refused(disks.node, disks.own.number, disks.refusal)
+            raise make_disk_conflict_error(disks.node, disks.local_report.number, disks.refusal)
         if self.awaited:
-            self._meet(now_ms)
+            self._update_awaited(now_ms)
         if disks.is_changed:
-            self._store.keep_disks(disks.known)
+            self._store.keep_disks(disks.disk_ids)
             disks.is_changed = False
         if now_ms >= self._reports_ms:
             self._reports_ms = now_ms + REPORTS_MS
@@ -223,7 +223,7 @@ class PeerIo:
             member_list = pack_members(raft.node, index, members)
             self.transport.send((node, member_list) for node in nodes)
 
-    def _meet(self, now_ms: int) -> None:
+    def _update_awaited(self, now_ms: int) -> None:
         """Stop waiting for the other nodes that have confirmed this node's disk identity at startup.
 
         In a new cluster, all nodes must confirm it. Otherwise the wait also ends after a fixed number of attempts.
@@ -235,8 +235,8 @@ class PeerIo:
             self.disks.admit()
             logger.info("all nodes of the new cluster have met")
         elif not self.founders and now_ms >= self._greet_ms:
-            if self._asks_left:
-                self._asks_left -= 1
+            if self._greetings_left:
+                self._greetings_left -= 1
             else:
                 self.awaited.clear()
 
@@ -254,23 +254,29 @@ class PeerIo:
 
         Returns the new state machine if a snapshot has replaced the state, and otherwise None.
         """
-        if (written := self._store.write_number) != self.disks.own.written:
-            self.disks.own = self.disks.own._replace(written=written)
+        if (written := self._store.write_number) != self.disks.local_report.written:
+            self.disks.local_report = self.disks.local_report._replace(written=written)
         self.transport.send(turn.peer_messages)
         self._follow_members()
 
-        if not (self._pieces or self._copies or turn.snapshot_targets or self.snapshots.is_busy or self.repair.is_busy):
+        if not (
+            self._snapshot_messages
+            or self._repair_messages
+            or turn.snapshot_targets
+            or self.snapshots.is_busy
+            or self.repair.is_busy
+        ):
             return None
 
-        snapshot_messages = self._pieces
-        self._pieces = []
+        snapshot_messages = self._snapshot_messages
+        self._snapshot_messages = []
         self.snapshots.handle(snapshot_messages, now_ms)
         self.snapshots.start(turn.snapshot_targets, now_ms)
         state_machine = self.snapshots.install(now_ms)
         self.node.floor_max = self.snapshots.floor_max(now_ms)
 
-        repair_messages = self._copies
-        self._copies = []
+        repair_messages = self._repair_messages
+        self._repair_messages = []
         self.repair.handle(repair_messages)
 
         messages: list[tuple[int, PeerMessage]] = [
@@ -304,9 +310,9 @@ class PeerIo:
         transport = self.transport
         change = raft.member_history[-1]
         is_final = change[0] <= min(raft.log.commit, state.applied)
-        if self._seen == (change, is_final, self._reported_index):
+        if self._synced_members == (change, is_final, self._reported_index):
             return
-        self._seen = change, is_final, self._reported_index
+        self._synced_members = change, is_final, self._reported_index
 
         addresses = state.addresses | raft.addresses
         members = raft.members.everyone
@@ -323,7 +329,7 @@ class PeerIo:
         # primary.
         if self._reported_index > change[0]:
             current_members = self._reported_members
-        for node in stand_ins(transport.addresses, current_members, current_members):
+        for node in find_superseded_peers(transport.addresses, current_members, current_members):
             transport.remove_peer(node)
         for node, (_, listen, publish, key) in current_members.items():
             address = PeerAddress(listen, publish, key or self._listed_keys.get(node, ""))
@@ -344,22 +350,22 @@ class PeerIo:
             logger.error("%s; remove the node, and add it with another address and id", error.message)
 
 
-def refused(node: int, disk: int, conflict: IdentityConflict) -> StartError:
+def make_disk_conflict_error(node: int, disk: int, conflict: IdentityConflict) -> StartError:
     """Build the error that stops `node`, whose disk id is `disk`, after another node has rejected that disk."""
     if conflict.known == disk:
         return StartError(
             f"node {conflict.by} has received later data of node {node} than this directory had at the start: it is "
             "an older copy, such as a restored backup or snapshot of the machine",
-            join_anew(node),
+            rejoin_hint(node),
         )
     return StartError(
         f"node {conflict.by} knows node {node} on another disk ({conflict.known:016x}) than this one ({disk:016x}): "
         "its data was lost or replaced, or belongs to another node",
-        f"{join_anew(node)}. In a new cluster that has never worked: clear the data directories of all its nodes",
+        f"{rejoin_hint(node)}. In a new cluster that has never worked: clear the data directories of all its nodes",
     )
 
 
-def stand_ins(
+def find_superseded_peers(
     configured: Mapping[int, PeerAddress], members: Collection[int], addresses: Mapping[int, Address]
 ) -> list[int]:
     """Return the configured nodes that are not members, and whose address belongs to a member.

@@ -7,7 +7,7 @@ from dataclasses import replace
 from zoneinfo import ZoneInfo
 
 from ...common.errors import InvalidArgument
-from ..config import Config, reloadable
+from ..config import Config, compare_settings
 from ..config_file import load
 from ..node.declared_queues import DeclaredQueues
 from ..node.turn_context import Limits
@@ -24,7 +24,7 @@ class Settings:
     def __init__(self, config: Config, source: str | None) -> None:
         self.config = config
         self.source = source
-        self._first_file = self._from_file = load(source) if source is not None else config
+        self._startup_file_config = self._latest_file_config = load(source) if source is not None else config
 
     @property
     def limits(self) -> Limits:
@@ -76,9 +76,9 @@ class Settings:
 
         # Compare file with file, because command-line overrides are not changes. A restart is needed for every
         # difference from the file that the broker started with, even if an earlier reload has already logged it.
-        applied, _ = reloadable(self._from_file, new_config)
-        _, restart = reloadable(self._first_file, new_config)
-        self._from_file = new_config
+        applied, _ = compare_settings(self._latest_file_config, new_config)
+        _, restart = compare_settings(self._startup_file_config, new_config)
+        self._latest_file_config = new_config
         self.config = replace(self.config, limits=new_config.limits, queues=new_config.queues, topics=new_config.topics)
         logging.getLogger("penstock").setLevel(new_config.node.log_level.upper())
         logger.info("reload: applied=%s needs_restart=%s", ",".join(applied) or "-", ",".join(restart) or "-")

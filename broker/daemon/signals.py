@@ -19,22 +19,22 @@ class Signals:
         self.stopping = False
         self.reloading = False
         self._reader, self._writer = socket.socketpair()
-        self._before: dict[signal.Signals, Any] = {}
-        self._wakeup = -1
+        self._old_handlers: dict[signal.Signals, Any] = {}
+        self._old_wakeup_fd = -1
 
     def __enter__(self) -> Self:
         self._reader.setblocking(False)
         self._writer.setblocking(False)
         handlers = {signal.SIGTERM: self._stop, signal.SIGINT: self._stop, signal.SIGHUP: self._reload}
-        self._before = {number: signal.signal(number, handler) for number, handler in handlers.items()}
-        self._wakeup = signal.set_wakeup_fd(self._writer.fileno(), warn_on_full_buffer=False)
+        self._old_handlers = {number: signal.signal(number, handler) for number, handler in handlers.items()}
+        self._old_wakeup_fd = signal.set_wakeup_fd(self._writer.fileno(), warn_on_full_buffer=False)
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        signal.set_wakeup_fd(self._wakeup)
-        for number, handler in self._before.items():
+        signal.set_wakeup_fd(self._old_wakeup_fd)
+        for number, handler in self._old_handlers.items():
             signal.signal(number, handler)
         self._reader.close()
         self._writer.close()

@@ -21,13 +21,13 @@ from ...protocol.version import VERSION
 from ..config import Config
 from ..node.node import Node
 from ..node.turn_context import Counters, Surroundings
-from ..storage.data_folder import StartError, give_up_damage, join_anew
+from ..storage.data_folder import StartError, give_up_damage_hint, rejoin_hint
 from ..storage.recovery import Start, first_members, recover
 from ..storage.rows import CorruptRow, SavedState
 from ..storage.store import Store
 from ..storage.value_files import ValueFiles
 from .client_socket import ClientSocket
-from .node_keys import advertised, keys_of_member
+from .node_keys import advertised_endpoint, keys_of_member
 from .peer_io import PeerIo
 from .settings import Settings
 from .startup_checks import check_address, check_members
@@ -43,13 +43,13 @@ def read_data(config: Config, store: Store) -> Start:
     cluster = config.cluster
     members = first_members([peer.id for peer in cluster.peers], config.node.id, cluster.join)
     try:
-        start = recover(store, members, config.limits.cache_bytes, store.folder if cluster.peers else None)
+        start = recover(store, members, config.limits.cache_bytes, store.directory if cluster.peers else None)
     except (CorruptEntry, CorruptRow) as error:
-        hint = give_up_damage(store.folder)
+        hint = give_up_damage_hint(store.directory)
         # A cluster node cannot be restored from a backup, which lacks the node's later votes and acknowledgements.
         if cluster.peers:
-            hint = join_anew(config.node.id)
-        raise StartError(f"{store.folder}: {error}", hint) from error
+            hint = rejoin_hint(config.node.id)
+        raise StartError(f"{store.directory}: {error}", hint) from error
     check_members(config, start.history[-1][1].everyone)
     return start
 
@@ -61,8 +61,8 @@ def make_node(
     config = settings.config
     node_info = {
         "node": config.node.id, "cluster": config.cluster.name,
-        "primary": advertised(config, client_socket.endpoints[0]), "version": VERSION, "pid": os.getpid(),
-        "data": str(store.folder.absolute()), "durability": config.storage.durability, "started_ms": now_ms,
+        "primary": advertised_endpoint(config, client_socket.endpoints[0]), "version": VERSION, "pid": os.getpid(),
+        "data": str(store.directory.absolute()), "durability": config.storage.durability, "started_ms": now_ms,
         "recovery_ms": 0,
     }  # fmt: skip
     surroundings = Surroundings(
@@ -86,7 +86,7 @@ def make_node(
     )
 
 
-def join(
+def connect_to_peers(
     settings: Settings,
     node: Node,
     store: Store,

@@ -9,7 +9,7 @@ from collections.abc import Collection, Mapping
 
 from ...peers.node_address import Address
 from ..config import Config
-from ..storage.data_folder import StartError, join_anew
+from ..storage.data_folder import StartError, rejoin_hint
 
 
 def check_members(config: Config, members: Collection[int]) -> None:
@@ -38,5 +38,5 @@ def check_address(config: Config, log_addresses: Mapping[int, Address]) -> None:
             f"the cluster knows node {node_id} at {', '.join(recorded[:3])}, and its [[cluster.peer]] says "
             f"{', '.join(configured[:3])}",
             "a node cannot change its client, listen and publish addresses: use the old ones; to move it, have it "
-            f"join again: {join_anew(node_id)}",
+            f"join again: {rejoin_hint(node_id)}",
         )

@@ -13,7 +13,7 @@ FILES_MAX = 1 << 20  # The limit to assume if the system has none.
 logger = logging.getLogger("penstock.daemon")
 
 
-def free_files() -> int:
+def count_free_files() -> int:
     """Return how many connections the process can have open at once."""
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return FILES_MAX if soft == resource.RLIM_INFINITY else soft - OWN_FILES

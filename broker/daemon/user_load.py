@@ -6,10 +6,10 @@ from collections import deque
 
 AVERAGED_S = 10.0  # Rates are averaged over this period, so a user may exceed the rate briefly after being idle.
 # A small amount that is added to a computed allowance, so that floating-point error does not round it down.
-ROUNDED = 1e-3
+ROUNDING_MARGIN = 1e-3
 
 
-class Pace:
+class EventRateLimiter:
     """A rate limiter for events per second, averaged over AVERAGED_S.
 
     It uses the generic cell rate algorithm, like a queue's `RateLimiter`: the allowance refills steadily. Times are in
@@ -23,7 +23,7 @@ class Pace:
 
     def allowance(self, rate: int, now_s: float) -> int:
         """Return how many events are allowed right now."""
-        return int(rate * min(AVERAGED_S, now_s + AVERAGED_S - self._full_s) + ROUNDED)
+        return int(rate * min(AVERAGED_S, now_s + AVERAGED_S - self._full_s) + ROUNDING_MARGIN)
 
     def count(self, rate: int, now_s: float, events: int) -> None:
         """Record that `events` events have happened. Any excess is forgiven, so the allowance never drops below 0."""
@@ -37,29 +37,29 @@ class UserLoad:
     message (`identified`), and how many of those have `closed`. So each counter is written by only one thread.
     """
 
-    __slots__ = ("_admitted_s", "_seen", "arrivals", "left", "met", "requests")
+    __slots__ = ("_admitted_s", "_last_identified", "arrivals", "closed", "identified", "requests")
 
     def __init__(self) -> None:
-        self.arrivals = Pace()  # The rate limiter for new connections, used by the `ConnectionGate` thread.
-        self.requests = Pace()  # The rate limiter for requests, used by the broker's loop.
-        self.met = 0
-        self.left = 0
+        self.arrivals = EventRateLimiter()  # The rate limiter for new connections, used by the `ConnectionGate` thread.
+        self.requests = EventRateLimiter()  # The rate limiter for requests, used by the broker's loop.
+        self.identified = 0
+        self.closed = 0
         self._admitted_s: deque[float] = deque()  # The admission times of connections that have not sent a message yet.
-        self._seen = 0  # The value of `identified` at the last call of `count_connections`.
+        self._last_identified = 0  # The value of `identified` at the last call of `count_connections`.
 
     def admit(self, now_s: float) -> None:
         self._admitted_s.append(now_s)
 
-    def connections(self, since_s: float) -> int:
+    def count_connections(self, since_s: float) -> int:
         """Return the number of the user's open connections.
 
         A connection that was admitted before `since_s` and has not sent anything counts as closed.
         """
-        identified = self.met
-        closed = self.left
-        for _ in range(min(identified - self._seen, len(self._admitted_s))):
+        identified = self.identified
+        closed = self.closed
+        for _ in range(min(identified - self._last_identified, len(self._admitted_s))):
             self._admitted_s.popleft()
-        self._seen = identified
+        self._last_identified = identified
         while self._admitted_s and self._admitted_s[0] < since_s:
             self._admitted_s.popleft()
         return identified - closed + len(self._admitted_s)

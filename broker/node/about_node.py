@@ -14,7 +14,7 @@ from .checkpoint_policy import CheckpointPolicy, CheckpointRequest
 from .client_connections import ClientConnections, nodes_for_clients
 from .turn_context import TurnContext
 
-OF_THIS_NODE = ("ping", "status", "cluster", "crash", "snapshot")
+NODE_OPERATIONS = ("ping", "status", "cluster", "crash", "snapshot")
 SLOW_DISK_MS = 2_000  # A disk is slow if the slow commits of the last minute took this long together.
 
 
@@ -35,7 +35,7 @@ class AboutNode:
         self._is_thinning = is_thinning
         self.context = context
         self.raft = context.raft
-        self.around = context.around
+        self.surroundings = context.surroundings
         self.connections = connections
         self.blocking = blocking
         self.checkpoint_policy = checkpoint_policy
@@ -47,7 +47,7 @@ class AboutNode:
         if op == "snapshot":  # The reply is sent once the checkpoint is on disk.
             used_bytes = context.disk.usage()["used_bytes"]
             floor = self.raft.log.floor
-            self.checkpoint_policy.ask(CheckpointRequest(route, sequence, context.now_ms, used_bytes, floor))
+            self.checkpoint_policy.add_request(CheckpointRequest(route, sequence, context.now_ms, used_bytes, floor))
             return
 
         if op == "ping":
@@ -56,7 +56,7 @@ class AboutNode:
             }  # fmt: skip
             # Include the nodes' addresses and public keys, because clients need a new node's key to connect to it.
             if context.state.access.realm:
-                body |= self.connections.nodes()
+                body |= self.connections.describe_nodes()
         elif op == "status":
             body = self._status()
         elif op == "crash":
@@ -64,7 +64,7 @@ class AboutNode:
             body = {}
         else:
             free_bytes = {**context.cluster_room.reported, self.raft.node: context.disk.room_bytes()}
-            surroundings = self.around
+            surroundings = self.surroundings
             body = membership.cluster_info(
                 self.raft, context.state, surroundings.connected, surroundings.refusals, free_bytes, context.clock_ms
             )
@@ -84,7 +84,7 @@ class AboutNode:
             body |= {
                 "entries": floor - request.floor,
                 "freed_bytes": freed_bytes,
-                "ms": context.now_ms - request.asked_ms,
+                "ms": context.now_ms - request.requested_ms,
             }
             context.reply(request.route, request.sequence, body)
         policy.finished = []
@@ -93,11 +93,11 @@ class AboutNode:
         """Build the error for a request that only the primary can answer."""
         primary = self.raft.primary
         state = self.context.state
-        surroundings = self.around
+        surroundings = self.surroundings
         if primary and primary != self.raft.node:
             client = self._client_of(primary)
             key = (
-                nodes_for_clients(self.raft, state, surroundings.about).get(client or "", "")
+                nodes_for_clients(self.raft, state, surroundings.node_info).get(client or "", "")
                 if state.access.realm
                 else ""
             )
@@ -126,7 +126,7 @@ class AboutNode:
     def _status(self) -> dict[str, Any]:
         context = self.context
         state = self.context.state
-        node_info = self.around.about
+        node_info = self.surroundings.node_info
         failed = context.applier.failed
         primary = node_info["primary"] if self.raft.is_primary else self._client_of(self.raft.primary)
         counters = {**vars(context.counters), "internal_errors": context.errors.count}

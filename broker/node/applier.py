@@ -53,7 +53,7 @@ class SavedRows(Protocol):
 class SavedCheckpoint(Protocol):
     """The storage interface from which the last checkpoint is read."""
 
-    def saved_state(self) -> SavedRows: ...
+    def read_saved_state(self) -> SavedRows: ...
 
 
 class FailedEntry(NamedTuple):
@@ -153,11 +153,13 @@ class Applier:
         state.job_figures, figures.after = figures, max(figures.after, end)
 
         try:
-            saved = self._disk.saved_state()
+            saved = self._disk.read_saved_state()
             checkpoint.restore(self.state_machine, saved.meta, saved.queues, saved.sessions)
             state.addresses = self._with_configured(state.addresses, state.applied)
-            skipped = self._given_up | {index for entry in self._entries(final_index) for index in _skipped_by(entry)}
-            for entry in self._entries(end):
+            skipped = self._given_up | {
+                index for entry in self._read_unapplied(final_index) for index in _get_skipped_indexes(entry)
+            }
+            for entry in self._read_unapplied(end):
                 (self.state_machine.skip if entry.index in skipped else self.state_machine.apply)(entry)
         except self._errors.fatal:
             raise
@@ -168,7 +170,7 @@ class Applier:
         state.timers = timers
         self.rebuilt = True
 
-    def _entries(self, end: int) -> Iterator[Entry]:
+    def _read_unapplied(self, end: int) -> Iterator[Entry]:
         """Yield the log entries that have not been applied yet, up to index `end`."""
         index = self.state_machine.state.applied + 1
         while index <= end:
@@ -179,5 +181,5 @@ class Applier:
                 index = entry.index + 1
 
 
-def _skipped_by(entry: Entry) -> tuple[int, ...]:
+def _get_skipped_indexes(entry: Entry) -> tuple[int, ...]:
     return entry.command.entries if type(entry.command) is cmd.SkipEntries else ()

@@ -18,8 +18,8 @@ from ...common.errors import PermissionDenied, Unauthenticated
 from ...peers import commands as cmd
 from ...protocol.access import ADMINS, HOLDER, PASSWORD, TOKEN
 from ...protocol.operations import MESSAGE, OPERATIONS
-from ...protocol.users.audit import CONNECT, FURTHER, HANDSHAKE, Act, fingerprint, kept
-from ..requests.permissions import OWN
+from ...protocol.users.audit import CONNECT, FURTHER, HANDSHAKE, Act, fingerprint, shorten_args
+from ..requests.permissions import OWNERSHIP_CHECKS
 from ..state.access import Caller
 from .client_connections import ClientConnections
 from .turn_context import TurnContext
@@ -33,13 +33,16 @@ OTHERS = "others"  # The address in an audit record that combines the refused re
 OPS_MAX = 10
 # Operations that grant rights or stop the broker. Their refusals are always counted separately, so that an attacker
 # cannot hide them among other requests.
-ALONE = frozenset(op for op, operation in OPERATIONS.items() if operation.rule == ADMINS) | {"key_add", "key_remove"}
+SEPARATELY_COUNTED = frozenset(op for op, operation in OPERATIONS.items() if operation.rule == ADMINS) | {
+    "key_add",
+    "key_remove",
+}
 # Operations on messages, rows and saved values, which are never recorded in the audit log.
 DATA = ("append", "call", "transact", "hold", "job_save", "job_keep", "reclaim", "value_put", "value_release")
 # Request arguments that contain user data. They are omitted from audit records.
 CONTENTS = {*MESSAGE, "messages", "ended", "records", "saved", "ids", "groups", "answers"}
 RECORDED = frozenset(
-    op for op, operation in OPERATIONS.items() if operation.counted and operation.rule != HOLDER and op not in DATA
+    op for op, operation in OPERATIONS.items() if operation.is_counted and operation.rule != HOLDER and op not in DATA
 )
 
 
@@ -52,26 +55,26 @@ class AuditRecorder:
         self._connections = connections
         # The totals of refused requests, keyed by sender and then by operation.
         self._sums: dict[tuple[Any, ...], dict[str, Act]] = {}
-        context.around.take_refused()  # Discard handshakes that were refused before this node became the primary.
+        context.surroundings.take_refused()  # Discard handshakes that were refused before this node became the primary.
 
     # -- successful requests -----------------------------------------------------------------------------------------
 
-    def act(self, route: bytes, caller: Caller, op: str, args: Mapping[str, Any]) -> Act | None:
+    def make_record(self, route: bytes, caller: Caller, op: str, args: Mapping[str, Any]) -> Act | None:
         """Return the audit record to write if this request succeeds. `op` must be in RECORDED.
 
         Returns None if the request concerns only the user's own jobs or groups.
         """
-        if op in OWN and OWN[op](self._context.state, caller.user, args):
+        if op in OWNERSHIP_CHECKS and OWNERSHIP_CHECKS[op](self._context.state, caller.user, args):
             return None
-        return self._act_of(route, caller, op)._replace(args=kept(self._recorded_args(op, args)))
+        return self._make_bare_record(route, caller, op)._replace(args=shorten_args(self._describe_args(op, args)))
 
-    def greet(self, route: bytes, caller: Caller) -> None:
+    def record_new_origin(self, route: bytes, caller: Caller) -> None:
         """Add an audit record for a new connection if its key has never been used from that host before."""
-        act = self._act_of(route, caller, CONNECT)
+        act = self._make_bare_record(route, caller, CONNECT)
         if self._context.state.audit.is_new_origin(act):
             self._context.propose(0, 0, cmd.AddRecord(), act=act)
 
-    def _act_of(self, route: bytes, caller: Caller, op: str) -> Act:
+    def _make_bare_record(self, route: bytes, caller: Caller, op: str) -> Act:
         """Build the audit record for an operation, without its arguments."""
         public = self._connections.keys.get(route, b"")
         key = self._connections.key_of(route)
@@ -81,13 +84,13 @@ class AuditRecorder:
             user,
             caller.kind,
             name,
-            self._context.around.host_of(route),
+            self._context.surroundings.host_of(route),
             op,
             {},
             fingerprint=_fingerprint_of(public, caller.kind),
         )
 
-    def _recorded_args(self, op: str, args: Mapping[str, Any]) -> dict[str, Any]:
+    def _describe_args(self, op: str, args: Mapping[str, Any]) -> dict[str, Any]:
         """Return the request arguments for an audit record, adding readable names for keys and session ids."""
         defaults = OPERATIONS[op].defaults if op in OPERATIONS else {}
         recorded = {
@@ -109,9 +112,9 @@ class AuditRecorder:
 
     # -- refused requests --------------------------------------------------------------------------------------------
 
-    def refuse(self, route: bytes, caller: Caller, op: str, args: Mapping[str, Any]) -> None:
+    def count_refusal(self, route: bytes, caller: Caller, op: str, args: Mapping[str, Any]) -> None:
         """Count a request that was refused with PermissionDenied."""
-        self._add(self._act_of(route, caller, op)._replace(outcome=PermissionDenied.__name__), args)
+        self._add(self._make_bare_record(route, caller, op)._replace(outcome=PermissionDenied.__name__), args)
 
     def _add(self, act: Act, args: Mapping[str, Any]) -> None:
         """Count a refused request under its sender and operation.
@@ -125,19 +128,19 @@ class AuditRecorder:
             sender = act.user, act.outcome, OTHERS
         sums = self._sums.setdefault(sender, {})
 
-        if act.op not in sums and act.op not in ALONE and len(sums) >= OPS_MAX:
+        if act.op not in sums and act.op not in SEPARATELY_COUNTED and len(sums) >= OPS_MAX:
             act = act._replace(op=FURTHER)
             args = {}
 
         total = sums.get(act.op)
         if total is None:
-            sums[act.op] = act._replace(args=kept(self._recorded_args(act.op, args)))
+            sums[act.op] = act._replace(args=shorten_args(self._describe_args(act.op, args)))
         else:
             sums[act.op] = total._replace(count=total.count + act.count)
 
     def write_sums(self) -> None:
         """Write audit records for the requests and handshakes that were refused since the last call."""
-        for address, count in Counter(self._context.around.take_refused()).items():
+        for address, count in Counter(self._context.surroundings.take_refused()).items():
             self._add(Act(None, None, "", address, HANDSHAKE, {}, Unauthenticated.__name__, count), {})
 
         sums = self._sums

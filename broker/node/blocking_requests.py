@@ -24,16 +24,16 @@ from ...peers import commands as cmd
 from ...protocol.access import ANYONE, EVERYTHING, SEE, Rule
 from ...protocol.incarnations import INCARNATION
 from ...protocol.queue_options import QUEUE
-from ..queues.kind_index import Wanted
+from ..queues.kind_index import JobFilter
 from ..requests import reads
 from ..requests.job_explain import Consumers
 from ..requests.permissions import may_read_texts
 from ..requests.proposals import Args, Bounds
-from ..requests.references import NOTHING, check_incarnation
+from ..requests.references import NO_FIELDS, check_incarnation
 from ..state.access import Caller
 from ..state.events import (
-    CLIENTS,
-    TEXTS,
+    CLIENT_FIELDS,
+    TEXT_FIELDS,
     TYPES,
     Event,
     EventBuffer,
@@ -57,7 +57,7 @@ from .wait_queues import Key, Waiter, WaitQueues
 # The key under which all requests that watch for events wait. It cannot clash with a queue, because no queue has an
 # empty name.
 WATCH = ("",)
-FOR_RESULTS = ("job_result", "outcomes", "call")  # The requests that wait for jobs to finish.
+RESULT_OPERATIONS = ("job_result", "outcomes", "call")  # The requests that wait for jobs to finish.
 SOURCE_WORK = 8  # The estimated cost of each additional queue that a pull names, in the units of `State.work`.
 WATCH_WORK = 2  # The estimated cost of checking one watch request for new events, in the units of `State.work`.
 # The estimated cost of matching one wildcard pattern against all event types, in the units of `State.work`.
@@ -95,13 +95,13 @@ class BlockingRequests:
         self.event_buffer = event_buffer
         self.waiting = WaitQueues()
         # The position of the last event that the waiting watch requests have been checked against.
-        self._watched = event_buffer.last
+        self._watch_position = event_buffer.last
         self._gathering = Gathering()
         # The sources of each session's latest pull. They show which jobs a pool takes while it is too busy to pull.
-        self._latest: dict[int, tuple[Source, ...]] = {}
+        self._latest_sources: dict[int, tuple[Source, ...]] = {}
         self.pools = PoolReports()
         refusals = Refusals()
-        self.bad_hosts = BadHosts(context, self.pools, self._latest, refusals)
+        self.bad_hosts = BadHosts(context, self.pools, self._latest_sources, refusals)
         self.other_versions = OtherVersions(context, refusals, self.bad_hosts)
         self._leasing = Leasing(context, paused, self.bad_hosts, self.other_versions)
 
@@ -110,9 +110,9 @@ class BlockingRequests:
     def pull(self, route: bytes, session: Session, sequence: int, args: dict[str, Any]) -> None:
         state = self.context.state
         leasing = self._leasing
-        sources = leasing.sources(args, session.user)
+        sources = leasing.parse_sources(args, session.user)
         state.work += SOURCE_WORK * (len(sources) - 1)
-        self._latest[session.id] = sources
+        self._latest_sources[session.id] = sources
         self.waiting.remove(session.id, sequence)  # A repeated request replaces the original.
 
         lease_id = session.leases.get(sequence)
@@ -126,17 +126,17 @@ class BlockingRequests:
         waiter = Waiter(
             sources, "pull", route, session.id, sequence, bounds_of(args, self.bounds), deadline_ms, session.user
         )
-        self._serve_others(sources)
+        self._serve_older_pulls(sources)
         if self._try_pull(waiter):
             return
-        self._wait_or_answer(_set_apart(waiter) if waiter.is_passed_over else waiter)
+        self._wait_or_answer(_with_private_sources(waiter) if waiter.is_passed_over else waiter)
         for source in sources:
             if not leasing.may_serve(waiter, source):
                 # This pull may not receive messages right now. Wake the group, so that the pulls behind it are not
                 # blocked.
                 state.wake_group(source.queue, source.group)
 
-    def _serve_others(self, sources: Sequence[Source]) -> None:
+    def _serve_older_pulls(self, sources: Sequence[Source]) -> None:
         """Serve older pulls on the same queues first, so that a new pull cannot take just-published messages.
 
         If authentication is enabled, this also applies to messages that a limit has only just allowed. Otherwise a user
@@ -166,11 +166,11 @@ class BlockingRequests:
                 return True
         return False
 
-    def note_job(self, name: str) -> None:
+    def record_submission(self, name: str) -> None:
         """Record that a single job was submitted to this queue; see `gathering.py`."""
         state = self.context.state
         if state.pools.open and self.waiting.first((name,)) is None and (queue := state.queue(name)).kind == QUEUE:
-            self._gathering.note_job(state, queue, self.context.now_ms)
+            self._gathering.record_submission(state, queue, self.context.now_ms)
 
     def _lets_jobs_gather(self, waiter: Waiter) -> bool:
         """Return whether this is a pool's pull, and jobs are gathering in each of its queues that has any."""
@@ -181,7 +181,7 @@ class BlockingRequests:
             return False
         return not any(map(self._leasing.has_more, other_sources))
 
-    def consumers(self, name: str, pools: Mapping[int, frozenset[str | None]]) -> Consumers:
+    def find_consumers(self, name: str, pools: Mapping[int, frozenset[str | None]]) -> Consumers:
         """Return the consumers of a queue that this node knows: those with waiting pulls or leases, and pools.
 
         `pools` has the tasks that each pool of the queue has announced, by session.
@@ -195,7 +195,7 @@ class BlockingRequests:
             if any(waiter.session not in drained for waiter in self.waiting.all(source))
         ]
 
-        filters = {source.wanted for source in waiting_sources}
+        filters = {source.job_filter for source in waiting_sources}
         busy = {lease.session for lease in state.leases_of(queue)}
         recent_ms = self.context.now_ms - PULL_GAP_MS
         granted_ms = 0
@@ -209,14 +209,14 @@ class BlockingRequests:
             if session in drained:
                 continue
             if latest_filters := {
-                source.wanted for source in self._latest.get(session, ()) if source.queue_id == queue.id
+                source.job_filter for source in self._latest_sources.get(session, ()) if source.queue_id == queue.id
             }:
                 filters |= latest_filters
             # The pool is starting, has been busy since this node became the primary, or has filled a call elsewhere.
             elif tasks and (
-                session not in self._latest or (session in state.sessions and state.sessions[session].leased)
+                session not in self._latest_sources or (session in state.sessions and state.sessions[session].leased)
             ):
-                filters.add(Wanted(tasks | {None}))
+                filters.add(JobFilter(tasks | {None}))
 
         state.work += (len(self._leasing.grants) + len(waiting_sources) + len(pools)) >> 3
         window = self.context.limits.in_flight_max
@@ -295,7 +295,7 @@ class BlockingRequests:
         answer, queue, _ = session.calls[sequence]
         read_args = {"queue": queue, "offset": answer.body["offset"], "inline_max": args.get("inline_max")}
         read_args[INCARNATION] = answer.body.get(INCARNATION, "")
-        read_args["asked"] = {INCARNATION: read_args[INCARNATION]} if read_args[INCARNATION] else NOTHING
+        read_args["asked"] = {INCARNATION: read_args[INCARNATION]} if read_args[INCARNATION] else NO_FIELDS
         deadline_ms = self.context.now_ms + args["wait_ms"]
         waiter = Waiter(((queue,),), "call", route, session.id, sequence, read_args, deadline_ms, session.user)
         if self._try_answer(waiter):
@@ -327,7 +327,7 @@ class BlockingRequests:
         args = {
             "types": types_of(args["patterns"]),
             "subject": _subject_of(args),
-            "after": self._position(args.get("after")),
+            "after": self._parse_position(args.get("after")),
             "limit": args["limit"],
             "newest": args["newest"],
             "wait_ms": args["wait_ms"],
@@ -339,7 +339,7 @@ class BlockingRequests:
         if not self._try_watch(waiter):
             self._wait_or_answer(waiter)
 
-    def _position(self, after: object) -> EventPosition:
+    def _parse_position(self, after: object) -> EventPosition:
         if after is None:
             return self.event_buffer.floor
         return self.event_buffer.last if after == "now" else position_of(after)
@@ -362,12 +362,12 @@ class BlockingRequests:
             # No event matched. `args["after"]` has moved past the searched events, so they will not be searched again.
             return False
 
-        events = [event.to_body(self._hidden(caller, event)) for event in matches]
+        events = [event.to_body(self._find_hidden_fields(caller, event)) for event in matches]
         body = {"events": events, "next": cursor(args["after"]), "dropped": not is_complete}
         self.context.reply(waiter.route, waiter.sequence, body)
         return True
 
-    def _hidden(self, caller: Caller | None, event: Event) -> frozenset[str]:
+    def _find_hidden_fields(self, caller: Caller | None, event: Event) -> frozenset[str]:
         """Return the event fields that the caller may not see.
 
         These are strings that other users have written about their jobs and, for non-admins, the identities of clients.
@@ -375,9 +375,9 @@ class BlockingRequests:
         if caller is None or caller.is_admin:
             return frozenset()
         if event.queue is None:
-            return CLIENTS
+            return CLIENT_FIELDS
         may_read = may_read_texts(self.context.state, caller, event.queue, event.first, event.count)
-        return frozenset() if may_read else TEXTS
+        return frozenset() if may_read else TEXT_FIELDS
 
     # -- waiting ------------------------------------------------------------------------------------------------------
 
@@ -392,8 +392,8 @@ class BlockingRequests:
             remaining_ms = max(0, caller.expires_ms - self.context.wall_ms)
             waiter.deadline_ms = min(waiter.deadline_ms, self.context.now_ms + remaining_ms)
         self.waiting.add(waiter)
-        if waiter.op in FOR_RESULTS:
-            self._gathering.note_reader(self.context.state, waiter.args["queue"], self.context.now_ms)
+        if waiter.op in RESULT_OPERATIONS:
+            self._gathering.on_reader_waiting(self.context.state, waiter.args["queue"], self.context.now_ms)
 
     def end_turn(self) -> None:
         """Answer the waiting requests that have become answerable in this loop iteration, or have timed out."""
@@ -401,8 +401,8 @@ class BlockingRequests:
         state = self.context.state
         waiting = self.waiting
         if self._unanswered:
-            self._answer_rest()
-        if waiting.held:
+            self._answer_leftovers()
+        if waiting.set_aside:
             self._resume_held()
 
         while state.groups_to_wake:
@@ -415,10 +415,10 @@ class BlockingRequests:
             for name in state.queues_with_ended_jobs:
                 self._answer_all((name,))
             state.queues_with_ended_jobs.clear()
-        if state.rows_to_tell:
-            changed_rows = state.rows_to_tell
-            state.rows_to_tell = {}
-            for wait_key in dict.fromkeys(key for row in changed_rows for key in reads.told_keys(*row)):
+        if state.rows_to_wake:
+            changed_rows = state.rows_to_wake
+            state.rows_to_wake = {}
+            for wait_key in dict.fromkeys(key for row in changed_rows for key in reads.wake_keys(*row)):
                 self._answer_all(wait_key)
 
         # Requests for queues that were just deleted have been refused above, so every timed-out request's queue still
@@ -427,8 +427,8 @@ class BlockingRequests:
             self._end(waiter)
         # Answer requests that watch for events last, because everything above may emit events.
         self.event_buffer.take(state.events)
-        if self.event_buffer.last > self._watched:
-            self._watched = self.event_buffer.last
+        if self.event_buffer.last > self._watch_position:
+            self._watch_position = self.event_buffer.last
             # There are nearly always new events, but usually nobody is watching.
             if self.waiting.first(WATCH) is not None:
                 self._answer_all(WATCH)
@@ -445,7 +445,7 @@ class BlockingRequests:
             return
 
         has_users = bool(self.context.state.access.realm)
-        leased_by_user = self._leasing.held_by_users(queue, group) if has_users else NOTHING_HELD
+        leased_by_user = self._leasing.count_leased_by_user(queue, group) if has_users else NOTHING_HELD
         first_waiters = [waiting.first(line) for line in lines]
         heads = [
             (leased_by_user.get(lines[index].user, 0), first.number, index)
@@ -464,7 +464,7 @@ class BlockingRequests:
             waiter = waiting.first(lines[index])
             if waiter is not None and not self._leasing.may_serve(waiter, line):
                 waiting.hold(line)
-            elif waiter is not None and not self._try_answer(waiter) and not self._step_aside(waiter):
+            elif waiter is not None and not self._try_answer(waiter) and not self._move_to_private_lines(waiter):
                 heappop(heads)
                 # Nothing is left for this pull, so skip all pulls that accept the same tasks and resource needs. There
                 # may be a thousand of them.
@@ -478,10 +478,10 @@ class BlockingRequests:
             else:
                 heapreplace(heads, (leased_by_user.get(line.user, 0), waiter.number, index))
 
-    def _step_aside(self, waiter: Waiter) -> bool:
+    def _move_to_private_lines(self, waiter: Waiter) -> bool:
         """Move a pull that was passed over to lines of its own, and return whether it was still in shared lines."""
         if is_moved := waiter.is_passed_over and not waiter.keys[0].session:
-            self.waiting.add(_set_apart(waiter))
+            self.waiting.add(_with_private_sources(waiter))
         return is_moved
 
     def _resume_held(self) -> None:
@@ -491,7 +491,7 @@ class BlockingRequests:
         """
         state = self.context.state
         may_serve = self._leasing.may_serve
-        for session_id, pulls in self.waiting.still_held():
+        for session_id, pulls in self.waiting.list_set_aside():
             if session_id not in state.sessions or any(may_serve(waiter, source) for waiter, source in pulls):
                 for source in self.waiting.resume(session_id):
                     state.wake_group(source.queue, source.group)
@@ -505,7 +505,7 @@ class BlockingRequests:
             else:
                 self._try_answer(waiter)
 
-    def _answer_rest(self) -> None:
+    def _answer_leftovers(self) -> None:
         """Retry the waiting requests that were left unanswered in the previous loop iteration."""
         keys = self._unanswered
         self._unanswered = {}
@@ -536,7 +536,7 @@ class BlockingRequests:
         for waiter in self.waiting.take_session(session_id, staying):
             self._end(waiter)
         if not staying:
-            self._latest.pop(session_id, None)
+            self._latest_sources.pop(session_id, None)
 
     def close(self) -> None:
         """Answer all waiting requests as if they had timed out. Called when the node stops."""
@@ -545,7 +545,7 @@ class BlockingRequests:
 
     def drain(self) -> list[tuple[bytes, int]]:
         """Remove all waiting requests, and return the connection and sequence number of each."""
-        self._latest.clear()
+        self._latest_sources.clear()
         self.bad_hosts.scores.clear()
         self.other_versions.clear()
         return [(waiter.route, waiter.sequence) for waiter in self.waiting.drain()]
@@ -569,7 +569,7 @@ class BlockingRequests:
         context.reply(waiter.route, waiter.sequence, body)
 
 
-def _set_apart(pull: Waiter) -> Waiter:
+def _with_private_sources(pull: Waiter) -> Waiter:
     """Return a copy of a pull whose sources no other session has."""
     sources = [source._replace(session=pull.session) for source in pull.keys]
     return Waiter(sources, pull.op, pull.route, pull.session, pull.sequence, pull.args, pull.deadline_ms, pull.user)

@@ -89,7 +89,7 @@ def take(state_machine: StateMachine, consensus: Consensus) -> Checkpoint:
     for lease in state.leases.values():
         leases.setdefault(lease.queue_id, []).append(lease)
 
-    state.sort_touched()
+    state.distribute_touched()
     for queue in filter(None, map(state.queues.with_id, sorted(state.unsaved_queues))):
         queue.save_submitters()
         rows.write("state", queue_key(queue.id), msgpack.packb(row_of(queue, leases.get(queue.id, []))))

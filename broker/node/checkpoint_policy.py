@@ -20,13 +20,13 @@ from ...peers.raft.log import RaftLog
 from .checkpoint import Checkpoint
 
 RETAIN_ENTRIES = 50_000  # The most log entries kept for lagging replicas. `Limits.retain_bytes` also limits their size.
-KEPT_ENTRIES = 1_000  # The number of log entries kept when a client asks for a checkpoint.
+RETAIN_ENTRIES_ON_REQUEST = 1_000  # The number of log entries kept when a client asks for a checkpoint.
 ROWS_MAX = 640  # A checkpoint is due when it would write or delete this many rows, which takes about 4 ms.
 # For estimating how long a checkpoint takes: deleting this many log entries takes as long as writing one row.
-ENTRIES_EACH = 4
+ENTRIES_PER_ROW = 4
 # For estimating how long a checkpoint takes: packing this many bytes of sessions, schedules and leases takes as long as
 # writing one row.
-STATE_BYTES_EACH = 100
+STATE_BYTES_PER_ROW = 100
 # The interval between checkpoints while storage is full. Each one frees the space of consumed messages.
 FULL_MS = 1_000
 IDLE_MS = 5_000  # A checkpoint is due after this long without a new log entry.
@@ -36,12 +36,13 @@ RETRY_MS = 60_000  # The delay before retrying a checkpoint that failed because 
 class CheckpointRequest(NamedTuple):
     """A client's request for a checkpoint.
 
-    `used_bytes` (the disk usage) and `floor` (the last deleted log index) are as they were when the request arrived.
+    `used_bytes` (the disk usage) and `choose_floor` (the last deleted log index) are as they were when the request
+    arrived.
     """
 
     route: bytes
     sequence: int
-    asked_ms: int
+    requested_ms: int
     used_bytes: int
     floor: int
 
@@ -68,7 +69,7 @@ class CheckpointPolicy:
         self._rows_max = ROWS_MAX
         self._applied = covered
         self._applied_ms = now_ms  # The time at which the latest entry was applied.
-        self._made_ms = now_ms - FULL_MS
+        self._last_checkpoint_ms = now_ms - FULL_MS
 
     def is_due(self, applied: int, rows: int, now_ms: int, entries_max: int, bytes_max: int, room_bytes: int) -> bool:
         """Return whether a checkpoint is due. This is called in every iteration of the main loop.
@@ -82,44 +83,44 @@ class CheckpointPolicy:
         entries = applied - self.covered
         if not entries:
             return self.is_overdue
-        if self.is_overdue or rows + entries // ENTRIES_EACH >= self._rows_max:
+        if self.is_overdue or rows + entries // ENTRIES_PER_ROW >= self._rows_max:
             return True
 
         logged_bytes = self.log.bytes_after(self.covered)
         if entries >= entries_max or logged_bytes >= bytes_max or now_ms - self._applied_ms >= IDLE_MS:
             return True
-        return room_bytes <= logged_bytes and now_ms - self._made_ms >= FULL_MS
+        return room_bytes <= logged_bytes and now_ms - self._last_checkpoint_ms >= FULL_MS
 
-    def ask(self, request: CheckpointRequest) -> None:
+    def add_request(self, request: CheckpointRequest) -> None:
         """Register a request to answer after the next checkpoint. A repeated request replaces the original."""
         self.requested = [
             other for other in self.requested if (other.route, other.sequence) != (request.route, request.sequence)
         ]
         self.requested.append(request)
 
-    def floor(self, applied: int, is_alone: bool, retain_bytes: int) -> int:
+    def choose_floor(self, applied: int, is_alone: bool, retain_bytes: int) -> int:
         """Return the index up to which the log may be deleted after a checkpoint at `applied`."""
         if is_alone:
             return applied
-        lowest = max(self.log.floor, applied - (KEPT_ENTRIES if self.requested else RETAIN_ENTRIES))
+        lowest = max(self.log.floor, applied - (RETAIN_ENTRIES_ON_REQUEST if self.requested else RETAIN_ENTRIES))
         indexes = range(lowest, applied)
         return lowest + bisect_left(indexes, True, key=lambda index: self.log.bytes_after(index) <= retain_bytes)
 
-    def made(self, checkpoint: Checkpoint, is_alone: bool, floor_max: int, now_ms: int) -> None:
+    def record_checkpoint(self, checkpoint: Checkpoint, is_alone: bool, floor_max: int, now_ms: int) -> None:
         """Record that a checkpoint was made.
 
         Clients that asked for a checkpoint keep waiting if the log could not be trimmed far enough yet.
         """
         applied = checkpoint.applied
-        self._rows_max = max(ROWS_MAX, _repeated_bytes(checkpoint) // STATE_BYTES_EACH)
+        self._rows_max = max(ROWS_MAX, _estimate_repacked_bytes(checkpoint) // STATE_BYTES_PER_ROW)
         self.covered = applied
-        self._made_ms = now_ms
+        self._last_checkpoint_ms = now_ms
         self.is_overdue = False
-        if self.log.floor >= min(applied if is_alone else applied - KEPT_ENTRIES, floor_max):
+        if self.log.floor >= min(applied if is_alone else applied - RETAIN_ENTRIES_ON_REQUEST, floor_max):
             self.finished += self.requested
             self.requested = []
 
-    def failed(self, now_ms: int) -> list[CheckpointRequest]:
+    def record_failure(self, now_ms: int) -> list[CheckpointRequest]:
         """Record that a checkpoint failed, and return the requests that were waiting for it."""
         self.retry_ms = now_ms + RETRY_MS
         requests = self.requested
@@ -127,7 +128,7 @@ class CheckpointPolicy:
         return requests
 
 
-def _repeated_bytes(checkpoint: Checkpoint) -> int:
+def _estimate_repacked_bytes(checkpoint: Checkpoint) -> int:
     """Estimate the bytes that every checkpoint repacks, however little has changed.
 
     These are all schedules, the active sessions, and the leases of a busy queue. If they are large, more frequent

@@ -32,11 +32,11 @@ def has_work(state: State) -> bool:
     )
 
 
-def due(context: TurnContext) -> Iterator[cmd.Command]:
+def due_commands(context: TurnContext) -> Iterator[cmd.Command]:
     """Yield a bounded number of commands. The caller must apply each command before taking the next one."""
     state = context.state
     children = context.state.children
-    if children.look():
+    if children.continue_indexing():
         yield from _forget_released(state)
 
     work_max = state.work + WORK_MAX
@@ -57,11 +57,11 @@ def _forget_released(state: State) -> Iterator[cmd.Command]:
         jobs = released[queue_id := next(iter(released))]
         (first, end), queue = jobs.pop_first(), state.queues.with_id(queue_id)
         if queue and not queue.deleted:
-            for start, stop in [*islice(queue.outcomes.held.within(first, end), 1)]:
+            for start, stop in [*islice(queue.outcomes.retained.within(first, end), 1)]:
                 assert queue is not None
                 jobs.include(stop := min(stop, start + CANCEL_MAX), end)
-                if (needed := state.children.needed(queue, start, stop)).total < stop - start:
-                    yield cmd.ForgetJobs(queue.name, start, stop - start, needed.counted())
+                if (needed := state.children.find_needed(queue, start, stop)).total < stop - start:
+                    yield cmd.ForgetJobs(queue.name, start, stop - start, needed.to_count_pairs())
         if not jobs:
             del released[queue_id]
 
@@ -73,19 +73,19 @@ def _end_orphans(context: TurnContext, queue: Queue, batch: Extent) -> Iterator[
         parent_queue = state.queues.get(name)
         is_unmarked = parent_queue is not None and parent_queue.incarnation == incarnation
         if parent_queue is not None and is_unmarked:
-            if incarnation or parent_queue.created_ms <= _submitted_ms(context, batch):
+            if incarnation or parent_queue.created_ms <= _read_submission_ms(context, batch):
                 continue
         elif parent_queue is not None and parent_queue.paused and not parent_queue.next:
             continue  # An import creates all queues first, and each gets its incarnation together with its jobs.
 
         # A dead letter stays for people to look at. Its job is ended if it is retried.
-        jobs = () if queue.name.endswith(DEAD_SUFFIX) else _taking_results(context.payload, queue, batch, name)
+        jobs = () if queue.name.endswith(DEAD_SUFFIX) else _find_jobs_using_results(context.payload, queue, batch, name)
         is_needed = jobs or is_unmarked or (batch.first,) in queue.waiting_batches.values
-        if is_needed and queue.groups[""].unfinished_between(batch.first, batch.end):
+        if is_needed and queue.groups[""].count_unfinished_between(batch.first, batch.end):
             yield cmd.EndOrphans(queue.name, batch.first, jobs, name)
 
 
-def _submitted_ms(context: TurnContext, batch: Extent) -> int:
+def _read_submission_ms(context: TurnContext, batch: Extent) -> int:
     """Return when a batch was submitted or imported. All queues of its parents existed then. Raises CorruptEntry."""
     index = batch.entry_index
     entry = context.raft.log.recent(index) or decode(index, context.disk.raw_entry(index) or b"")
@@ -93,7 +93,7 @@ def _submitted_ms(context: TurnContext, batch: Extent) -> int:
     return entry.stamp_ms
 
 
-def _taking_results(payloads: PayloadReader, queue: Queue, batch: Extent, parent: str) -> cmd.Ranges:
+def _find_jobs_using_results(payloads: PayloadReader, queue: Queue, batch: Extent, parent: str) -> cmd.Ranges:
     """Return the waiting jobs of a batch whose arguments are results from the queue `parent`."""
     jobs = RangeSet()
     for first, end in waiting_ranges(payloads.state, queue, batch.first, batch.end):
@@ -102,4 +102,4 @@ def _taking_results(payloads: PayloadReader, queue: Queue, batch: Extent, parent
         for offset, body, header in zip(range(first, end), bodies, headers or (), strict=False):
             if header and FROM_PARENTS in header and ParentValue.is_in(body, parent):
                 jobs.add(offset, offset + 1)
-    return jobs.counted()
+    return jobs.to_count_pairs()

@@ -77,7 +77,7 @@ class ClientConnections:
         self.context = context
         self.housekeeping = housekeeping
         self.random = random
-        self.about = node_info
+        self.node_info = node_info
         self.keys = keys
         self.node_keys = node_keys
         self._connections: dict[bytes, Connection] = {}
@@ -91,7 +91,7 @@ class ClientConnections:
         if not access.realm:
             return None
 
-        caller = self._holder(access, route)
+        caller = self._find_caller(access, route)
         if caller is None:
             raise Unauthenticated("this connection was not made with a known key", "log in: penstock login ADDRESS")
         if caller.expires_ms is not None and caller.expires_ms <= self.context.wall_ms:
@@ -102,7 +102,7 @@ class ClientConnections:
                 raise Unauthenticated(f"the key of {caller.name} has expired", hint)
         return caller
 
-    def _holder(self, access: AccessTable, route: bytes) -> Caller | None:
+    def _find_caller(self, access: AccessTable, route: bytes) -> Caller | None:
         public = self.keys.get(route)
         if public is None:
             return None
@@ -113,13 +113,13 @@ class ClientConnections:
         public = self.keys.get(route, b"")
         return None if public in self.node_keys else self.context.state.access.keys.get(public)
 
-    def is_of_node(self, public: bytes) -> bool:
+    def is_node_key(self, public: bytes) -> bool:
         """Return whether this is a node's key. Removed nodes count too, because their pools still try to connect."""
         if public in self.node_keys:
             return True
         return any(address.key and raw(address.key) == public for address in self.context.state.addresses.values())
 
-    def payer(self, route: bytes) -> int | bytes:
+    def payer_of(self, route: bytes) -> int | bytes:
         """Return whom a connection's requests are charged to when the node shares its time fairly.
 
         This is the user's id, or the connection itself if it has no user.
@@ -127,7 +127,7 @@ class ClientConnections:
         key = self.key_of(route)
         return route if key is None else key.user
 
-    def concerned(self, old_access: AccessTable, access: AccessTable) -> tuple[list[bytes], list[bytes]]:
+    def find_affected(self, old_access: AccessTable, access: AccessTable) -> tuple[list[bytes], list[bytes]]:
         """Compare two access tables. Return the connections whose key was revoked, and those whose rights changed."""
         revoked: list[bytes] = []
         changed: list[bytes] = []
@@ -138,8 +138,8 @@ class ClientConnections:
             return revoked, changed  # Keys were only added, typically by a login, so no connection is affected.
 
         for route in self.keys:
-            caller = self._holder(access, route)
-            old_caller = self._holder(old_access, route)
+            caller = self._find_caller(access, route)
+            old_caller = self._find_caller(old_access, route)
             if caller is None:
                 revoked.append(route)
             elif old_caller is None or old_caller.grants != caller.grants:
@@ -164,7 +164,7 @@ class ClientConnections:
         """
         return [route for route, connection in self._connections.items() if connection.session == session_id]
 
-    def listed(
+    def list_clients(
         self, args: dict[str, Any], address_of: Callable[[bytes], str | None], waiting_of: Callable[[int], int]
     ) -> dict[str, Any]:
         """Return one page of the connected clients, one item per session.
@@ -176,17 +176,18 @@ class ClientConnections:
         latest_routes = {connection.session: route for route, connection in self._connections.items()}
         ids = sorted(id for id in latest_routes.keys() & self.context.state.sessions.keys() if id > args["after"])
         items = [
-            self._about(latest_routes[id]) | {"address": address_of(latest_routes[id]), "waiting": waiting_of(id)}
+            self._describe_client(latest_routes[id])
+            | {"address": address_of(latest_routes[id]), "waiting": waiting_of(id)}
             for id in ids[: args["limit"]]
         ]
         return {"items": items, "more": len(ids) > len(items)}
 
-    def _about(self, route: bytes) -> dict[str, Any]:
+    def _describe_client(self, route: bytes) -> dict[str, Any]:
         connection = self._connections[route]
         access = self.context.state.access
         session = self.context.state.sessions[connection.session]
         key = self.key_of(route)
-        caller = self._holder(access, route) if access.realm else None
+        caller = self._find_caller(access, route) if access.realm else None
         return {
             "session": session.id, "client": session.client,
             "user": None if caller is None else caller.user_name,
@@ -203,7 +204,7 @@ class ClientConnections:
             raise NotFound(f"there is no client {session_id}", "look at the list of clients for its id")
         return cmd.EndSession(session_id, False)
 
-    def ended_sessions(self) -> list[int]:
+    def find_ended_sessions(self) -> list[int]:
         """Return the ids of sessions that have ended, for example with their user, but are still tracked here."""
         return [id for id in self.housekeeping.last_request_ms if id not in self.context.state.sessions]
 
@@ -244,31 +245,31 @@ class ClientConnections:
                 context.propose(session.id, sequence, cmd.UseSequence(), b"", request_crc)
 
         self._connections[route] = Connection(session.id, context.now_ms)
-        self.housekeeping.away.pop(session.id, None)
+        self.housekeeping.disconnected.pop(session.id, None)
         self.greet(route, args)
         self.housekeeping.last_request_ms[session.id] = context.now_ms
-        context.reply(route, sequence, self.welcome(session))
+        context.reply(route, sequence, self.make_hello_reply(session))
         return session
 
     def greet(self, route: bytes, args: Mapping[str, Any]) -> None:
         """Record that a connection's hello was accepted."""
         self.context.greeted.append(route)
         if args["progress"]:
-            self.context.around.listeners.add(route)
+            self.context.surroundings.listeners.add(route)
 
-    def welcome(self, session: Session | None) -> dict[str, Any]:
+    def make_hello_reply(self, session: Session | None) -> dict[str, Any]:
         """Build the reply to a hello. `session` is None for a read-only connection."""
         limits = self.context.limits
         return {
             "session": None if session is None else session.token, "last": 0 if session is None else session.last,
-            "node": self.about["node"], "cluster": self.about["cluster"], "primary": self.about["primary"],
-            "revision": self.revision, **self.nodes(), **self._describe_term(session),
+            "node": self.node_info["node"], "cluster": self.node_info["cluster"], "primary": self.node_info["primary"],
+            "revision": self.revision, **self.describe_nodes(), **self._describe_term(session),
             "limits": {
                 "max_message": limits.max_message, "max_batch": limits.max_batch, "window": WINDOW,
                 "session_timeout_ms": limits.session_timeout_ms, "parked": limits.parked,
                 "max_value": limits.max_value, "max_body": limits.max_body,
             },
-            **({"files": files} if (files := self.context.around.files) else {}),
+            **({"files": files} if (files := self.context.surroundings.files) else {}),
         }  # fmt: skip
 
     def _describe_term(self, session: Session | None) -> dict[str, Any]:
@@ -285,7 +286,7 @@ class ClientConnections:
         """The client protocol revision that all nodes support, since the client may be served by another node next."""
         return PROTOCOLS[self.context.state.protocol].revision
 
-    def nodes(self) -> dict[str, Any]:
+    def describe_nodes(self) -> dict[str, Any]:
         """Return the reply fields that list the client endpoints of all cluster members.
 
         If authentication is enabled, the fields include the members' public keys and the log index of the last
@@ -293,7 +294,7 @@ class ClientConnections:
         """
         raft = self.context.raft
         state = self.context.state
-        nodes = nodes_for_clients(raft, state, self.about)
+        nodes = nodes_for_clients(raft, state, self.node_info)
         if not state.access.realm:
             return {"nodes": [*nodes]}
         return {"nodes": [*nodes], "keys": [*nodes.values()], "members_index": raft.member_history[-1][0]}
@@ -322,20 +323,20 @@ class ClientConnections:
     def end_session(self, session_id: int) -> None:
         """Stop tracking a session that has ended. Its connection may open a new session."""
         self.housekeeping.last_request_ms.pop(session_id, None)
-        self.housekeeping.away.pop(session_id, None)
+        self.housekeeping.disconnected.pop(session_id, None)
 
     def forget(self, routes: Sequence[bytes], now_ms: int) -> None:
         """Forget closed connections.
 
         Their sessions remain, but a client that does not reconnect soon loses its leases.
         """
-        self.context.around.listeners.difference_update(routes)
+        self.context.surroundings.listeners.difference_update(routes)
         ended = {self._connections.pop(route).session for route in routes if route in self._connections}
         without_bye = ended & self.context.state.sessions.keys()
         if without_bye:
             connected = {connection.session for connection in self._connections.values()}
             until_ms = now_ms + self.context.limits.reconnect_timeout_ms
-            self.housekeeping.away.update(dict.fromkeys(sorted(without_bye - connected), until_ms))
+            self.housekeeping.disconnected.update(dict.fromkeys(sorted(without_bye - connected), until_ms))
 
 
 def nodes_for_clients(raft: Raft, state: State, node_info: dict[str, Any]) -> dict[str, str]:

@@ -23,7 +23,7 @@ from ...peers.raft.state import RaftState
 
 # How long a node with a full disk may block publishing before the other nodes continue without it. A full primary
 # blocks clients for twice this time, and the documented limit is one minute.
-PATIENCE_MS = 30_000
+FULL_TIMEOUT_MS = 30_000
 
 
 class NodeRoom(NamedTuple):
@@ -54,19 +54,21 @@ class ClusterRoom:
         self.successor = 0  # The node that should take over because this primary's disk is full, or 0 for none.
         self._shortages: dict[int, _Shortage] = {}
 
-    def least(self, size: int, local_bytes: int, now_ms: int) -> NodeRoom:
+    def find_fullest(self, size: int, local_bytes: int, now_ms: int) -> NodeRoom:
         """Return the voting node with the least free disk space, ignoring nodes that have been full for too long.
 
         `size` is the number of bytes about to be published, and `local_bytes` is the free space of this node.
         """
         this_node = self._raft.node
         voters = self._raft.members.voters
-        free_by_node = {node: self._room(node) for node in voters if node in self.reported and node != this_node} | {
-            this_node: local_bytes
-        }
-        self._note_shortages(free_by_node, size, now_ms)
+        free_by_node = {
+            node: self._estimate_free_bytes(node) for node in voters if node in self.reported and node != this_node
+        } | {this_node: local_bytes}
+        self._update_shortages(free_by_node, size, now_ms)
 
-        timed_out = {node for node, shortage in self._shortages.items() if now_ms - shortage.since_ms >= PATIENCE_MS}
+        timed_out = {
+            node for node, shortage in self._shortages.items() if now_ms - shortage.since_ms >= FULL_TIMEOUT_MS
+        }
         with_room = {node: free_bytes for node, free_bytes in free_by_node.items() if node not in timed_out}
         self.successor, self.passed_over = 0, set()
         if timed_out and len(with_room) >= quorum.size(voters):
@@ -77,13 +79,13 @@ class ClusterRoom:
                 self.passed_over = timed_out
         return min(NodeRoom(free_bytes, node) for node, free_bytes in free_by_node.items())
 
-    def _room(self, node: int) -> int:
+    def _estimate_free_bytes(self, node: int) -> int:
         """Return a node's reported free disk space, minus the size of the log entries that it has yet to copy."""
         peer = self._raft.peers.get(node)
         lag_bytes = self._raft.log.bytes_after(peer.match) if peer is not None and peer.match else 0
         return max(0, self.reported[node] - lag_bytes)
 
-    def _note_shortages(self, free_by_node: Mapping[int, int], size: int, now_ms: int) -> None:
+    def _update_shortages(self, free_by_node: Mapping[int, int], size: int, now_ms: int) -> None:
         for node, shortage in list(self._shortages.items()):
             if node not in free_by_node or free_by_node[node] >= size >= shortage.size:
                 del self._shortages[node]

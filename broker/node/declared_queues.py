@@ -37,7 +37,7 @@ class DeclaredQueues:
             if queue is None and declared.name not in state.tables:
                 _create(context, declared)
             elif queue is not None and queue.kind == declared.kind:
-                _compare(queue, declared)
+                _warn_if_different(queue, declared)
             else:
                 logger.warning(
                     "the configuration declares the %s %s, but that is a %s: choose another name",
@@ -61,7 +61,7 @@ def _create(context: TurnContext, declared: cmd.Create) -> None:
         logger.info("created the %s %s, which the configuration declares", declared.kind, declared.name)
 
 
-def _compare(queue: Queue, declared: cmd.Create) -> None:
+def _warn_if_different(queue: Queue, declared: cmd.Create) -> None:
     stored = queue.options._asdict()
     differences = {name: value for name, value in declared.options.items() if not is_same(name, stored[name], value)}
     if not differences:

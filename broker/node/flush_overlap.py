@@ -55,7 +55,7 @@ class FlushOverlap:
             self._lone_writes += 1
         return self._lone_writes < LONE_WRITES_MAX
 
-    def note_flushing(self) -> None:
+    def mark_flushing(self) -> None:
         """Record that a turn has ended while the disk was flushing."""
         self.is_flushing = True
 

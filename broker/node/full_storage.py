@@ -20,14 +20,14 @@ from ...peers import commands as cmd
 from ..state.state import State
 from .turn_context import ACK_ROOM_BYTES, TurnContext
 
-OF_OUTCOMES: Final = frozenset({"complete", "nack", "reject", "transact"})
-GROWING: Final = OF_OUTCOMES | {
+OUTCOME_OPERATIONS: Final = frozenset({"complete", "nack", "reject", "transact"})
+GROWING_OPERATIONS: Final = OUTCOME_OPERATIONS | {
     "job_keep", "job_log", "job_progress", "job_start", "job_retry", "job_retry_dead", "group_retry", "move",
     "schedule_run",
 }  # fmt: skip
 SMALL_BYTES: Final = 8 << 10  # A command is small if it stores at most this much for each job.
 RECORD_BYTES: Final = 256  # An estimate of the rows that a job's outcome or failure adds.
-FREEING: Final = 8  # A result frees space if its job is this many times as large.
+FREEING_RATIO: Final = 8  # A result frees space if its job is this many times as large.
 # Other nodes do not report their reserve. This much may be stored while one of them has no room.
 OVERDRAFT_BYTES: Final = 4 << 20
 
@@ -39,15 +39,15 @@ def check_growth(context: TurnContext, op: str, command: cmd.Command, size: int)
     try:
         context.reserve_bytes(size)
     except StorageFull as error:
-        count, freed_bytes = _settled(context.state, command)
+        count, freed_bytes = _measure_settled_jobs(context.state, command)
         needed_bytes = size + RECORD_BYTES * count
-        is_freeing = FREEING * needed_bytes <= freed_bytes and context.disk.can_write(
+        is_freeing = FREEING_RATIO * needed_bytes <= freed_bytes and context.disk.can_write(
             needed_bytes + _unwritten_bytes(context)
         )
         if is_freeing or (size <= SMALL_BYTES * count and _take_spare(context, needed_bytes)):
             return
 
-        if op not in OF_OUTCOMES:
+        if op not in OUTCOME_OPERATIONS:
             raise
         context.result_refused_ms = context.now_ms
         message = f"{error.message.partition(':')[0]}: no results are stored until there is room again"
@@ -78,7 +78,7 @@ def _take_spare(context: TurnContext, size: int) -> bool:
     return True
 
 
-def _settled(state: State, command: cmd.Command) -> tuple[int, int]:
+def _measure_settled_jobs(state: State, command: cmd.Command) -> tuple[int, int]:
     """Return how many jobs a command settles (at least 1), and the bytes of the jobs that it completes."""
     if isinstance(command, cmd.Transact):
         parts = [completion[:2] for completion in command.completes]

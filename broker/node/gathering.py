@@ -27,7 +27,7 @@ class Gathering:
         self._streaks: dict[str, tuple[int, int]] = {}  # By queue: the time of the last job, and the streak's length.
         self.until_ms: dict[str, int] = {}  # The time until which the jobs of a queue gather.
 
-    def note_job(self, state: State, queue: Queue, now_ms: int) -> None:
+    def record_submission(self, state: State, queue: Queue, now_ms: int) -> None:
         """Record that a single job was submitted, and let the queue's jobs gather if it is part of a loop."""
         name = queue.name
         last_ms, streak = self._streaks.get(name, (now_ms, 0))
@@ -43,7 +43,7 @@ class Gathering:
                 self.until_ms[name] = now_ms + GATHER_MS
                 state.timers.append(Timer(now_ms + GATHER_MS, RATE_TIMER, name, ""))
 
-    def note_reader(self, state: State, name: str, now_ms: int) -> None:
+    def on_reader_waiting(self, state: State, name: str, now_ms: int) -> None:
         """Record that a client is waiting for a result from this queue, and release the jobs that have gathered."""
         self._streaks.pop(name, None)
         if self.until_ms.pop(name, 0) > now_ms:

@@ -19,11 +19,11 @@ from ...peers import commands as cmd
 from ...peers.commands import Command
 from ...protocol.job_status import JobStatus
 from ...protocol.queue_options import TOPIC
-from ..commands.topics import past_retention
+from ..commands.topics import find_past_retention
 from ..queues.message_ranges import Outcome
 from ..queues.queue import Queue
 from ..queues.ranges import RangeSet
-from ..requests.job_details import is_letter_there
+from ..requests.job_details import has_dead_letter
 from ..requests.schedule_runner import ScheduleRunner
 from ..state.parents import Parents
 from ..state.schedules import NEVER_MS
@@ -89,9 +89,9 @@ class Housekeeping:
         )  # Under a new primary, every session starts with its full timeout.
         # Maps each disconnected session to the time when its leases end. Only connections that broke on this primary
         # count, because clients of the previous primary may still be reconnecting.
-        self.away: dict[int, int] = {}
+        self.disconnected: dict[int, int] = {}
 
-        self._timers = self._all_timers(max(0, now_ms - state.stamp_ms))
+        self._timers = self._build_timers(max(0, now_ms - state.stamp_ms))
         self._timers_max = max(TIMERS_MAX, 2 * len(self._timers))
         self._sessions_ms = now_ms + SESSIONS_MS  # The time of the next check of the sessions.
 
@@ -99,14 +99,17 @@ class Housekeeping:
         self._scan = RetentionScan(state, now_ms + SCAN_MS, self.rates)
         self._sizes = SizeScan(state, now_ms)
         self._values = ValueScan(state)
-        self._took_over = now_ms, state.stamp_ms  # When this object was created, and the log's last time before that.
+        self._takeover_times = (
+            now_ms,
+            state.stamp_ms,
+        )  # When this object was created, and the log's last time before that.
         self._earlier_pools = [*state.pools.open]
         self._last_due_ms = now_ms
         self._grace_ms = now_ms  # No lease or session expires before this time.
         # The housekeeping commands that failed because of a bug, each with the time when it may be proposed again.
         self._failed: dict[Command, int] = {}
 
-    def _all_timers(self, downtime_ms: int) -> list[Timer]:
+    def _build_timers(self, downtime_ms: int) -> list[Timer]:
         """Build the heap of all timers from the state, delaying the end of each lease by `downtime_ms`.
 
         Clients cannot extend their leases while there is no primary, so leases keep the time that they had left.
@@ -138,8 +141,8 @@ class Housekeeping:
         for other_ms in (self._sessions_ms, self._scan.due_ms, self._sizes.due_ms):
             if other_ms < due_ms:
                 due_ms = other_ms
-        if self.away:
-            due_ms = min(due_ms, *self.away.values())
+        if self.disconnected:
+            due_ms = min(due_ms, *self.disconnected.values())
         if due_ms < self._grace_ms:
             due_ms = self._grace_ms
         if self.state.schedules.by_name:
@@ -162,10 +165,10 @@ class Housekeeping:
         lease_timers = [timer for timer in self._timers if timer.lease != GROUP_TIMER]
         # Keep existing lease timers: a lease from before this primary may have been given extra time.
         lease_ids = {timer.lease for timer in lease_timers}
-        self._timers = lease_timers + [timer for timer in self._all_timers(0) if timer.lease not in lease_ids]
+        self._timers = lease_timers + [timer for timer in self._build_timers(0) if timer.lease not in lease_ids]
         heapify(self._timers)
 
-    def failed(self, command: Command, now_ms: int, reason: str) -> None:
+    def record_failure(self, command: Command, now_ms: int, reason: str) -> None:
         """Record that a command failed because of a bug.
 
         It is not proposed for a while, so that other commands can proceed.
@@ -191,7 +194,7 @@ class Housekeeping:
             self.renew_timers()
         self._failed = still_blocked
 
-    def due(self, now_ms: int, session_timeout_ms: int, spare_bytes: Callable[[], int]) -> Iterator[Command]:
+    def due_commands(self, now_ms: int, session_timeout_ms: int, spare_bytes: Callable[[], int]) -> Iterator[Command]:
         """Yield the commands that are due. The caller must apply each command before taking the next one."""
         if self.rates.since_ms is None:
             self.rates.begin(now_ms)
@@ -204,7 +207,7 @@ class Housekeeping:
         if self.state.timers:
             self._take_timers()
         if now_ms >= self._grace_ms and self._timers and self._timers[0].due_ms <= now_ms:
-            yield from self._due_timers(now_ms)
+            yield from self._fire_timers(now_ms)
 
         if self.state.unswept:
             for queue_id in list(islice(self.state.unswept, SWEEPS_MAX)):
@@ -214,19 +217,19 @@ class Housekeeping:
         if self.state.parent_ends:
             yield cmd.ResolveDependencies()
         if self.state.unmeasured:
-            yield from self._sizes.of_limited(bool(spare_bytes()))
+            yield from self._sizes.measure_limited_queues(bool(spare_bytes()))
         if self.state.values.unheld:
-            yield from self._values.due(now_ms)
+            yield from self._values.due_commands(now_ms)
 
         if self.state.schedules.by_name and now_ms >= self._schedules_ms:
             if self.schedule_runner.next_due_ms() <= now_ms and not spare_bytes():
                 self._schedules_ms = now_ms + RESUME_MS  # The schedules treat this time like an outage of the broker.
             else:
-                yield from self.schedule_runner.due(now_ms)
+                yield from self.schedule_runner.iter_due_commands(now_ms)
 
         if now_ms < self._grace_ms:
             return
-        if self.away:
+        if self.disconnected:
             yield from self._end_leases(now_ms)
         if now_ms >= self._sessions_ms:
             silent = (
@@ -238,18 +241,20 @@ class Housekeeping:
             self._sessions_ms = now_ms if is_behind else now_ms + SESSIONS_MS
 
         if now_ms >= self._sizes.due_ms:
-            yield from self._sizes.of_others(now_ms, bool(spare_bytes()))
+            yield from self._sizes.measure_other_queues(now_ms, bool(spare_bytes()))
         if now_ms >= self._scan.due_ms:
-            yield from self._scan.due(now_ms)
+            yield from self._scan.due_commands(now_ms)
 
-    def earlier_pools(self) -> list[Command]:
+    def lose_earlier_pools(self) -> list[Command]:
         """Return the commands that give up the pools from before this primary, for a broker that they cannot rejoin."""
         return [self._lose_pool(id) for id in self._earlier_pools if id in self.state.pools.open]
 
     def _lose_pool(self, session_id: int) -> Command:
         request_ms = self.last_request_ms[session_id]
         # A pool that has not reached this primary at all disappeared some time before.
-        return cmd.LosePool(session_id, self._took_over[1] if request_ms == self._took_over[0] else request_ms)
+        return cmd.LosePool(
+            session_id, self._takeover_times[1] if request_ms == self._takeover_times[0] else request_ms
+        )
 
     def _end_silent(self, since_ms: int) -> Generator[Command, None, bool]:
         """Yield commands that end sessions which have been silent since `since_ms`.
@@ -270,7 +275,7 @@ class Housekeeping:
         due_tables = list(
             islice((table for table in self.state.tables.values() if table.due_ms <= now_ms), SCANNED_TABLES_MAX)
         )
-        overdue_keys = ((table.id, table.overdue(now_ms)) for table in due_tables)
+        overdue_keys = ((table.id, table.find_overdue(now_ms)) for table in due_tables)
         expired = list(islice((cmd.ExpireRows(id, keys) for id, keys in overdue_keys if keys), TABLES_MAX))
         yield from expired
         is_behind = len(due_tables) == SCANNED_TABLES_MAX or len(expired) == TABLES_MAX
@@ -278,12 +283,12 @@ class Housekeeping:
 
     def _end_leases(self, now_ms: int) -> Iterator[Command]:
         """Yield commands that end the leases of clients that did not reconnect in time."""
-        overdue = (id for id, until_ms in self.away.items() if until_ms <= now_ms)
+        overdue = (id for id, until_ms in self.disconnected.items() if until_ms <= now_ms)
         changes_max = self.state.changes + CHANGES_MAX
         for session_id in list(islice(overdue, SILENT_MAX)):
             if self.state.changes > changes_max:
                 return
-            del self.away[session_id]
+            del self.disconnected[session_id]
             session = self.state.sessions[session_id]
             if session_id in self.state.pools.open:
                 yield self._lose_pool(session_id)
@@ -292,8 +297,8 @@ class Housekeeping:
 
     def await_clients(self, until_ms: int) -> None:
         """Give disconnected clients until `until_ms` to return, because their hello may still be unread."""
-        for session_id, deadline_ms in self.away.items():
-            self.away[session_id] = max(until_ms, deadline_ms)
+        for session_id, deadline_ms in self.disconnected.items():
+            self.disconnected[session_id] = max(until_ms, deadline_ms)
 
     def _forgive_pause(self, now_ms: int, pause_ms: int) -> None:
         """Extend session timeouts after this process was stalled and could not read client requests."""
@@ -311,9 +316,9 @@ class Housekeeping:
             for timer in filter(self._is_valid, self._timers)
         ]
         heapify(self._timers)
-        self.away = {session_id: until_ms + slept_ms for session_id, until_ms in self.away.items()}
+        self.disconnected = {session_id: until_ms + slept_ms for session_id, until_ms in self.disconnected.items()}
 
-    def _due_timers(self, now_ms: int) -> Iterator[Command]:
+    def _fire_timers(self, now_ms: int) -> Iterator[Command]:
         expired = 0
         changes_max = self.state.changes + CHANGES_MAX
         while self._timers and self._timers[0].due_ms <= now_ms and expired < EXPIRED_MAX:
@@ -323,7 +328,7 @@ class Housekeeping:
             if not self._is_valid(timer):
                 continue
             if timer.lease <= 0:
-                yield from self._due_group(timer, now_ms)
+                yield from self._fire_group_timer(timer, now_ms)
                 continue
 
             ends_ms = self.state.lease_end_ms(timer.lease)
@@ -332,7 +337,7 @@ class Housekeeping:
                 yield cmd.ExpireLease(timer.lease, ends_ms)
                 self._take_timers()
 
-    def _due_group(self, timer: Timer, now_ms: int) -> Iterator[Command]:
+    def _fire_group_timer(self, timer: Timer, now_ms: int) -> Iterator[Command]:
         queue = self.state.queues.get(timer.queue)
         group = None if queue is None else queue.groups.get(timer.group)
         if queue is None or group is None:
@@ -357,7 +362,7 @@ class Housekeeping:
         if len(self._timers) > self._timers_max:
             # Most timers in the heap are obsolete by now: their leases were acked or extended, or their groups have an
             # earlier timer.
-            self._timers = self._needed(self._timers)
+            self._timers = self._prune_timers(self._timers)
             heapify(self._timers)
             self._timers_max = max(TIMERS_MAX, 2 * len(self._timers))
 
@@ -365,7 +370,7 @@ class Housekeeping:
             if self._is_valid(timer):
                 heappush(self._timers, timer)
 
-    def _needed(self, timers: list[Timer]) -> list[Timer]:
+    def _prune_timers(self, timers: list[Timer]) -> list[Timer]:
         """Return the valid timers, keeping only the earliest timer of a lease that was extended many times."""
         earliest: dict[int | Timer, Timer] = {}
         for timer in filter(self._is_valid, timers):
@@ -387,13 +392,13 @@ class Housekeeping:
 
 
 @dataclass
-class Passed:
+class RetainedOutcomes:
     """The outcomes of one queue that the retention scan has kept beyond their TTL. None is after the entry `index`."""
 
     review_ms: int
     index: int = 0
     needed: RangeSet = field(default_factory=RangeSet)  # The jobs to check again at the time `review_ms`.
-    again: RangeSet = field(default_factory=RangeSet)  # The jobs to check again now.
+    to_review: RangeSet = field(default_factory=RangeSet)  # The jobs to check again now.
 
 
 class RetentionScan:
@@ -413,73 +418,73 @@ class RetentionScan:
         self._rates = rates
         self._start_ms = due_ms
         # The ids of the queues that this scan has yet to visit. They are taken from the end of the list.
-        self._left: list[int] = []
-        self._parents = Parents(state, due_ms, is_letter_there)
-        self._passed: dict[int, Passed] = {}  # The keys are queue ids.
+        self._remaining_ids: list[int] = []
+        self._parents = Parents(state, due_ms, has_dead_letter)
+        self._retained: dict[int, RetainedOutcomes] = {}  # The keys are queue ids.
 
-    def due(self, now_ms: int) -> Iterator[Command]:
+    def due_commands(self, now_ms: int) -> Iterator[Command]:
         """Check the next few queues, and yield the commands that delete their expired data."""
-        if not self._left:
-            if not (self.state.children.look() and self._parents.look(now_ms)):
+        if not self._remaining_ids:
+            if not (self.state.children.continue_indexing() and self._parents.continue_search(now_ms)):
                 self.due_ms = now_ms + PARENTS_STEP_MS
                 return
             self._start_ms = now_ms
             self._rates.forget_deleted()
-            self._left = self.state.queues.ids()[::-1]
-            self._passed = {id: retained for id, retained in self._passed.items() if id in self.state.queues.loaded}
+            self._remaining_ids = self.state.queues.ids()[::-1]
+            self._retained = {id: retained for id, retained in self._retained.items() if id in self.state.queues.loaded}
 
         behind: list[int] = []
         scanned = 0
-        while self._left and scanned < SCANNED_MAX and len(behind) < BEHIND_MAX:
+        while self._remaining_ids and scanned < SCANNED_MAX and len(behind) < BEHIND_MAX:
             scanned += 1
-            queue_id = self._left.pop()
+            queue_id = self._remaining_ids.pop()
             idle = self.state.queues.idle.get(queue_id)
-            if idle is not None and now_ms < idle.rests_until_ms(self.state.rows):
+            if idle is not None and now_ms < idle.next_expiry_ms(self.state.rows):
                 continue
             if (queue := self.state.queues.with_id(queue_id)) is not None and not queue.deleted:
-                self._rates.look(queue, now_ms)
-                is_behind = yield from self._retention_of(queue, now_ms)
+                self._rates.sample(queue, now_ms)
+                is_behind = yield from self._delete_expired(queue, now_ms)
                 behind += [queue.id] if is_behind else []
 
         # Queues with more to delete are visited again last, so that a queue that never catches up cannot block the
         # other queues.
-        self._left = behind + self._left
+        self._remaining_ids = behind + self._remaining_ids
         if behind:
             self.due_ms = now_ms
-        elif self._left:
+        elif self._remaining_ids:
             self.due_ms = now_ms + SCAN_STEP_MS
         else:
             self.due_ms = max(now_ms + SCAN_STEP_MS, self._start_ms + SCAN_MS)
 
-    def _retention_of(self, queue: Queue, now_ms: int) -> Generator[Command, None, bool]:
+    def _delete_expired(self, queue: Queue, now_ms: int) -> Generator[Command, None, bool]:
         """Yield a bounded number of commands that delete a queue's data that is past its retention.
 
         Returns whether there is more to delete.
         """
         if queue.kind == TOPIC:
-            excess = past_retention(queue, now_ms)
+            excess = find_past_retention(queue, now_ms)
             if excess.before > queue.trimmed:
                 yield cmd.TrimTopic(queue.name, excess.before)
-            return excess.more
+            return excess.has_more
 
         # Forget the arrays first, so that their outcomes can usually be forgotten in bulk.
-        is_behind = bool(queue.arrays.count or queue.arrays.purged) and (yield from self._arrays_of(queue))
-        if queue.id in self._passed:
-            is_behind = (yield from self._review(queue, self._passed[queue.id])) or is_behind
-        is_behind = (yield from self._outcomes_of(queue)) or is_behind
+        is_behind = bool(queue.arrays.count or queue.arrays.purged) and (yield from self._forget_arrays(queue))
+        if queue.id in self._retained:
+            is_behind = (yield from self._review(queue, self._retained[queue.id])) or is_behind
+        is_behind = (yield from self._forget_outcomes(queue)) or is_behind
         ids = queue.message_ids.overdue(now_ms, IDS_MAX)
         if ids:
             yield cmd.ForgetIds(queue.id, tuple(ids))
         return is_behind or len(ids) == IDS_MAX
 
-    def _arrays_of(self, queue: Queue) -> Generator[Command, None, bool]:
+    def _forget_arrays(self, queue: Queue) -> Generator[Command, None, bool]:
         """Yield a command that forgets some expired arrays, and return whether there may be more."""
         arrays = queue.arrays
         until_ms = self._parents.since_ms
         # Arrays of acked messages have no outcomes to keep. But a paused queue may be about to import the outcomes.
         if queue.paused or any(queue.outcomes.counts.totals.values()):
             until_ms -= queue.options.result_ttl_ms
-        expired = {id: arrays[id].jobs for id in arrays.ended_by(until_ms, ARRAYS_MAX)[0]}
+        expired = {id: arrays[id].jobs for id in arrays.find_ended_by(until_ms, ARRAYS_MAX)[0]}
         if not expired and not arrays.purged:
             return False
 
@@ -489,14 +494,14 @@ class RetentionScan:
             if (remainder := arrays.get(id)) is not None:
                 jobs = jobs[: len(jobs) - len(remainder.jobs) + 1]
                 is_behind = True
-            if queue.id in self._passed:
+            if queue.id in self._retained:
                 for first, end in jobs:
-                    self._passed[queue.id].again.include(first, end)
+                    self._retained[queue.id].to_review.include(first, end)
         return is_behind
 
-    def _outcomes_of(self, queue: Queue) -> Generator[Command, None, bool]:
+    def _forget_outcomes(self, queue: Queue) -> Generator[Command, None, bool]:
         """Yield commands that forget the outcomes that have newly expired, and return whether there may be more."""
-        retained = self._passed.get(queue.id) or Passed(self._start_ms + REVIEW_MS)
+        retained = self._retained.get(queue.id) or RetainedOutcomes(self._start_ms + REVIEW_MS)
         expired: list[Outcome] = []
         last_index = retained.index
         steps = 0
@@ -512,7 +517,7 @@ class RetentionScan:
 
         if not steps:
             return False
-        unneeded = self._unneeded(queue, expired, retained)
+        unneeded = self._select_unneeded(queue, expired, retained)
         if not retained.index and unneeded.total == sum([outcome.count for outcome in expired]):
             yield cmd.ForgetOutcomes(queue.name, last_index)
             return steps == STEPS_MAX
@@ -520,29 +525,29 @@ class RetentionScan:
         if (yield from self._forget(queue, unneeded)):
             return True
         retained.index = last_index
-        self._passed[queue.id] = retained
+        self._retained[queue.id] = retained
         return steps == STEPS_MAX
 
-    def _review(self, queue: Queue, retained: Passed) -> Generator[Command, None, bool]:
+    def _review(self, queue: Queue, retained: RetainedOutcomes) -> Generator[Command, None, bool]:
         """Yield commands that forget outcomes which were kept beyond their TTL. Return whether there may be more."""
         if next(queue.outcomes.steps_after(0), (NEVER_MS,))[0] > retained.index:
-            del self._passed[queue.id]
+            del self._retained[queue.id]
             return False
-        if not retained.again and self._start_ms >= retained.review_ms:
-            retained.again, retained.needed, retained.review_ms = (
+        if not retained.to_review and self._start_ms >= retained.review_ms:
+            retained.to_review, retained.needed, retained.review_ms = (
                 retained.needed,
                 RangeSet(),
                 self._start_ms + REVIEW_MS,
             )
-        if not (ranges := [*islice(retained.again, STEPS_MAX)]):
+        if not (ranges := [*islice(retained.to_review, STEPS_MAX)]):
             return False
 
         outcomes = [*islice((outcome for jobs in ranges for outcome in queue.outcomes.between(*jobs)), STEPS_MAX)]
-        unneeded = self._unneeded(
+        unneeded = self._select_unneeded(
             queue, [outcome for outcome in outcomes if outcome.entry_index <= retained.index], retained
         )
         if not (yield from self._forget(queue, unneeded)):
-            retained.again.cut_below(
+            retained.to_review.cut_below(
                 outcomes[-1].first + outcomes[-1].count if len(outcomes) == STEPS_MAX else ranges[-1][1]
             )
         return True
@@ -553,7 +558,7 @@ class RetentionScan:
             yield cmd.ForgetJobs(queue.name, first, end - first)
         return len(jobs) > RANGES_MAX
 
-    def _unneeded(self, queue: Queue, outcomes: list[Outcome], retained: Passed) -> RangeSet:
+    def _select_unneeded(self, queue: Queue, outcomes: list[Outcome], retained: RetainedOutcomes) -> RangeSet:
         """Return the jobs whose outcomes can be forgotten, and note in `retained` which jobs need another review."""
         unneeded = RangeSet()
         for outcome in outcomes:
@@ -562,18 +567,18 @@ class RetentionScan:
             for first, end, arrays in queue.arrays.along(outcome.first, outcome.first + outcome.count):
                 if not arrays:
                     if is_expired:
-                        for free_range in self._not_needed(queue, outcome.part(first, end)):
+                        for free_range in self._find_unneeded_ranges(queue, outcome.part(first, end)):
                             unneeded.add(*free_range)
                     for needed_range in unneeded.gaps(first, end):
                         retained.needed.include(*needed_range)
         return unneeded
 
-    def _not_needed(self, queue: Queue, outcome: Outcome) -> Iterator[tuple[int, int]]:
+    def _find_unneeded_ranges(self, queue: Queue, outcome: Outcome) -> Iterator[tuple[int, int]]:
         """Yield the ranges of jobs in `outcome` that neither a dependent job nor a dead letter still needs."""
         first = outcome.first
         end = outcome.first + outcome.count
         parents = self._parents.ranges.get(queue.name)
-        free_ranges = self.state.children.needed(queue, first, end).gaps(first, end)
+        free_ranges = self.state.children.find_needed(queue, first, end).gaps(first, end)
         if parents is not None:
             free_ranges = (part for jobs in free_ranges for part in parents.gaps(*jobs))
 
@@ -585,5 +590,5 @@ class RetentionScan:
         yield from (
             (offset, offset + 1)
             for offset in offsets
-            if not is_letter_there(self.state, queue, offset, offset + dead_shift)
+            if not has_dead_letter(self.state, queue, offset, offset + dead_shift)
         )

@@ -26,7 +26,7 @@ class Unexpected(NamedTuple):
     """An unexpected exception, with its error id and a description of what the node was doing."""
 
     id: str
-    doing: str
+    activity: str
     fault: Exception
 
 

@@ -44,7 +44,7 @@ def check_waiting(waiting: WaitQueues, waiter: Waiter, limits: Limits, caller: C
     `caller` is None if there are no users.
     """
     session_count = waiting.count(waiter.session)
-    user_count = waiting.of_users[waiter.user]
+    user_count = waiting.count_by_user[waiter.user]
     user_limit = max(1, limits.parked_total * limits.user_share // 100)
     if session_count >= limits.parked:
         count_text = f"this session has {session_count}"

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from ..state.state import State
 
-AWAY_MAX_MS = 24 * 3_600_000
+DOWNTIME_MAX_MS = 24 * 3_600_000
 
 
 class LogTime:
@@ -26,7 +26,7 @@ class LogTime:
         self.ahead_ms = 0
         self.is_known = False
 
-    def received(self, stamp_ms: int, now_ms: int) -> None:
+    def on_stamp_received(self, stamp_ms: int, now_ms: int) -> None:
         """Update the offset between this node's clock and log time from a timestamp that the primary sent.
 
         The largest offset is kept, because it comes from the message with the lowest latency.
@@ -42,7 +42,7 @@ class LogTime:
         """
         downtime_ms = wall_ms - state.clock.at(state.stamp_ms)
         if state.stamp_ms:
-            downtime_ms = max(0, min(downtime_ms, AWAY_MAX_MS))
+            downtime_ms = max(0, min(downtime_ms, DOWNTIME_MAX_MS))
         self.ahead_ms = state.stamp_ms + downtime_ms - now_ms
 
     def begin(self, state: State, now_ms: int, wall_ms: int) -> None:

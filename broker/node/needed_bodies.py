@@ -21,7 +21,7 @@ from ..queues.ranges import RangeSet
 from ..rows.row_store import CheckpointReader, RowStore, number
 
 Holder = tuple[str, bytes]  # The table and the key of an extent or of a step of outcomes.
-COMPARED: Final = 64  # The number of finished ranges that are compared at once.
+COMPARE_BATCH: Final = 64  # The number of finished ranges that are compared at once.
 QUEUES_MAX: Final = 256  # The most queues whose rows are cached.
 
 
@@ -33,7 +33,7 @@ class Released(NamedTuple):
     forgotten: dict[int, tuple[tuple[int, int], ...]]  # Ranges of offsets, by the log index of their step.
 
 
-def _released(raw: bytes | None) -> Released:
+def _parse_released(raw: bytes | None) -> Released:
     if raw is None or (row := unpack_row(raw)).deleted:  # The rows of a deleted queue are about to be swept.
         return Released(0, RangeSet(), {})
     if row.kind != QUEUE:  # A group can go back to any retained message.
@@ -54,12 +54,14 @@ class NeededBodies:
         self._queues: dict[bytes, Released] = {}
         self._step: tuple[bytes, dict[int, list[Outcome]]] = b"", {}
 
-    def _of_queue(self, key: bytes) -> Released:
+    def _get_released(self, key: bytes) -> Released:
         """Return what the queue has released whose id is at the start of `key`."""
         if (queue_prefix := key[:4]) not in self._queues:
             if len(self._queues) >= QUEUES_MAX:
                 self._queues.clear()
-            self._queues[queue_prefix] = _released(self._disk.row("state", key_of(int.from_bytes(queue_prefix, "big"))))
+            self._queues[queue_prefix] = _parse_released(
+                self._disk.row("state", key_of(int.from_bytes(queue_prefix, "big")))
+            )
         return self._queues[queue_prefix]
 
     def outcomes(self, key: bytes) -> dict[int, list[Outcome]]:
@@ -74,22 +76,22 @@ class NeededBodies:
             self._step = key, by_entry
         return self._step[1]
 
-    def held_by(self, holder: Holder, index: int) -> tuple[int, list[tuple[int, int]]]:
+    def find_needed(self, holder: Holder, index: int) -> tuple[int, list[tuple[int, int]]]:
         """Return the number of references that a row has to a log entry, and the ranges of bodies that it needs."""
         table, key = holder
         if table == STEPS.table:
-            return self._held_by_step(key, index)
+            return self._find_needed_by_step(key, index)
 
         if (raw := self._disk.row(table, key)) is None or (extent := EXTENTS.unpack(raw)).entry_index != index:
             return 0, []
-        (floor, ended, _) = self._of_queue(key)
+        (floor, ended, _) = self._get_released(key)
         shift = extent.start - extent.first
         return 1, [(first + shift, end + shift) for first, end in ended.gaps(max(floor, extent.first), extent.end)]
 
-    def _held_by_step(self, key: bytes, index: int) -> tuple[int, list[tuple[int, int]]]:
+    def _find_needed_by_step(self, key: bytes, index: int) -> tuple[int, list[tuple[int, int]]]:
         outcomes = self.outcomes(key).get(index, [])
         step_index = int.from_bytes(key[4:], "big")
-        forgotten = RangeSet(self._of_queue(key).forgotten.get(step_index, ()))
+        forgotten = RangeSet(self._get_released(key).forgotten.get(step_index, ()))
         references = int(step_index == index and bool(outcomes))
 
         needed = []
@@ -100,25 +102,25 @@ class NeededBodies:
                 references += 1
                 needed += [(outcome.message[1] + first, outcome.message[1] + end) for first, end in retained]
             if step_index == index and outcome.start >= 0 and retained:
-                results = retained if outcome.each else [(0, 1)]
+                results = retained if outcome.is_per_job else [(0, 1)]
                 needed += [(outcome.start + first, outcome.start + end) for first, end in results]
         return references, needed
 
-    def releasing(self, queue_key: bytes, row_before: bytes | None) -> Iterator[tuple[bytes, Extent | None] | None]:
+    def scan_releases(self, queue_key: bytes, row_before: bytes | None) -> Iterator[tuple[bytes, Extent | None] | None]:
         """Yield the key of each row that has released bodies since a queue's row was `row_before`.
 
         The key comes with its extent, or with None for a step. None alone marks a point where the caller can pause.
         """
         queue_prefix = queue_key[-4:]
-        old_released = _released(row_before)
-        new_released = self._of_queue(queue_prefix)
+        old_released = _parse_released(row_before)
+        new_released = self._get_released(queue_prefix)
 
         for index, ranges in new_released.forgotten.items():
             if old_released.forgotten.get(index) != ranges:
                 yield queue_prefix + number(index), None
 
         yielded_end = 0  # The extents below this offset have been yielded.
-        for first, end in _newly_ended(old_released, new_released):
+        for first, end in _find_newly_ended(old_released, new_released):
             yield None
             if (first := max(first, yielded_end)) >= end:
                 continue
@@ -132,7 +134,7 @@ class NeededBodies:
                     break
 
 
-def _newly_ended(old_released: Released, new_released: Released) -> Iterator[tuple[int, int]]:
+def _find_newly_ended(old_released: Released, new_released: Released) -> Iterator[tuple[int, int]]:
     """Yield the ranges of messages that have finished in between. Below the floor, only the last extent can be left."""
     if new_released.floor > old_released.floor:
         yield new_released.floor - 1, new_released.floor
@@ -140,9 +142,9 @@ def _newly_ended(old_released: Released, new_released: Released) -> Iterator[tup
     old_starts, old_ends, starts, ends = (
         array("q", raw) for raw in (*old_released.ended.pack(), *new_released.ended.pack())
     )
-    for index in range(0, len(starts), COMPARED):
-        new_slice = slice(index, index + COMPARED)
-        old_slice = slice(old_index := bisect_left(old_starts, starts[index]), old_index + COMPARED)
+    for index in range(0, len(starts), COMPARE_BATCH):
+        new_slice = slice(index, index + COMPARE_BATCH)
+        old_slice = slice(old_index := bisect_left(old_starts, starts[index]), old_index + COMPARE_BATCH)
         if starts[new_slice] != old_starts[old_slice] or ends[new_slice] != old_ends[old_slice]:
             old_ranges = {*zip(old_starts[old_slice], old_ends[old_slice], strict=True)}
             for ended_range in zip(starts[new_slice], ends[new_slice], strict=True):

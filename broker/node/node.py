@@ -112,7 +112,7 @@ class Node:
         calendar: Calendar | None = None,
         counters: Counters | None = None,
     ) -> None:
-        self.around = surroundings
+        self.surroundings = surroundings
         self.raft = raft
         self.random = random
         self.calendar = calendar or Calendar()
@@ -130,16 +130,16 @@ class Node:
         # The command that creates the initial admin user. The primary proposes it if the broker has no users yet.
         self.first_user: cmd.Secure | None = None
         self.declared = DeclaredQueues()
-        self.heard_primary_ms = now_ms  # The time of the latest message from the primary.
+        self.primary_contact_ms = now_ms  # The time of the latest message from the primary.
         self._readers: set[bytes] = set()  # The read-only connections; see `RequestHandler`.
         self._postponed: list[Message] = []  # The requests that this loop iteration has left for a later one.
         # The log index up to which clients may already have seen the state. After a `reset`, reads wait until that
         # entry is applied again.
-        self._shown_index = 0
+        self._exposed_index = 0
         self._awaits_commit = False  # Whether a checkpoint is due but is waiting for all entries to be committed.
         # Pairs of (index of a log entry that this node cannot apply, node that was asked to become the primary and try
         # it).
-        self._tried: set[tuple[int, int]] = set()
+        self._transfer_attempts: set[tuple[int, int]] = set()
 
         self.errors = InternalErrors(disk.fatal)
         self.job_figures = JobFigures()
@@ -150,7 +150,7 @@ class Node:
         self, state_machine: StateMachine, disk: Disk, limits: Limits, now_ms: int, access: AccessTable
     ) -> None:
         """Create the components that depend on the state machine. `access` is passed to `RequestHandler`."""
-        surroundings = self.around
+        surroundings = self.surroundings
         state_machine.state.job_figures = self.job_figures
         self.job_figures.after = self.raft.log.last
         log_ms = now_ms + self._log_time.ahead_ms
@@ -161,10 +161,19 @@ class Node:
         self.housekeeping = Housekeeping(state_machine.state, schedule_runner, log_ms)
 
         connections = ClientConnections(
-            self.context, self.housekeeping, self.random, surroundings.about, surroundings.keys, surroundings.node_keys
+            self.context,
+            self.housekeeping,
+            self.random,
+            surroundings.node_info,
+            surroundings.keys,
+            surroundings.node_keys,
         )
         self.blocking = BlockingRequests(
-            self.context, _bounds(limits, state_machine), self.event_buffer, surroundings.paused, connections.caller
+            self.context,
+            _make_bounds(limits, state_machine),
+            self.event_buffer,
+            surroundings.paused,
+            connections.caller,
         )
         self.about_node = AboutNode(
             self.context, connections, self.blocking, self.checkpoint_policy, lambda: self.thinning.is_busy
@@ -182,7 +191,7 @@ class Node:
         if not self.raft.log.last:
             logged = {}  # The log is still empty, so an address that was wrong at the first start can be corrected.
         members = self.raft.members_at(applied).everyone  # The configuration may list a node that has not joined yet.
-        configured = {node: address for node, address in self.around.addresses.items() if node in members}
+        configured = {node: address for node, address in self.surroundings.addresses.items() if node in members}
         return {
             node: address if address.key or node not in configured else address._replace(key=configured[node].key)
             for node, address in (configured | logged).items()
@@ -192,7 +201,7 @@ class Node:
         """Continue with a state machine that was loaded from disk, and so contains only committed entries."""
         log = self.raft.log
         log.applied = state_machine.state.applied
-        self._shown_index = log.commit
+        self._exposed_index = log.commit
         self.checkpoint_policy.restart(log.applied, now_ms)
         self.event_buffer.reset(state_machine.state.last_event)
         self._make_parts(state_machine, self.context.disk, self.context.limits, now_ms, self.requests.access)
@@ -216,9 +225,9 @@ class Node:
         self.context.limits = limits
         self.raft.log.cache_bytes = limits.cache_bytes
         self.housekeeping.schedule_runner.rate = limits.schedule_rate
-        self.blocking.bounds = _bounds(limits, self.context.state_machine)
+        self.blocking.bounds = _make_bounds(limits, self.context.state_machine)
 
-    def note_rooms(self, local_bytes: int, reported: Mapping[int, int]) -> None:
+    def record_free_space(self, local_bytes: int, reported: Mapping[int, int]) -> None:
         """Record the space left for new messages on this node (`local_bytes`) and on connected nodes (`reported`)."""
         self.context.cluster_room.reported = reported
         if not self._primary_term:  # A primary tracks its own free space as it publishes.
@@ -272,7 +281,7 @@ class Node:
 
         self.counters.turns += 1
         self.counters.heard += len(received)
-        if self.housekeeping.away and (self._postponed or self.pauses_requests):
+        if self.housekeeping.disconnected and (self._postponed or self.pauses_requests):
             until_ms = now_ms + self._log_time.ahead_ms + self.context.limits.reconnect_timeout_ms
             self.housekeeping.await_clients(until_ms)
         self._postponed = []
@@ -280,11 +289,11 @@ class Node:
         for message in peer_messages:
             self.raft.step(message, now_ms)
             if message.sender == self.raft.primary:
-                self.heard_primary_ms = now_ms
+                self.primary_contact_ms = now_ms
                 if type(message) is AppendEntries:
-                    self._log_time.received(message.stamp_ms, now_ms)
+                    self._log_time.on_stamp_received(message.stamp_ms, now_ms)
         for node in broken:
-            self.raft.disconnected(node, now_ms)
+            self.raft.on_disconnected(node, now_ms)
 
         # After this process was stalled, heartbeats may still be unread. Do not time out the primary until they are
         # read.
@@ -294,7 +303,7 @@ class Node:
             self._log_time.estimate(self.context.state, now_ms, now_ms + self.wall_ahead_ms)
         is_primary = self.raft.is_primary
         if is_primary:
-            self.heard_primary_ms = now_ms
+            self.primary_contact_ms = now_ms
 
         self._begin_turn(now_ms)
         if self.checkpoint_policy.finished:
@@ -304,13 +313,13 @@ class Node:
         if is_primary:
             self._turn_as_primary(now_ms, received, lost)
         else:
-            self._turn_as_replica(received, may_answer=self.context.state.applied >= self._shown_index)
+            self._turn_as_replica(received, may_answer=self.context.state.applied >= self._exposed_index)
         return self._end_turn(now_ms)
 
     def _begin_turn(self, now_ms: int) -> None:
         log_ms = now_ms + self._log_time.ahead_ms
         wall_ms = now_ms + self.wall_ahead_ms
-        self.context.begin(now_ms, log_ms, wall_ms, now_ms - self.heard_primary_ms, self.outbox.held_bytes)
+        self.context.begin(now_ms, log_ms, wall_ms, now_ms - self.primary_contact_ms, self.outbox.held_bytes)
 
     def _turn_as_primary(self, now_ms: int, received: Sequence[Message], lost: Sequence[bytes]) -> None:
         if not self._primary_term and (self.raft.transferee or not self._become_primary(now_ms)):
@@ -345,7 +354,7 @@ class Node:
         if lost:
             self.blocking.release_undelivered(lost, context.last_deliveries)
         if received:
-            self._postponed = handle_fairly(received, self.requests.handle, context, self.requests.connections.payer)
+            self._postponed = handle_fairly(received, self.requests.handle, context, self.requests.connections.payer_of)
         if context.full and context.cluster_room.successor:
             self.requests.transfer_target = context.cluster_room.successor
 
@@ -383,7 +392,7 @@ class Node:
             self.requests.follow_access(is_primary=True)
         self.first_user = None
 
-    def accepted_keys(self) -> dict[bytes, int | None]:
+    def collect_accepted_keys(self) -> dict[bytes, int | None]:
         """Map each enabled user's public keys to the wall-clock time until which they may connect.
 
         None means forever. An expired key may still connect for `lease_max`, so that its client can finish the messages
@@ -409,29 +418,33 @@ class Node:
             # to replay.
             self.checkpoint_policy.is_overdue = True
 
-        if self.raft.peers and (promotion := self._promotion(now_ms)) is not None:
+        if self.raft.peers and (promotion := self._plan_promotion(now_ms)) is not None:
             context.propose(0, 0, promotion)
 
-        commands = self.housekeeping.due(context.now_ms, context.limits.session_timeout_ms, context.disk.spare_bytes)
+        commands = self.housekeeping.due_commands(
+            context.now_ms, context.limits.session_timeout_ms, context.disk.spare_bytes
+        )
         if child_care.has_work(context.state):
-            commands = chain(child_care.due(context), commands)
+            commands = chain(child_care.due_commands(context), commands)
         # The pools of a private broker end with it, and this run may be too short for their timeout.
-        for command in chain(self.housekeeping.earlier_pools(), commands) if self.around.files else commands:
+        for command in chain(self.housekeeping.lose_earlier_pools(), commands) if self.surroundings.files else commands:
             if self.housekeeping.is_failed(command, context.now_ms):
                 continue
             try:
                 context.propose(0, 0, command)
             except InternalError as error:
-                self.housekeeping.failed(command, context.now_ms, error.message)
+                self.housekeeping.record_failure(command, context.now_ms, error.message)
                 continue
             if isinstance(command, cmd.EndSession):
                 self.requests.end_session(command.session)
 
-    def _promotion(self, now_ms: int) -> cmd.SetMembers | None:
+    def _plan_promotion(self, now_ms: int) -> cmd.SetMembers | None:
         """Return the command that gives a vote to a non-voting member that has caught up with the log, or None."""
         if not self.raft.members.learners:
             return None
-        return membership.promotion(self.raft, self.context.state, self.around.disks, self.around.connected, now_ms)
+        return membership.propose_promotion(
+            self.raft, self.context.state, self.surroundings.disks, self.surroundings.connected, now_ms
+        )
 
     def _become_primary(self, now_ms: int) -> bool:
         """Apply the whole log after winning an election. The new primary's first entry will commit all of it.
@@ -469,8 +482,8 @@ class Node:
         Returns False if all voting nodes have been asked.
         """
         for voter in self.raft.members.voters:
-            if voter != self.raft.node and (index, voter) not in self._tried:
-                self._tried.add((index, voter))
+            if voter != self.raft.node and (index, voter) not in self._transfer_attempts:
+                self._transfer_attempts.add((index, voter))
                 self.raft.transfer(voter, now_ms)
                 return True
         return False
@@ -498,7 +511,7 @@ class Node:
         entries, or is older than what clients have already seen on this node.
         """
         handle = partial(self.requests.handle_as_replica, may_answer=may_answer)
-        self._postponed = handle_fairly(received, handle, self.context, self.requests.connections.payer)
+        self._postponed = handle_fairly(received, handle, self.context, self.requests.connections.payer_of)
         failed = self.context.applier.failed
         # This node is stuck on a log entry and may not catch up for a long time, so refuse the reads instead of
         # postponing them.
@@ -550,13 +563,13 @@ class Node:
         log = self.raft.log
         if log.stable < log.last:
             self.overlap.count_flush()
-        return self.outbox.release(log.commit, self.raft.confirmed_round) if self.outbox.held else []
+        return self.outbox.release(log.commit, self.raft.confirmed_round) if self.outbox.pending else []
 
     def close(self, now_ms: int) -> Turn:
         """Shut the node down: answer waiting requests, and make a checkpoint so that the next start is fast."""
         self._begin_turn(now_ms)
         self.blocking.close()
-        return self._end_turn(now_ms, last=True)
+        return self._end_turn(now_ms, is_last=True)
 
     def _end_turn(self, now_ms: int, deposed: bool = False, is_last: bool = False) -> Turn:
         context = self.context
@@ -594,12 +607,12 @@ class Node:
         new_checkpoint = None if deposed else self._take_checkpoint(now_ms, is_last)
 
         replies = context.replies
-        if self._primary_term and (raft.peers or self.outbox.held):
+        if self._primary_term and (raft.peers or self.outbox.pending):
             self.outbox.put(raft.log.last, raft.round, replies, context.reply_bytes - self.outbox.held_bytes)
             # The replicas alone may be a majority, but a backup of the primary must have all that it has confirmed.
             confirmed_index = min(raft.log.commit, raft.log.stable)
             replies = self.outbox.release(confirmed_index, raft.confirmed_round)
-            replies += self._slow_commits.make_notices(self.around.listeners, now_ms)
+            replies += self._slow_commits.make_notices(self.surroundings.listeners, now_ms)
 
         writes = checkpoint.Writes(ready.truncate_from, ready.entries, ready.hard, new_checkpoint, thinned)
         turn = Turn(
@@ -637,28 +650,28 @@ class Node:
 
         self._awaits_commit = False
         self.requests.overview.forget_old(context.now_ms)
-        consensus = self._consensus()
+        consensus = self._plan_consensus()
         try:
             new_checkpoint = checkpoint.take(context.state_machine, consensus)
         # A failed checkpoint loses no data, because the log still has everything. The next start just takes longer.
         except Exception as exception:
             error = self.errors.error_of(exception, "a checkpoint")
-            for request in policy.failed(now_ms):
+            for request in policy.record_failure(now_ms):
                 context.refuse(request.route, request.sequence, error)
             context.applier.rebuild(state.applied, raft.log.commit)
             return None
 
         raft.log.raise_floor(consensus.floor)
-        policy.made(new_checkpoint, raft.is_alone, self.floor_max, now_ms)
-        self.thinning.note_checkpoint(context, new_checkpoint, now_ms)
+        policy.record_checkpoint(new_checkpoint, raft.is_alone, self.floor_max, now_ms)
+        self.thinning.on_checkpoint(context, new_checkpoint, now_ms)
         return new_checkpoint
 
-    def _consensus(self) -> checkpoint.Consensus:
+    def _plan_consensus(self) -> checkpoint.Consensus:
         """Choose how far to delete the log, and return that index with the term and members for a restart."""
         raft = self.raft
         log = self.raft.log
         applied = self.context.state.applied
-        floor = self.checkpoint_policy.floor(applied, raft.is_alone, self.context.limits.retain_bytes)
+        floor = self.checkpoint_policy.choose_floor(applied, raft.is_alone, self.context.limits.retain_bytes)
         # Limit the number of deleted log entries, because deleting them must not delay the next heartbeat.
         floor = max(log.floor, min(floor, self.floor_max, log.floor + FLOOR_STEP))
 
@@ -676,11 +689,11 @@ class Node:
         state = self.context.state
         state.groups_to_wake.clear()
         state.queues_with_ended_jobs.clear()
-        state.rows_to_tell.clear()
+        state.rows_to_wake.clear()
         state.timers.clear()
         self.event_buffer.take(state.events)
 
 
-def _bounds(limits: Limits, state_machine: StateMachine) -> Bounds:
+def _make_bounds(limits: Limits, state_machine: StateMachine) -> Bounds:
     state = state_machine.state
     return Bounds(limits.max_message, limits.max_batch, limits.lease_max_ms, state, limits.max_value, limits.max_body)

@@ -31,7 +31,7 @@ class Outbox:
     """A FIFO queue of replies that wait until a majority of the nodes has the log entries that they depend on."""
 
     def __init__(self) -> None:
-        self.held: deque[HeldReplies] = deque()
+        self.pending: deque[HeldReplies] = deque()
         self.held_bytes = 0  # The total payload size of the held replies.
 
     def put(self, index: int, round: int, replies: list[Message], size: int) -> None:
@@ -40,21 +40,21 @@ class Outbox:
         `size` is their payload bytes.
         """
         if replies:
-            self.held.append(HeldReplies(index, round, replies, size))
+            self.pending.append(HeldReplies(index, round, replies, size))
             self.held_bytes += size
 
     def release(self, commit: int, confirmed_round: int) -> list[Message]:
         """Remove and return the replies that can be sent."""
         ready: list[Message] = []
-        while self.held and self.held[0].index <= commit and self.held[0].round <= confirmed_round:
-            released = self.held.popleft()
+        while self.pending and self.pending[0].index <= commit and self.pending[0].round <= confirmed_round:
+            released = self.pending.popleft()
             ready += released.replies
             self.held_bytes -= released.size
         return ready
 
     def discard(self) -> list[Message]:
         """Remove and return all held replies after losing the primary role. They must not be sent to clients."""
-        discarded = [message for batch in self.held for message in batch.replies]
-        self.held.clear()
+        discarded = [message for batch in self.pending for message in batch.replies]
+        self.pending.clear()
         self.held_bytes = 0
         return discarded

@@ -9,9 +9,9 @@ from ...common.errors import PermissionDenied
 from ...protocol.access import PULL, describe_scope
 from ..state.access import Caller
 
-KEPT_MS: Final = 300_000  # This covers the pause before a restart, and a slow import.
-KEPT_MAX: Final = 100
-REPEATED: Final = 3
+RETENTION_MS: Final = 300_000  # This covers the pause before a restart, and a slow import.
+FAILURES_MAX: Final = 100
+REPEATED_MIN: Final = 3
 
 
 class PoolFailures:
@@ -30,8 +30,8 @@ class PoolFailures:
 
         key = caller.user_name if caller else None, args["host"], args["tasks"]
         at_ms, count, _ = self._last.pop(key, (now_ms, 0, args))
-        self._last[key] = now_ms, count + 1 if now_ms - at_ms < KEPT_MS else 1, args
-        if len(self._last) > KEPT_MAX:
+        self._last[key] = now_ms, count + 1 if now_ms - at_ms < RETENTION_MS else 1, args
+        if len(self._last) > FAILURES_MAX:
             del self._last[next(iter(self._last))]
 
     def forget_if_ready(self, report: Mapping[str, Any]) -> None:
@@ -41,4 +41,8 @@ class PoolFailures:
             del self._last[key]
 
     def list_repeated(self, now_ms: int) -> list[Mapping[str, Any]]:
-        return [args for at_ms, count, args in self._last.values() if count >= REPEATED and now_ms - at_ms < KEPT_MS]
+        return [
+            args
+            for at_ms, count, args in self._last.values()
+            if count >= REPEATED_MIN and now_ms - at_ms < RETENTION_MS
+        ]

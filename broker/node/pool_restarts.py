@@ -60,10 +60,10 @@ class PoolRestarts:
             return
         self._recorded.append((user, session_id, number))
 
-        address = self._context.around.host_of(route) or "this machine"
+        address = self._context.surroundings.host_of(route) or "this machine"
         pool = visible(f"{report['name']} on {report['host']}").replace("\n", " ")
         logger.info("%s at %s asks the pool %s (pid %d) to restart", user or "a client", address, pool, report["pid"])
         if caller is not None:
             details = {name: report[name] for name in ("host", "name", "pid")}
-            act = self._recorder.act(route, caller, "pool_restart", details)
+            act = self._recorder.make_record(route, caller, "pool_restart", details)
             self._context.propose(0, 0, cmd.AddRecord(), act=act)

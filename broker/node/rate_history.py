@@ -36,7 +36,7 @@ class RateHistory:
             del self._totals[id]
             self._minutes.pop(id, None)
 
-    def look(self, queue: Queue, now_ms: int) -> None:
+    def sample(self, queue: Queue, now_ms: int) -> None:
         """Add what has happened in a queue since the last sample to the current minute."""
         old_totals = self._totals.get(queue.id, queue.totals_at_load)
         new_totals = queue.totals()
@@ -53,7 +53,7 @@ class RateHistory:
         while minutes[0] < minute - MINUTES:
             del minutes[:3]
 
-    def of(self, queue: Queue, now_ms: int) -> dict[str, Any]:
+    def describe(self, queue: Queue, now_ms: int) -> dict[str, Any]:
         """Return the reply to a `rates` request."""
         to_wall_ms = self._state.clock.at
         minutes = self._minutes.get(queue.id, array("I"))

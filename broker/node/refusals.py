@@ -62,7 +62,7 @@ class QueueRefusals:
     """
 
     refused: dict[str, RangeSet] = field(default_factory=dict)
-    left: dict[str, RangeSet] = field(default_factory=dict)
+    awaiting: dict[str, RangeSet] = field(default_factory=dict)
     missed_ms: dict[str, int] = field(default_factory=dict)
 
     def has_refused(self, outline: str, offset: int) -> bool:
@@ -70,21 +70,21 @@ class QueueRefusals:
 
     def find_awaited(self, offset: int) -> set[str]:
         """Return the versions to which a job is left."""
-        return {outline for outline, jobs in self.left.items() if jobs.end_at(offset) is not None}
+        return {outline for outline, jobs in self.awaiting.items() if jobs.end_at(offset) is not None}
 
     def find_end_of_equal(self, first: int, end: int) -> int:
         """Return an offset, at most `end`, up to which the jobs have the same history as the job `first`."""
-        for jobs in *self.refused.values(), *self.left.values():
+        for jobs in *self.refused.values(), *self.awaiting.values():
             end = min(end, jobs.end_at(first) or jobs.next_start(first) or end)
         return end
 
     def forget_below(self, offset: int) -> None:
-        for jobs_by_outline in self.refused, self.left:
+        for jobs_by_outline in self.refused, self.awaiting:
             for outline, jobs in [*jobs_by_outline.items()]:
                 jobs.cut_below(offset)
                 if not jobs:
                     del jobs_by_outline[outline]
-        for outline in self.missed_ms.keys() - self.left.keys():
+        for outline in self.missed_ms.keys() - self.awaiting.keys():
             del self.missed_ms[outline]
 
 
@@ -105,11 +105,11 @@ class Refusals:
         self._enforce_limits()
         refusals = self.queues.setdefault(queue.id, QueueRefusals())
         refusals.refused.setdefault(outline, RangeSet()).include(first, end)
-        if (left_jobs := refusals.left.get(outline)) is not None:
+        if (left_jobs := refusals.awaiting.get(outline)) is not None:
             for start, stop in [*left_jobs.within(first, end)]:
                 left_jobs.cut(start, stop)
         for other_outline in awaited:
-            refusals.left.setdefault(other_outline, RangeSet()).include(first, end)
+            refusals.awaiting.setdefault(other_outline, RangeSet()).include(first, end)
             self._additions += 1
         self._additions += 1
 
@@ -135,6 +135,8 @@ class Refusals:
         if self._additions < VERSIONS_MAX:
             return
         self._additions = 0
-        job_sets = [jobs for queue in self.queues.values() for jobs in (*queue.refused.values(), *queue.left.values())]
+        job_sets = [
+            jobs for queue in self.queues.values() for jobs in (*queue.refused.values(), *queue.awaiting.values())
+        ]
         if len(job_sets) > VERSIONS_MAX or sum(map(len, job_sets)) > RANGES_MAX:
             self.queues.clear()

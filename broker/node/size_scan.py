@@ -19,7 +19,7 @@ from ...protocol.queue_options import QUEUE
 from ...protocol.version import LONG_LIFE_PROTOCOL
 from ...protocol.wire import unpack_payload
 from ..commands.measure import shares_of, weights_of
-from ..commands.move import oldest_ready
+from ..commands.move import find_oldest_ready
 from ..commands.redrive import letters_of
 from ..queues.message_ranges import Extent
 from ..queues.queue import Queue
@@ -42,12 +42,12 @@ class SizeScan:
 
     def __init__(self, state: State, now_ms: int) -> None:
         self._state = state
-        state.note_unmeasured(*state.queues.loaded.values())
+        state.request_measurement(*state.queues.loaded.values())
         self.due_ms = now_ms + SCAN_MS
-        self._search = self._left_behind(set())
+        self._search = self._search_left_behind(set())
         self._seen: set[tuple[int, int]] = set()  # The partly finished extents so far, as (queue id, first offset).
 
-    def of_limited(self, has_room: bool) -> Iterator[cmd.Measure]:
+    def measure_limited_queues(self, has_room: bool) -> Iterator[cmd.Measure]:
         """Yield at most one command, for the next unmeasured extents of one of the queues in `State.unmeasured`."""
         unmeasured = self._state.unmeasured
         del unmeasured[queue_id := next(iter(unmeasured))]
@@ -71,7 +71,7 @@ class SizeScan:
         if offsets:
             yield cmd.Measure(queue_id, tuple(offsets))
 
-    def of_others(self, now_ms: int, has_room: bool) -> Iterator[cmd.Measure]:
+    def measure_other_queues(self, now_ms: int, has_room: bool) -> Iterator[cmd.Measure]:
         """Continue the search for messages that stay behind, and yield at most one command."""
         self.due_ms = now_ms + STEP_MS
         if has_room and self._state.protocol >= LONG_LIFE_PROTOCOL:
@@ -80,9 +80,9 @@ class SizeScan:
                     yield command
                 if command is not None or count == RANGES_MAX:
                     return
-        self.due_ms, self._search, self._seen = now_ms + SCAN_MS, self._left_behind(self._seen), set()
+        self.due_ms, self._search, self._seen = now_ms + SCAN_MS, self._search_left_behind(self._seen), set()
 
-    def _left_behind(self, seen_earlier: set[tuple[int, int]]) -> Iterator[cmd.Measure | None]:
+    def _search_left_behind(self, seen_earlier: set[tuple[int, int]]) -> Iterator[cmd.Measure | None]:
         """Yield a command for each partly finished extent that is also in `seen_earlier`, and None in between.
 
         The state may change at each yield.
@@ -93,30 +93,30 @@ class SizeScan:
                 if queue.kind != QUEUE or queue.deleted or queue.bytes == queue.sizes.bytes:
                     break
                 if self._state.counts_sizes(queue):  # It was skipped, for example because the storage was full.
-                    self._state.note_unmeasured(queue)
+                    self._state.request_measurement(queue)
                     break
 
                 group = queue.groups[""]
                 if (run := next(group.ended.gaps(max(offset, group.floor), queue.next), None)) is None:
                     break
                 offset = run[1]
-                extent_keys = {(id, first) for first in _partly_finished(queue, *run)}
+                extent_keys = {(id, first) for first in _find_partly_finished(queue, *run)}
                 self._seen |= extent_keys
                 offsets = tuple(sorted(first for _, first in extent_keys & seen_earlier))
                 yield cmd.Measure(id, offsets) if offsets else None
 
 
-def _partly_finished(queue: Queue, first: int, end: int) -> Iterator[int]:
+def _find_partly_finished(queue: Queue, first: int, end: int) -> Iterator[int]:
     """Yield the first offsets of the large unmeasured extents that stick out of a run of unfinished messages."""
     for inside, outside in ((first, first - 1), (end - 1, end)):
         is_stored = queue.dropped <= outside < queue.next and queue.holes.end_at(outside) is None
-        if is_stored and not queue.sizes.knows(inside):
+        if is_stored and not queue.sizes.is_measured(inside):
             extent = queue.extents.at(inside)
             if extent.first <= outside < extent.end and extent.size >= BATCH_MIN:
                 yield extent.first
 
 
-def before_moving(command: cmd.Command, payloads: PayloadReader) -> list[cmd.Measure]:
+def measure_before_moving(command: cmd.Command, payloads: PayloadReader) -> list[cmd.Measure]:
     """Return the commands that measure the messages which `command` would move into a queue with `max_bytes`."""
     assert isinstance(command, cmd.Move | cmd.Retry | cmd.RetryDead)
     state = payloads.state
@@ -126,7 +126,7 @@ def before_moving(command: cmd.Command, payloads: PayloadReader) -> list[cmd.Mea
 
     try:
         if isinstance(command, cmd.Move):
-            parts = oldest_ready(state, job_queue(state, command.queue), command.limit)
+            parts = find_oldest_ready(state, job_queue(state, command.queue), command.limit)
         else:
             parts = [letters[:3] for letters in letters_of(state, target, command)]
     except PenstockError:

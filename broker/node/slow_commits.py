@@ -31,17 +31,17 @@ class SlowCommits:
 
     def find_end_of_search(self, now_ms: int) -> int:
         """Return until when clients may be looking for another primary, which is now unless this one has been late."""
-        self._note_delay(now_ms)
+        self._check_delay(now_ms)
         return max(now_ms, self._search_ms)
 
-    def _note_delay(self, now_ms: int) -> None:
+    def _check_delay(self, now_ms: int) -> None:
         raft = self._raft
         if now_ms >= self._late_ms and raft.is_primary and raft.peers and self._index >= raft.term_start:
             self._search_ms = now_ms + SEARCH_MS
 
     def make_notices(self, listeners: Collection[bytes], now_ms: int) -> list[Message]:
         """Return the notices that are due for these connections."""
-        self._note_delay(now_ms)
+        self._check_delay(now_ms)
         log = self._raft.log
         confirmed_index = min(log.commit, log.stable)  # Replies also wait for a flush in the background.
         if not self._raft.is_primary or not confirmed_index < self._index <= log.last:

@@ -60,11 +60,11 @@ class Thinning:
         # The known rows of the entries that are to be examined, and of large entries that have several references.
         self._holders: dict[int, dict[Holder, None]] = {}
         self._due: OrderedDict[int, int] = OrderedDict()  # The entries to examine, with the time of their last change.
-        self._young: list[int] = []  # A heap of the entries that wait for the floor to pass them.
+        self._above_floor: list[int] = []  # A heap of the entries that wait for the floor to pass them.
         self._dropping: set[int] = set()  # The entries in `_holders` that have dropped messages.
-        self._cramped: set[int] = set()  # The entries whose thinned copies did not fit on the disk.
+        self._without_space: set[int] = set()  # The entries whose thinned copies did not fit on the disk.
         self._changed: dict[bytes, bytes | None] = {}  # The earlier rows of the queues that are to be compared.
-        self._scanning, self._noting, self._examining = deque[Work](), deque[Work](), deque[Work]()
+        self._scanning, self._tracking, self._examining = deque[Work](), deque[Work](), deque[Work]()
         self._examined = 0  # The entry that is being examined, as long as it gains no reference.
         self._thinned: list[tuple[int, bytes]] = []
         self._new_rows = self._turn_bytes = self._scan_ms = 0
@@ -78,7 +78,7 @@ class Thinning:
             self._scan_ms = now_ms + QUIET_MS
             self.is_busy = True
 
-    def note_checkpoint(self, context: TurnContext, checkpoint: Checkpoint, now_ms: int) -> None:
+    def on_checkpoint(self, context: TurnContext, checkpoint: Checkpoint, now_ms: int) -> None:
         """Record what a checkpoint changes. It must not be on disk yet, but must be there before the next `step`."""
         self.applied = checkpoint.applied
         self.floor = checkpoint.floor
@@ -99,25 +99,25 @@ class Thinning:
         if self._examined in checkpoint.used:  # A message may have moved from a row that is still to be read.
             changed.append(self._examined)
             self._examined = 0
-        while self._young and self._young[0] <= self.floor:
-            changed.append(heappop(self._young))
-        for index in (*changed, *self._cramped):
+        while self._above_floor and self._above_floor[0] <= self.floor:
+            changed.append(heappop(self._above_floor))
+        for index in (*changed, *self._without_space):
             self._examine_later(index)
-        self._cramped.clear()
+        self._without_space.clear()
 
         for key in checkpoint.rows["state"]:
             if key[:1] == b"q" and key not in self._changed:
                 self._changed[key] = self._disk.row("state", key)
-                self._noting.append(self._note_changed(key))
+                self._tracking.append(self._track_changed_queue(key))
         for table in (EXTENTS.table, STEPS.table):
             if rows := checkpoint.rows.get(table):
-                self._noting.append(self._note_rows(table, rows.items()))
+                self._tracking.append(self._track_rows(table, rows.items()))
                 self._new_rows += len(rows)
-        self.is_busy = self.is_busy or bool(self._noting or self._due)
+        self.is_busy = self.is_busy or bool(self._tracking or self._due)
 
     def next_ms(self) -> int:
         """Return the time at which `step` has work to do. Call this only while `is_busy` is true."""
-        if self._noting or self._examining or self._context.room_bytes < SHORT_BYTES:
+        if self._tracking or self._examining or self._context.room_bytes < SHORT_BYTES:
             return 0
         return min(self._scan_ms if self._scanning else NEVER_MS, next(iter(self._due.values()), NEVER_MS) + QUIET_MS)
 
@@ -129,13 +129,13 @@ class Thinning:
         self._context = context
         self._now_ms = now_ms
         self._thinned = []
-        self.is_busy = not context.around.only_reads
+        self.is_busy = not context.surroundings.only_reads
         if not self.is_busy or now_ms < self.next_ms():
             return []
 
         self._turn_bytes = sum([len(entry.payload) for entry in written])
         budget = STEP_BYTES + 2 * self._turn_bytes + ROW_BYTES * len(written)
-        remaining = self._run(self._noting, budget + ITEM_BYTES * self._new_rows)
+        remaining = self._run(self._tracking, budget + ITEM_BYTES * self._new_rows)
         self._new_rows = 0
         if not self._examining:
             self._examining.append(self._examine_due())
@@ -144,7 +144,7 @@ class Thinning:
         if now_ms >= self._scan_ms or context.room_bytes < SHORT_BYTES:
             self._scan_ms = now_ms + SCAN_PAUSE_MS
             self._run(self._scanning, min(remaining, STEP_BYTES // 2))
-        self.is_busy = bool(self._noting or self._examining or self._scanning or self._due)
+        self.is_busy = bool(self._tracking or self._examining or self._scanning or self._due)
         return self._thinned
 
     def _run(self, works: deque[Work], budget: int) -> int:
@@ -165,52 +165,54 @@ class Thinning:
 
     def _scan(self) -> Work:
         for key, _ in self._bodies.read("state", b"q", b"r"):
-            yield from self._note_queue(key, None)
+            yield from self._track_queue(key, None)
             for table in (EXTENTS.table, STEPS.table):
-                yield from self._note_rows(table, self._bodies.read(table, key[-4:], key[-4:] + END))
+                yield from self._track_rows(table, self._bodies.read(table, key[-4:], key[-4:] + END))
 
-    def _note_changed(self, key: bytes) -> Work:
-        yield from self._note_queue(key, self._changed.pop(key))
+    def _track_changed_queue(self, key: bytes) -> Work:
+        yield from self._track_queue(key, self._changed.pop(key))
 
-    def _note_queue(self, queue_key: bytes, old_row: bytes | None) -> Work:
-        for release in self._bodies.releasing(queue_key, old_row):
+    def _track_queue(self, queue_key: bytes, old_row: bytes | None) -> Work:
+        for release in self._bodies.scan_releases(queue_key, old_row):
             yield ROW_BYTES
             if release is not None:
                 key, extent = release
                 yield from (
-                    self._note_step(key) if extent is None else [self._note(EXTENTS.table, key, extent.entry_index)]
+                    self._track_step(key)
+                    if extent is None
+                    else [self._track_holder(EXTENTS.table, key, extent.entry_index)]
                 )
         yield 4 * ROW_BYTES + len(old_row or b"")
 
-    def _note_rows(self, table: str, rows: Iterable[tuple[bytes, bytes | None]]) -> Work:
+    def _track_rows(self, table: str, rows: Iterable[tuple[bytes, bytes | None]]) -> Work:
         for key, raw in rows:
             if raw is None:
                 continue
             if table == STEPS.table:
-                yield from self._note_step(key)
+                yield from self._track_step(key)
             # An extent with all bodies of its entry is tracked only when some of its messages have finished.
             elif (extent := EXTENTS.unpack(raw)).count < extent.total:
-                yield self._note(table, key, extent.entry_index)
+                yield self._track_holder(table, key, extent.entry_index)
             yield ITEM_BYTES
 
-    def _note_step(self, key: bytes) -> Work:
+    def _track_step(self, key: bytes) -> Work:
         for index, outcomes in self._bodies.outcomes(key).items():
-            yield self._note(STEPS.table, key, index, outcomes[0].status == JobStatus.EXPIRED) + ITEM_BYTES * len(
-                outcomes
-            )
+            yield self._track_holder(
+                STEPS.table, key, index, outcomes[0].status == JobStatus.EXPIRED
+            ) + ITEM_BYTES * len(outcomes)
 
-    def _note(self, table: str, key: bytes, index: int, has_dropped: bool = False) -> int:
+    def _track_holder(self, table: str, key: bytes, index: int, has_dropped: bool = False) -> int:
         """Remember that a row refers to an entry, unless the entry is too small to thin. Return the cost."""
         size = 0
         gain = min(GAIN_BYTES, DROPPED_GAIN_BYTES) if has_dropped else GAIN_BYTES
         if index not in self._holders:
-            bounds = self._context.payload.known_bounds(index)
+            bounds = self._context.payload.get_cached_bounds(index)
             is_large = bounds is not None and bounds.bodies[-1] >= gain
             if not is_large and (size := len(self._disk.raw_entry(index) or b"")) < gain:
                 return ITEM_BYTES
             self._holders[index] = {}
             if index > self.floor:
-                heappush(self._young, index)
+                heappush(self._above_floor, index)
 
         self._holders[index][table, key] = None
         if has_dropped:
@@ -232,7 +234,7 @@ class Thinning:
                 return
             del self._due[index]
             yield from self._examine(index)
-            if not (index in self._shared or index in self._due or index in self._cramped):
+            if not (index in self._shared or index in self._due or index in self._without_space):
                 del self._holders[index]
                 self._dropping.discard(index)
 
@@ -243,7 +245,7 @@ class Thinning:
         needed = RangeSet()
 
         for holder in [*holders]:
-            references, ranges = self._bodies.held_by(holder, index)
+            references, ranges = self._bodies.find_needed(holder, index)
             missing -= references
             if not references:
                 del holders[holder]
@@ -260,7 +262,7 @@ class Thinning:
 
     def _thin(self, index: int, needed: RangeSet) -> int:
         """Thin an entry if that is worthwhile, and return the cost."""
-        bounds = self._context.payload.known_bounds(index)
+        bounds = self._context.payload.get_cached_bounds(index)
         gain = min(GAIN_BYTES, DROPPED_GAIN_BYTES) if index in self._dropping else GAIN_BYTES
         if (bounds is not None and not _is_sparse(bounds, needed, gain)) or (
             raw := self._disk.raw_entry(index)
@@ -285,7 +287,7 @@ class Thinning:
                 self._thinned.append((index, thinned))
                 self._context.payload.forget(index)
             else:
-                self._cramped.add(index)
+                self._without_space.add(index)
         return len(raw) + 64 * len(bounds.bodies) + 4 * ROW_BYTES
 
 

@@ -30,7 +30,7 @@ from ..state.sessions import Answer, refusal
 from .applier import Applier, SavedCheckpoint
 from .cluster_room import ClusterRoom
 from .internal_errors import InternalErrors
-from .size_scan import NEED_SIZES, before_moving, with_sizes
+from .size_scan import NEED_SIZES, measure_before_moving, with_sizes
 
 Frames = list[bytes]
 Delivery = tuple[bytes, int, int]  # A lease that was sent to a consumer, as (connection name, session id, lease id).
@@ -133,7 +133,7 @@ class Surroundings:
     - `files` tells the clients of a private broker where to keep large values, and `read_file` reads those files.
     """
 
-    about: dict[str, Any]
+    node_info: dict[str, Any]
     addresses: Mapping[int, Address] = field(default_factory=dict)
     machine: str = ""
     connected: set[int] = field(default_factory=set)
@@ -170,7 +170,7 @@ class TurnContext:
         self.disk = disk
         self.payload = PayloadReader(raft, disk.payload, self.state, limits.max_message, surroundings.read_file)
         self.limits = limits
-        self.around = surroundings
+        self.surroundings = surroundings
         self.counters = counters
         self.now_ms = now_ms  # The current time on the log's clock, which new log entries get as their timestamp.
         self.wall_ms = now_ms  # The time on this node's wall clock.
@@ -241,18 +241,18 @@ class TurnContext:
         not in the log.
         """
         if command.__class__ in NEED_SIZES:
-            command = self._measured(command)
+            command = self._prepare_sizes(command)
         entry = self.raft.propose(self.now_ms, session, sequence, command, payload, request_crc, act, once, values)
         try:
             return self.state_machine.apply(entry)
         except Exception as error:
             raise self._take_back(entry, error) from None
 
-    def _measured(self, command: cmd.Command) -> cmd.Command:
+    def _prepare_sizes(self, command: cmd.Command) -> cmd.Command:
         """Read the sizes of stored messages that a command needs, because the state machine cannot read them."""
         if isinstance(command, cmd.Measure):
             return command if command.sizes else with_sizes(command, self.payload)
-        for measure in before_moving(command, self.payload):
+        for measure in measure_before_moving(command, self.payload):
             self.propose(0, 0, measure)
         return command
 
@@ -279,7 +279,7 @@ class TurnContext:
             unwritten_bytes = sum([len(entry.payload) + ACK_ROOM_BYTES for entry in self.raft.log.unwritten])
             self._aside_bytes = max(size, ASIDE_BYTES)
             local_bytes = self.disk.room_bytes(unwritten_bytes + self._aside_bytes) - unwritten_bytes
-            fullest = self.cluster_room.least(size, local_bytes, self.now_ms)
+            fullest = self.cluster_room.find_fullest(size, local_bytes, self.now_ms)
             (self.room_bytes, self.full_node) = fullest
             self._room_ms = self.now_ms
 

@@ -22,7 +22,7 @@ class ValueScan:
         self._state = state
         self._scan_ms = 0
 
-    def due(self, now_ms: int) -> Iterator[cmd.FreeValue]:
+    def due_commands(self, now_ms: int) -> Iterator[cmd.FreeValue]:
         """Yield the commands that delete the next few values."""
         values = self._state.values
         freed = 0

@@ -24,7 +24,17 @@ class Waiter:
     """A waiting request. `is_removed` is set when it has been answered or its session has ended."""
 
     __slots__ = (
-        "args", "deadline_ms", "gone", "is_passed_over", "keys", "number", "op", "route", "sequence", "session", "user",
+        "args",
+        "deadline_ms",
+        "is_passed_over",
+        "is_removed",
+        "keys",
+        "number",
+        "op",
+        "route",
+        "sequence",
+        "session",
+        "user",
     )  # fmt: skip
 
     def __init__(
@@ -46,7 +56,7 @@ class Waiter:
         self.args = args
         self.deadline_ms = deadline_ms
         self.user = user  # The id of the session's user, or 0 for a node or if there are no users.
-        self.gone = False
+        self.is_removed = False
         self.is_passed_over = False  # Whether this pull was denied jobs that other pools may get.
         self.number = 0  # The arrival order: later requests have higher numbers.
 
@@ -61,12 +71,12 @@ class WaitQueues:
         self._by_request: dict[tuple[int, int], Waiter] = {}
         self._by_session: dict[int, set[int]] = {}
         self._by_route: dict[bytes, set[tuple[int, int]]] = {}
-        self.of_users: Counter[int] = Counter()  # The number of waiting requests of each user.
+        self.count_by_user: Counter[int] = Counter()  # The number of waiting requests of each user.
         # When each waiting request times out, as a heap of (deadline_ms, session, sequence).
         self._deadlines: list[tuple[int, int, int]] = []
         # For each session, the waiting requests that cannot be served now and were set aside by `hold`, as (request,
         # key).
-        self.held: dict[int, list[tuple[Waiter, Any]]] = {}
+        self.set_aside: dict[int, list[tuple[Waiter, Any]]] = {}
         self._added = 0
         # An upper bound on the number of answered requests that have not been removed from `_queues` yet.
         self._stale = 0
@@ -93,7 +103,7 @@ class WaitQueues:
         self._by_request[waiter.session, waiter.sequence] = waiter
         self._by_session.setdefault(waiter.session, set()).add(waiter.sequence)
         self._by_route.setdefault(waiter.route, set()).add((waiter.session, waiter.sequence))
-        self.of_users[waiter.user] += 1
+        self.count_by_user[waiter.user] += 1
         heappush(self._deadlines, (waiter.deadline_ms, waiter.session, waiter.sequence))
 
     def _queue_of(self, key: Key) -> deque[Waiter]:
@@ -111,7 +121,7 @@ class WaitQueues:
         self._queues = {}
         self._lines = {}
         for key, queue in queues.items():
-            if waiters := [waiter for waiter in queue if not waiter.gone]:
+            if waiters := [waiter for waiter in queue if not waiter.is_removed]:
                 self._queue_of(key).extend(waiters)
         self._deadlines = [
             (waiter.deadline_ms, waiter.session, waiter.sequence) for waiter in self._by_request.values()
@@ -124,11 +134,11 @@ class WaitQueues:
         if waiter is None:
             return None
 
-        waiter.gone = True
+        waiter.is_removed = True
         self._stale += len(waiter.keys)
-        self.of_users[waiter.user] -= 1
-        if not self.of_users[waiter.user]:
-            del self.of_users[waiter.user]
+        self.count_by_user[waiter.user] -= 1
+        if not self.count_by_user[waiter.user]:
+            del self.count_by_user[waiter.user]
 
         sequences = self._by_session[session]
         sequences.discard(sequence)
@@ -146,7 +156,7 @@ class WaitQueues:
         if queue is None:
             return None
         while queue:
-            if not queue[0].gone:
+            if not queue[0].is_removed:
                 return queue[0]
             queue.popleft()
 
@@ -166,20 +176,20 @@ class WaitQueues:
         It is still waiting.
         """
         waiter = self._queues[key].popleft()
-        self.held.setdefault(waiter.session, []).append((waiter, key))
+        self.set_aside.setdefault(waiter.session, []).append((waiter, key))
 
-    def still_held(self) -> list[tuple[int, list[tuple[Waiter, Any]]]]:
+    def list_set_aside(self) -> list[tuple[int, list[tuple[Waiter, Any]]]]:
         """Return the requests that `hold` has set aside, grouped by session, and forget any answered ones."""
         remaining = (
-            (session, [request for request in requests if not request[0].gone])
-            for session, requests in self.held.items()
+            (session, [request for request in requests if not request[0].is_removed])
+            for session, requests in self.set_aside.items()
         )
-        self.held = {session: requests for session, requests in remaining if requests}
-        return [*self.held.items()]
+        self.set_aside = {session: requests for session, requests in remaining if requests}
+        return [*self.set_aside.items()]
 
     def resume(self, session: int) -> list[Any]:
         """Put a session's requests that `hold` set aside behind the other waiting requests. Return their keys."""
-        requests = [(waiter, key) for waiter, key in self.held.pop(session) if not waiter.gone]
+        requests = [(waiter, key) for waiter, key in self.set_aside.pop(session) if not waiter.is_removed]
         for waiter, key in requests:
             self._queue_of(key).append(waiter)
         return [key for _, key in requests]
@@ -196,7 +206,7 @@ class WaitQueues:
     def all(self, key: Key) -> list[Waiter]:
         """Return all requests that wait for this key, without removing them."""
         queue = self._queues.get(key)
-        return [waiter for waiter in queue if not waiter.gone] if queue else []
+        return [waiter for waiter in queue if not waiter.is_removed] if queue else []
 
     def take_session(self, session: int, staying: bytes) -> list[Waiter]:
         """Remove and return a session's requests, except requests from the connection `staying`."""

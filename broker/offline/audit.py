@@ -15,12 +15,12 @@ from ..rows.cells import AUDIT
 from ..rows.row_store import END, READ_MAX
 from ..state.audit import Record
 from ..storage.data_file import cannot_open, check_readable
-from ..storage.data_folder import FolderLock, StartError, check_data, list_damage
-from ..storage.journal_file import entries_behind
+from ..storage.data_folder import FolderLock, StartError, check_data, list_damage_hint
+from ..storage.journal_file import read_journal_entries
 from ..storage.rows import INDEX, CorruptRow, read, unseal
 
 
-class Stored(NamedTuple):
+class Verification(NamedTuple):
     """The result of verifying a stored audit log.
 
     `unwritten` is the number of audited changes after the last checkpoint. Their records are added when the node next
@@ -31,7 +31,7 @@ class Stored(NamedTuple):
     unwritten: int
 
 
-def verify_folder(directory: Path, expected: Iterable[str]) -> Stored:
+def verify_directory(directory: Path, expected: Iterable[str]) -> Verification:
     """Verify the audit log in a data directory.
 
     Raises StartError if there is no data, if a broker is using the directory, or if a checksum is wrong.
@@ -43,14 +43,14 @@ def verify_folder(directory: Path, expected: Iterable[str]) -> Stored:
             with lmdb.open(str(directory), readonly=True, lock=False, max_dbs=8) as env:
                 dbs = {table: env.open_db(table, create=False) for table in (b"state", b"cells", b"log")}
                 with env.begin() as txn:
-                    return _verify(txn, dbs, entries_behind(txn, dbs[b"state"], directory), expected)
+                    return _verify(txn, dbs, read_journal_entries(txn, dbs[b"state"], directory), expected)
         except lmdb.Error as error:
             raise cannot_open(directory, error) from error
         except (CorruptRow, CorruptEntry) as error:
-            raise StartError(f"{directory}: {error}", list_damage(directory)) from error
+            raise StartError(f"{directory}: {error}", list_damage_hint(directory)) from error
 
 
-def _verify(txn: Any, dbs: dict[bytes, Any], journaled: dict[int, bytes], expected: Iterable[str]) -> Stored:
+def _verify(txn: Any, dbs: dict[bytes, Any], journaled: dict[int, bytes], expected: Iterable[str]) -> Verification:
     raw = txn.get(b"meta", db=dbs[b"state"])
     meta = {} if raw is None else msgpack.unpackb(unseal(b"meta", raw, "state"))
     first, _, _, newest, *_ = meta.get("audit", (None, None, None, ""))
@@ -67,4 +67,4 @@ def _verify(txn: Any, dbs: dict[bytes, Any], journaled: dict[int, bytes], expect
     cursor = txn.cursor(dbs[b"log"])
     if cursor.set_range(INDEX.pack(meta.get("applied", 0) + 1)):
         unwritten += sum(decode(INDEX.unpack(key)[0], bytes(raw)).act is not None for key, raw in cursor)
-    return Stored(verifier.end(newest, expected), unwritten)
+    return Verification(verifier.end(newest, expected), unwritten)

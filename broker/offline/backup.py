@@ -17,12 +17,19 @@ from ...protocol.users.addresses import ADDRESS_FILE
 from ..config import CLUSTER_FILE
 from ..daemon.node_keys import BACKUP_ADDRESS
 from ..storage.data_file import RefusedBySystem, Unreadable, run_in_child
-from ..storage.data_folder import StartError, check_data, list_damage, refuse_other_host
+from ..storage.data_folder import StartError, check_data, list_damage_hint, refuse_other_host
 from ..storage.journal import JOURNAL_BYTES
-from ..storage.journal_file import JournalMissing, content_of, journaled, missing, take_over, warn_if_given_up
+from ..storage.journal_file import (
+    JournalMissing,
+    content_of,
+    missing_journal_error,
+    read_journal,
+    take_over,
+    warn_if_given_up,
+)
 from ..storage.rows import put_new_disk_number
 from ..storage.value_files import ValueFiles
-from .check import Damaged, Report, check_folder
+from .check import Damaged, Report, check_directory
 
 ATTEMPTS = 10
 # How much larger than its file the backup's LMDB map is made, so that the journal's entries can be added.
@@ -59,7 +66,7 @@ def back_up(data: Path, target: Path, with_files: bool = False, key: Path | None
             files = ValueFiles.of(data) if with_files else None
             if files is not None:  # A running study may delete a file after the copy of its jobs, or add one before.
                 files.copy_to(partial_directory)
-            report = _checked_copy(data, partial_directory)
+            report = _copy_and_check(data, partial_directory)
             if files is not None:
                 files.copy_to(partial_directory)
 
@@ -77,7 +84,7 @@ def back_up(data: Path, target: Path, with_files: bool = False, key: Path | None
     except Unreadable as error:
         raise StartError(
             f"{data} cannot be copied to {target}: {error}",
-            f"see whether the disk is full; {list_damage(data)}",
+            f"see whether the disk is full; {list_damage_hint(data)}",
         ) from error
     except OSError as error:
         raise StartError(f"{data} cannot be copied to {target}: {error.strerror}", "name another directory") from error
@@ -86,7 +93,7 @@ def back_up(data: Path, target: Path, with_files: bool = False, key: Path | None
     return Backup(report.entries, report.rows, size, report.damaged)
 
 
-def _checked_copy(data: Path, target: Path) -> Report:
+def _copy_and_check(data: Path, target: Path) -> Report:
     for _ in range(2):  # Try again if a broker started during the copy and created its journal.
         # Read the journal before copying the data file. Any entry that leaves the journal in between is then in the
         # data file.
@@ -95,9 +102,9 @@ def _checked_copy(data: Path, target: Path) -> Report:
         warn_if_given_up(data, journal)
         _copy_in_child(data, target, journal)
         with suppress(JournalMissing):
-            return check_folder(target, in_cluster=False)
+            return check_directory(target, in_cluster=False)
         (target / "data.mdb").unlink()
-    raise missing(data)
+    raise missing_journal_error(data)
 
 
 def _copy_in_child(data: Path, target: Path, journal: bytes | None) -> None:
@@ -135,7 +142,7 @@ def _copy(data: Path, target: Path, journal: bytes | None) -> None:
         with env.begin(write=True) as txn:
             # If the journal is missing, the copy still refers to it, and the caller's check of the copy reports that.
             with suppress(JournalMissing):
-                take_over(txn, state, log, journaled(txn, state, data, journal))
+                take_over(txn, state, log, read_journal(txn, state, data, journal))
             put_new_disk_number(txn, state)
     (target / "lock.mdb").unlink(missing_ok=True)
     os.chmod(target / "data.mdb", 0o600)

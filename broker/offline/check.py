@@ -17,7 +17,7 @@ from ..queues.message_ranges import Extent, Outcome
 from ..storage import damaged_entries
 from ..storage.data_file import cannot_open, check_readable
 from ..storage.data_folder import FolderLock, check_data
-from ..storage.journal_file import entries_behind
+from ..storage.journal_file import read_journal_entries
 from ..storage.rows import INDEX, TABLES, CorruptRow, check, unseal
 
 _ROW = struct.Struct(">IQ")
@@ -45,7 +45,7 @@ class Report(NamedTuple):
     damaged: list[Damaged]
 
 
-def check_folder(directory: Path, in_cluster: bool) -> Report:
+def check_directory(directory: Path, in_cluster: bool) -> Report:
     """Verify the checksum of every row and log entry in a data directory.
 
     If `in_cluster` is true, damaged entries are recorded so that the node repairs them when it next starts. Raises
@@ -92,7 +92,7 @@ class _Scan:
                         damaged.append(Damaged(table.decode(), None, None, None, None, None, str(error)))
 
             entries = 0
-            for key, raw in chain(txn.cursor(self._dbs[b"log"]), self._journaled(txn, directory)):
+            for key, raw in chain(txn.cursor(self._dbs[b"log"]), self._read_journal(txn, directory)):
                 entries = entries + 1
                 size = size + len(key) + len(raw)
                 try:
@@ -101,10 +101,11 @@ class _Scan:
                     damaged += self._explain(error)
         return Report(entries, rows, size, damaged)
 
-    def _journaled(self, txn: Any, directory: Path) -> Iterator[tuple[bytes, bytes]]:
+    def _read_journal(self, txn: Any, directory: Path) -> Iterator[tuple[bytes, bytes]]:
         with suppress(CorruptRow):  # If the row that identifies the journal is damaged, it has already been reported.
             yield from (
-                (INDEX.pack(index), raw) for index, raw in entries_behind(txn, self._dbs[b"state"], directory).items()
+                (INDEX.pack(index), raw)
+                for index, raw in read_journal_entries(txn, self._dbs[b"state"], directory).items()
             )
 
     def _check_row(self, table: bytes, key: bytes, raw: bytes) -> None:

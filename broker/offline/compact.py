@@ -10,7 +10,7 @@ import msgpack
 
 from ...common.durable_file import sync_folder
 from ..storage.data_file import SPARE_BYTES, Unreadable, check_readable, run_in_child
-from ..storage.data_folder import DATA, INCOMING, FolderLock, StartError, check_data, list_damage
+from ..storage.data_folder import DATA, INCOMING, FolderLock, StartError, check_data, list_damage_hint
 from ..storage.disk_reserve import DiskReserve
 from ..storage.rows import put, refuse_unknown, unseal
 from ..storage.snapshot_import import clear
@@ -34,7 +34,7 @@ def compact(data: Path) -> tuple[int, int]:
             with env.begin() as txn:
                 refuse_unknown(txn, state, data)
 
-        old_size = _occupied(file)
+        old_size = _measure_file(file)
         try:
             clear(data)
             copy.mkdir(0o700)
@@ -49,14 +49,14 @@ def compact(data: Path) -> tuple[int, int]:
             raise StartError(
                 f"{file} cannot be compacted: {error}",
                 "nothing is lost. The disk needs room for a copy of the live data: free some space, or move the whole "
-                f"directory to a larger disk. If there is room, {list_damage(data)}",
+                f"directory to a larger disk. If there is room, {list_damage_hint(data)}",
             ) from error
         finally:
             clear(data)
 
         if is_study:  # The reserve of a closed study follows the size of its data file.
             DiskReserve(data).shrink(file.stat().st_size)
-        return old_size, _occupied(file)
+        return old_size, _measure_file(file)
 
 
 def _create_lock_file(data: Path) -> None:
@@ -64,7 +64,7 @@ def _create_lock_file(data: Path) -> None:
     lmdb.open(str(data), readonly=True, max_dbs=16, mode=0o600).close()
 
 
-def _occupied(file: Path) -> int:
+def _measure_file(file: Path) -> int:
     """Return a file's size, including the space that is preallocated after its end."""
     stat = file.stat()
     return max(stat.st_size, stat.st_blocks * 512)

@@ -29,9 +29,9 @@ from ...protocol.incarnations import INCARNATIONS
 from ...protocol.large_values import PART_BYTES
 from ...protocol.limits import RANGES_MAX
 from ...protocol.notices import NOTICES, OUTBOX, TRIED, WATCHES
-from ...protocol.queue_options import OPTIONS, OWN_NAMES, QUEUE, TABLE, options_of
+from ...protocol.queue_options import INTERNAL_PREFIX, OPTIONS, QUEUE, TABLE, options_of
 from ...protocol.reuse import SAVED_VALUES
-from ...protocol.runs import within
+from ...protocol.runs import slice_runs
 from ...protocol.values import unpack
 from ...protocol.version import VERSION
 from ..commands.dependencies import resolve_dependencies
@@ -39,13 +39,13 @@ from ..queues.consumer_group import Group
 from ..queues.message_ranges import AWAITING_PARENTS, NEVER, READY, Extent, Outcome, PendingRange
 from ..queues.queue import Queue
 from ..queues.submitters import name_of, user_of
-from ..requests.kept_messages import whole_headers
+from ..requests.kept_messages import build_export_headers
 from ..requests.payload_reader import PayloadReader
 from ..requests.scheduled_jobs import ScheduledJobs, is_scheduled
 from ..state.default_tasks import DefaultTasks
 from ..state.headers import headers_at
 from ..state.pool_history import STOPPED
-from ..storage.data_folder import InUse, StartError, check_data, list_damage
+from ..storage.data_folder import InUse, StartError, check_data, list_damage_hint
 from ..storage.recovery import recover
 from ..storage.rows import CorruptRow
 from ..storage.store import Store
@@ -57,7 +57,7 @@ Record: TypeAlias = dict[str, Any]
 FORMAT: Final = 4
 CACHE_BYTES: Final = 32 << 20
 # Stored message properties that are left out of the exported `options`, because the export has them in another form.
-NOT_ASKED: Final = ("ids", "expires_ms", "after", "on_failure", SAVED_VALUES, INCARNATIONS)
+OMITTED_PROPERTIES: Final = ("ids", "expires_ms", "after", "on_failure", SAVED_VALUES, INCARNATIONS)
 
 
 def read_all(data: Path, map_size_bytes: int) -> Iterator[Record]:
@@ -81,7 +81,7 @@ def _read(data: Path, store: Store) -> Iterator[Record]:
     try:
         yield from Reader(store, ValueFiles.of(data)).records()
     except (CorruptEntry, CorruptRow) as error:
-        raise StartError(f"{data}: {error}", list_damage(data)) from error
+        raise StartError(f"{data}: {error}", list_damage_hint(data)) from error
     finally:
         store.close()
 
@@ -110,21 +110,21 @@ class Reader:
             start.raft(1, Timing(), Random(0), 0), store.payload, self.state, 0, None if files is None else files.read
         )
         self.now_ms = self.state.stamp_ms
-        self.at = self.state.clock.at
+        self.to_wall_ms = self.state.clock.at
 
     def records(self) -> Iterator[Record]:
         count = 0
-        for record in self._everything():
+        for record in self._export_all():
             yield record
             count += 1
         yield {"end": count}
 
-    def _everything(self) -> Iterator[Record]:
+    def _export_all(self) -> Iterator[Record]:
         yield {
             "penstock": "export", "format": FORMAT, "version": VERSION,
-            "at_ms": self.at(self.now_ms), "id": token_hex(8), "left_behind": self._left_behind(),
+            "at_ms": self.to_wall_ms(self.now_ms), "id": token_hex(8), "left_behind": self._describe_omissions(),
         }  # fmt: skip
-        yield from self._users()
+        yield from self._export_users()
 
         queues = [queue for _, queue in sorted(self.state.queues.items()) if queue.id not in self.state.bound_queues]
         for queue in queues:
@@ -135,33 +135,33 @@ class Reader:
                 "options": _non_default_options(queue.options, queue.kind) | recorded,
             } | _non_empty(
                 paused=queue.paused,
-                arrays=self._arrays(queue),
+                arrays=self._describe_arrays(queue),
                 explicit=queue.set_options.get("max_failures"),
                 incarnation=queue.incarnation,
-                forgotten=queue.outcomes.held.counted(),
+                forgotten=queue.outcomes.retained.to_count_pairs(),
             )
-        for name, table in self._tables():
+        for name, table in self._list_user_tables():
             yield {"create": TABLE, "name": name, "options": _non_default_options(table.options, TABLE)}
         for name in sorted(self.state.schedules.by_name):
             yield {"create": "schedule", "name": name}
 
-        yield from self._values()
+        yield from self._export_values()
         for queue in queues:
             if queue.kind == QUEUE:
-                yield from self._queue(queue)
+                yield from self._export_queue(queue)
             else:
-                yield from self._topic(queue)
+                yield from self._export_topic(queue)
 
-        yield from self._rows()
-        yield from self._answers()
-        yield from self._pools(names := {queue.id: queue.name for queue in queues})
+        yield from self._export_rows()
+        yield from self._export_answers()
+        yield from self._export_pools(names := {queue.id: queue.name for queue in queues})
         for queue in queues:
             for task, options in queue.task_options.items():
                 yield {"task": task, "queue": queue.name, "options": options}
-        yield from self._notices(names)
-        yield from self._schedules()
+        yield from self._export_notices(names)
+        yield from self._export_schedules()
 
-    def _left_behind(self) -> list[str]:
+    def _describe_omissions(self) -> list[str]:
         """Describe what this broker has and an export lacks."""
         state = self.state
         groups = (group for _, queue in state.queues.items() if queue.kind != QUEUE for group in queue.groups.values())
@@ -175,28 +175,28 @@ class Reader:
                 not schedule.overlap for schedule in state.schedules.by_name.values()
             ),
             "which pools are drained": state.pools.drains,
-            "the versions of rows": self._tables(),
+            "the versions of rows": self._list_user_tables(),
             "the counters of queues and schedules": True,
         }
         return [description for description, is_present in omissions.items() if is_present]
 
-    def _pools(self, names: Mapping[int, str]) -> Iterator[Record]:
+    def _export_pools(self, names: Mapping[int, str]) -> Iterator[Record]:
         """Yield the history of pools, in which running pools stop now. `names` has the queues by their ids."""
         for period in self.state.pools.periods.values.values():
             ended = (
                 period
                 if period.how
-                else period._replace(ended_ms=max(period.began_ms, self.at(self.now_ms)), how=STOPPED)
+                else period._replace(ended_ms=max(period.began_ms, self.to_wall_ms(self.now_ms)), how=STOPPED)
             )
             yield {"pool": [*ended[:-1], [(names[id], task) for id, task in period.defaults if id in names]]}
 
-    def _notices(self, names: Mapping[int, str]) -> Iterator[Record]:
+    def _export_notices(self, names: Mapping[int, str]) -> Iterator[Record]:
         """Yield the watches and the unsent notices, oldest first."""
         if (table := self.state.tables.get(NOTICES)) is None:
             return
         for key, row in sorted(table.scan("", ""), key=lambda item: item[1].created):
             if key.startswith(OUTBOX):
-                if (tried := table.stored(tried_key := TRIED + key.removeprefix(OUTBOX))) is not None:
+                if (tried := table.get_stored(tried_key := TRIED + key.removeprefix(OUTBOX))) is not None:
                     yield {
                         "notice": tried_key,
                         "body": tried.value,
@@ -207,9 +207,13 @@ class Reader:
                 owner = key.split("/")[1]
                 if "dead" in fields:  # The new queue counts its dead jobs from 0.
                     fields["dead"] -= queue.groups[""].dead
-                yield {"watch": queue.name, "user": self._user(int(owner)) if owner.isdecimal() else None, **fields}
+                yield {
+                    "watch": queue.name,
+                    "user": self._user_name(int(owner)) if owner.isdecimal() else None,
+                    **fields,
+                }
 
-    def _users(self) -> Iterator[Record]:
+    def _export_users(self) -> Iterator[Record]:
         access = self.state.access
         for name, grants in sorted(access.roles.items()):
             if name not in ROLES:
@@ -217,7 +221,7 @@ class Reader:
         for user in sorted(access.users.values(), key=lambda user: user.name):
             yield {"create": "user", "name": user.name, "roles": list(user.roles), "disabled": user.disabled}
 
-    def _values(self) -> Iterator[Record]:
+    def _export_values(self) -> Iterator[Record]:
         """Yield the parts of the large values that jobs hold, before those jobs. Raises StartError."""
         for id, value in self.state.values.all():
             for start in range(0, value.size if value.holders and value.stored == value.size else 0, PART_BYTES):
@@ -230,18 +234,18 @@ class Reader:
                 claim = _non_empty(code=value.is_code, queues=list(value.queues))
                 yield {"part": id, "size": value.size, "start": start, **claim, "body": part}
 
-    def _user(self, user_id: int) -> str | None:
+    def _user_name(self, user_id: int) -> str | None:
         """Return the name of a user, or None if the user has been removed."""
         user = self.state.access.users.get(user_id)
         return None if user is None else user.name
 
     # -- queues and topics ---------------------------------------------------------------------------------------------
 
-    def _queue(self, queue: Queue) -> Iterator[Record]:
+    def _export_queue(self, queue: Queue) -> Iterator[Record]:
         """Yield a queue's known jobs in offset order, then their histories, saved values and deduplication ids."""
         group = queue.groups[""]
         fresh = (PendingRange(first, end, 0, 0, 0, READY, NEVER) for first, end in group.fresh(queue.next))
-        live = merge(self._tried(queue, group), fresh)
+        live = merge(self._merge_leased_and_pending(queue, group), fresh)
         parts: Iterator[tuple[int, PendingRange | Outcome]] = merge(
             ((item.first, item) for item in live),
             ((outcome.first, outcome) for outcome in queue.outcomes.between(0)),
@@ -252,56 +256,56 @@ class Reader:
         defaults = DefaultTasks(self.state, queue)
 
         for first, part in parts:
-            yield from self._forgotten(queue, offset, first)
+            yield from self._export_forgotten(queue, offset, first)
             if isinstance(part, Outcome):
-                yield from self._ended(queue, part, defaults.of(part.owner, part.stamp_ms))
+                yield from self._export_finished(queue, part, defaults.of(part.owner, part.stamp_ms))
                 offset = first + part.count
             else:
-                yield from self._live(queue, part, batches)
+                yield from self._export_unfinished(queue, part, batches)
                 offset = part.end
-        yield from self._forgotten(queue, offset, queue.next)
+        yield from self._export_forgotten(queue, offset, queue.next)
         yield {"end_of": queue.name, "next": queue.next}
 
         for first, end in queue.outcomes.acked:
             yield {"acked": f"{queue.name}/{first}", "count": end - first}
         for record in queue.job_records.all():
-            yield self._history(queue, record)
+            yield self._export_history(queue, record)
             if record.saved is not None:
                 for name in record.saved.names:
-                    value = self.state.saved_value(queue, record.first, name)
+                    value = self.state.get_saved_value(queue, record.first, name)
                     if record.saved is not None and value is not None:
                         yield {"saved": f"{queue.name}/{record.saved.first}", "name": name, "body": value}
 
         for id, known_id in queue.message_ids.all():
-            yield {"id": id, "job": f"{queue.name}/{known_id.offset}", "until_ms": self.at(known_id.until_ms)}
+            yield {"id": id, "job": f"{queue.name}/{known_id.offset}", "until_ms": self.to_wall_ms(known_id.until_ms)}
 
-    def _arrays(self, queue: Queue) -> list[Record]:
+    def _describe_arrays(self, queue: Queue) -> list[Record]:
         """Describe the job arrays of a queue. They precede its jobs, so that no result expires during an import."""
         return [
             {
                 "jobs": [[first, end - first] for first, end in array.jobs],
-                "ended_ms": 0 if array.left else self.at(array.ended_ms),
+                "ended_ms": 0 if array.unfinished else self.to_wall_ms(array.ended_ms),
                 **({"max_dead": array.lives} if array.lives else {}),
             }
             for array in queue.arrays.all()
         ]
 
-    def _topic(self, topic: Queue) -> Iterator[Record]:
+    def _export_topic(self, topic: Queue) -> Iterator[Record]:
         for part in topic.extents.between(topic.trimmed, topic.next):
-            yield from self._messages(topic, *part)
+            yield from self._export_messages(topic, *part)
         yield {"end_of": topic.name, "next": topic.next}
         for name, group in sorted(topic.groups.items()):
             done = [[first, end - first] for first, end in islice(group.ended, RANGES_MAX)]
             tried = [
                 [item.first, item.end - item.first, item.attempt, item.failures, self._due_ms(item.due_ms)]
-                for item in islice(self._tried(topic, group), RANGES_MAX)
+                for item in islice(self._merge_leased_and_pending(topic, group), RANGES_MAX)
             ]
             yield {
                 "group": name, "topic": topic.name, "next": group.floor,
-                **_non_empty(user=self._user(group.user), done=done, tried=tried),
+                **_non_empty(user=self._user_name(group.user), done=done, tried=tried),
             }  # fmt: skip
 
-    def _tried(self, queue: Queue, group: Group) -> Iterator[PendingRange]:
+    def _merge_leased_and_pending(self, queue: Queue, group: Group) -> Iterator[PendingRange]:
         """Return a group's leased messages and its `pending` ones (such as delayed or retried), in offset order.
 
         Leased messages are returned as if they had been released.
@@ -309,7 +313,7 @@ class Reader:
         spans = sorted(span for lease in self.state.leases_of(queue) if lease.group is group for span in lease.spans)
         return merge((PendingRange(*span, 0, READY, NEVER) for span in spans), group.pending.ranges())
 
-    def _live(self, queue: Queue, item: PendingRange, batches: list[int]) -> Iterator[Record]:
+    def _export_unfinished(self, queue: Queue, item: PendingRange, batches: list[int]) -> Iterator[Record]:
         """Yield the export records of the unfinished jobs in `item`.
 
         `batches` holds the first offsets of the batches that wait for parent jobs.
@@ -317,13 +321,15 @@ class Reader:
         due_ms = item.due_ms
         for extent, first, end in queue.extents.between(item.first, item.end):
             after = (extent.properties or {}).get("after", ())
-            deleted_parents = self.state.queues.deleted_parents(extent.properties)
+            deleted_parents = self.state.queues.find_deleted_parents(extent.properties)
             wait_fields = _non_empty(incarnations=(extent.properties or {}).get(INCARNATIONS))
             if item.due_ms == AWAITING_PARENTS:
                 batch = queue.waiting_batches.values[(batches[bisect_right(batches, first) - 1],)]
                 due_ms = batch.due_ms
                 wait_fields |= {
-                    "after": self._known([parent for parent in after if parent[0] not in deleted_parents]),
+                    "after": self._filter_existing_parents(
+                        [parent for parent in after if parent[0] not in deleted_parents]
+                    ),
                     "on_failure": batch.on_failure,
                 }
             if item.due_ms != AWAITING_PARENTS or deleted_parents:  # The job has parents for which it does not wait.
@@ -331,10 +337,10 @@ class Reader:
             state_fields = (
                 _non_empty(attempt=item.attempt, failures=item.failures, due_ms=self._due_ms(due_ms)) | wait_fields
             )
-            for record in self._messages(queue, extent, first, end):
+            for record in self._export_messages(queue, extent, first, end):
                 yield record | state_fields
 
-    def _known(self, parents: list[tuple[str, int, int]]) -> list[tuple[str, int, int]]:
+    def _filter_existing_parents(self, parents: list[tuple[str, int, int]]) -> list[tuple[str, int, int]]:
         """Return the parent jobs in `parents` that still exist, as (queue, first offset, count).
 
         A queue that was created again before protocol 6 may lack some of them.
@@ -347,16 +353,16 @@ class Reader:
     def _due_ms(self, due_ms: int) -> int:
         """Convert a due time to wall-clock time. Return 0 if the message can be delivered now."""
         stamp_ms = self.state.clock.stamp_ms(due_ms) if due_ms > 0 else 0
-        return self.at(stamp_ms) if stamp_ms > self.now_ms else 0
+        return self.to_wall_ms(stamp_ms) if stamp_ms > self.now_ms else 0
 
-    def _messages(self, queue: Queue, extent: Extent, start: int, end: int) -> Iterator[Record]:
+    def _export_messages(self, queue: Queue, extent: Extent, start: int, end: int) -> Iterator[Record]:
         properties = extent.properties or {}
         shift = start - extent.first
         bodies, headers = self.payloads.messages(extent.entry_index, extent.start + shift, end - start)
         ids = properties.get("ids", ())
         shared = _non_empty(
-            at_ms=self.at(extent.stamp_ms), expires_ms=self.at(properties.get("expires_ms", 0)),
-            options={name: value for name, value in properties.items() if name not in NOT_ASKED},
+            at_ms=self.to_wall_ms(extent.stamp_ms), expires_ms=self.to_wall_ms(properties.get("expires_ms", 0)),
+            options={name: value for name, value in properties.items() if name not in OMITTED_PROPERTIES},
             on_failure=properties.get("on_failure"),
         )  # fmt: skip
 
@@ -368,7 +374,7 @@ class Reader:
             yield {
                 "message": f"{queue.name}/{start + index}", "body": body, **shared, **submitter,
                 **_non_empty(
-                    headers=_of_client(headers[index] if headers else None),
+                    headers=_filter_client_headers(headers[index] if headers else None),
                     added=headers_at(extent.extra_headers or {}, shift + index),
                     id=ids[shift + index] if len(ids) == extent.count else None,
                 ),
@@ -377,49 +383,49 @@ class Reader:
     def _submitter(self, queue: Queue, offset: int, end: int) -> tuple[Record, int]:
         """Return a message's submitter fields, and the offset (at most `end`) up to which they stay the same."""
         origin, stop = queue.submitters.run_at(offset)
-        submitter = _non_empty(submitter=name_of(origin.submitter), user=self._user(user_of(origin.submitter)))
+        submitter = _non_empty(submitter=name_of(origin.submitter), user=self._user_name(user_of(origin.submitter)))
         return submitter, min(stop or end, end)
 
-    def _runs(self, queue: Queue, first: int, end: int) -> Iterator[tuple[int, int, Record]]:
+    def _split_by_origin(self, queue: Queue, first: int, end: int) -> Iterator[tuple[int, int, Record]]:
         """Split the jobs [first, end) wherever the submitter or task changes, and yield (first, end, record fields)."""
         while first < end:
             submitter, stop = self._submitter(queue, first, end)
             yield first, stop, submitter | _non_empty(task=queue.submitters.run_at(first)[0].task)
             first = stop
 
-    def _forgotten(self, queue: Queue, first: int, end: int) -> Iterator[Record]:
+    def _export_forgotten(self, queue: Queue, first: int, end: int) -> Iterator[Record]:
         """Yield export records for finished jobs of which only the submitter and task are still known.
 
         A deduplication id may still refer to these jobs.
         """
-        for start, stop, origin in self._runs(queue, first, end):
+        for start, stop, origin in self._split_by_origin(queue, first, end):
             yield {"ended": f"{queue.name}/{start}", "count": stop - start, **origin}
 
-    def _ended(self, queue: Queue, outcome: Outcome, task: str | None) -> Iterator[Record]:
+    def _export_finished(self, queue: Queue, outcome: Outcome, task: str | None) -> Iterator[Record]:
         """Yield the records of finished jobs. Each job with its own result gets a separate record.
 
         `task` is exported for jobs that name no task, because the history of pools has a limited length.
         """
         shared = {"status": outcome.status} | _non_empty(
             reason=outcome.reason, attempt=outcome.attempt, failures=outcome.failures,
-            submitted_ms=self.at(outcome.submitted_ms), leased_ms=self.at(outcome.leased_ms),
-            ended_ms=self.at(outcome.stamp_ms), owner=outcome.owner, task=task,
+            submitted_ms=self.to_wall_ms(outcome.submitted_ms), leased_ms=self.to_wall_ms(outcome.leased_ms),
+            ended_ms=self.to_wall_ms(outcome.stamp_ms), owner=outcome.owner, task=task,
         )  # fmt: skip
-        for first, stop, origin in self._runs(queue, outcome.first, outcome.first + outcome.count):
+        for first, stop, origin in self._split_by_origin(queue, outcome.first, outcome.first + outcome.count):
             part = outcome.part(first, stop)
             if part.start < 0:
                 count = 0
-            elif part.each:
+            elif part.is_per_job:
                 count = part.count
             else:
                 count = 1
             bodies = self.payloads.messages(part.entry_index, part.start, count)[0] if count else []
 
-            if part.each and bodies:
+            if part.is_per_job and bodies:
                 for position, body, header in zip(
-                    range(first, stop), bodies, whole_headers(part, self.payloads), strict=True
+                    range(first, stop), bodies, build_export_headers(part, self.payloads), strict=True
                 ):
-                    fields = _non_empty(headers=header, runs=within(part.runs, position, position + 1))
+                    fields = _non_empty(headers=header, runs=slice_runs(part.runs, position, position + 1))
                     yield {"ended": f"{queue.name}/{position}", **shared, **origin, **fields, "body": body}
                 continue
 
@@ -429,7 +435,7 @@ class Reader:
                 for position, body in enumerate(bodies):
                     fields = {
                         "kept": part.message[2] or {},
-                        "headers": _of_client(headers[position] if headers else None),
+                        "headers": _filter_client_headers(headers[position] if headers else None),
                     }
                     if scheduled_jobs and (scheduled := scheduled_jobs.find(first + position, None, part)):
                         fields["headers"][SCHEDULED] = scheduled.format_header()
@@ -440,9 +446,9 @@ class Reader:
             record |= {"dead_offset": part.dead_offset} if part.dead_offset >= 0 else {}
             yield record | ({"body": bodies[0]} if bodies else {})
 
-    def _history(self, queue: Queue, record: Any) -> Record:
+    def _export_history(self, queue: Queue, record: Any) -> Record:
         """Convert a `JobRecord` (failures, progress, log lines) to an export record, whose body is the last error."""
-        to_wall_ms = self.at
+        to_wall_ms = self.to_wall_ms
         progress = record.progress
         start = record.start
         failures = [
@@ -463,30 +469,37 @@ class Reader:
 
     # -- tables and schedules ------------------------------------------------------------------------------------------
 
-    def _tables(self) -> list[tuple[str, Any]]:
+    def _list_user_tables(self) -> list[tuple[str, Any]]:
         """Return the tables that users have created, without the broker's internal tables."""
-        return [(name, table) for name, table in sorted(self.state.tables.items()) if not name.startswith(OWN_NAMES)]
+        return [
+            (name, table) for name, table in sorted(self.state.tables.items()) if not name.startswith(INTERNAL_PREFIX)
+        ]
 
-    def _rows(self) -> Iterator[Record]:
+    def _export_rows(self) -> Iterator[Record]:
         """Yield the rows of all tables, except expired rows and rows bound to a lease, such as the rows of locks."""
         bound = {row for rows in self.state.bound.values() for row in rows}
-        for name, table in self._tables():
+        for name, table in self._list_user_tables():
             for key, row in table.scan("", ""):
-                if (table.id, key) not in bound and not row.is_over(self.now_ms):
-                    expires = {"expires": self.at(row.expires_ms) / 1000} if row.expires_ms else {}
+                if (table.id, key) not in bound and not row.is_expired(self.now_ms):
+                    expires = {"expires": self.to_wall_ms(row.expires_ms) / 1000} if row.expires_ms else {}
                     yield {"table": name, "key": key, "value": row.value, **expires}
 
-    def _answers(self) -> Iterator[Record]:
+    def _export_answers(self) -> Iterator[Record]:
         """Yield the export records of the replies that are stored for requests with an idempotency key (`once`)."""
         table = self.state.tables.get(ONCE)
         if table is not None:
             for key, row in table.scan("", ""):
                 user_id, _, id = key.partition("/")
-                user = self._user(int(user_id))
-                if not row.is_over(self.now_ms) and (user is not None or user_id == "0"):
-                    yield {"once": id, "until_ms": self.at(row.expires_ms), **_non_empty(user=user), "body": row.value}
+                user = self._user_name(int(user_id))
+                if not row.is_expired(self.now_ms) and (user is not None or user_id == "0"):
+                    yield {
+                        "once": id,
+                        "until_ms": self.to_wall_ms(row.expires_ms),
+                        **_non_empty(user=user),
+                        "body": row.value,
+                    }
 
-    def _schedules(self) -> Iterator[Record]:
+    def _export_schedules(self) -> Iterator[Record]:
         for name, schedule in sorted(self.state.schedules.by_name.items()):
             info = schedule.info(self.state.clock, self.state.access)
             (body,), headers = self.payloads.messages(schedule.entry_index, 0, 1)
@@ -494,7 +507,7 @@ class Reader:
             yield {
                 "schedule": name, **args, "overlap": schedule.overlap, "next_ms": min(schedule.next_ms, MOMENT_MAX_MS),
                 "options": dict(info["properties"]), "paused": schedule.paused, "body": body,
-                "headers": _of_client(headers[0] if headers else None),
+                "headers": _filter_client_headers(headers[0] if headers else None),
             }  # fmt: skip
 
 
@@ -508,7 +521,7 @@ def _non_empty(**fields: Any) -> Record:
     return {name: value for name, value in fields.items() if value}
 
 
-def _of_client(header: Mapping[str, Any] | None) -> dict[str, Any]:
+def _filter_client_headers(header: Mapping[str, Any] | None) -> dict[str, Any]:
     """Return only the headers that a client is allowed to set."""
     return {
         name: value for name, value in (header or {}).items() if not name.startswith(RESERVED) or name in SET_BY_CLIENTS

@@ -60,7 +60,7 @@ def force_new(config: Config, only_if_alone: bool = False) -> Forced:
 
 
 def _rewrite(store: Store, config: Config, only_if_alone: bool) -> Forced:
-    saved = store.saved_state()
+    saved = store.read_saved_state()
     log_end = LogEnd(config, saved)
     for entry in store.replay():
         log_end.add(entry)
@@ -69,7 +69,7 @@ def _rewrite(store: Store, config: Config, only_if_alone: bool) -> Forced:
     if node_id not in log_end.members.everyone:
         nodes = ", ".join(map(str, log_end.members.everyone))
         raise InvalidArgument(
-            f"node.id is {node_id}, but the members in {store.folder} are {nodes}",
+            f"node.id is {node_id}, but the members in {store.directory} are {nodes}",
             "give the configuration of the node that this directory belongs to with --config",
         )
     if only_if_alone and len(log_end.members.everyone) > 1:
@@ -97,7 +97,7 @@ class LogEnd:
         peers = config.cluster.peers
         self.index = self.stamp_ms = 0
         self.term = saved.hard.term
-        self.members = first_members([peer.id for peer in peers], config.node.id, joins=False)
+        self.members = first_members([peer.id for peer in peers], config.node.id, is_joining=False)
         self.addresses: Addresses = tuple((peer.id, *peer.address) for peer in peers)
         if saved.consensus is not None and saved.meta is not None:
             consensus = unpack_consensus(saved.consensus)

@@ -33,13 +33,13 @@ from ..config import Config
 from ..node.checkpoint import Writes
 from ..queues.message_ranges import Extent
 from ..storage.damaged_entries import is_sound
-from ..storage.data_folder import StartError, join_anew
+from ..storage.data_folder import StartError, rejoin_hint
 from ..storage.rows import INDEX, CorruptRow, SavedState, put, unseal
 from ..storage.store import Store
-from .check import Damaged, check_folder
+from .check import Damaged, check_directory
 from .force_new_cluster import LogEnd
 
-WHY = "the data of this message was damaged, and given up"
+LOST_REASON = "the data of this message was damaged, and given up"
 
 
 class SalvageReport(NamedTuple):
@@ -69,10 +69,10 @@ def salvage(config: Config) -> SalvageReport | None:
     if config.cluster.peers:
         raise InvalidArgument(
             f"node {config.node.id} belongs to a cluster, and the other nodes have intact copies",
-            f"start it, and it repairs itself from them. If it does not start: {join_anew(config.node.id)}",
+            f"start it, and it repairs itself from them. If it does not start: {rejoin_hint(config.node.id)}",
         )
 
-    report = check_folder(directory, in_cluster=False)
+    report = check_directory(directory, in_cluster=False)
     for damage in report.damaged:
         if damage.entry is None:
             raise StartError(
@@ -95,7 +95,7 @@ class _Salvage:
     def __init__(self, store: Store, config: Config, damaged: list[Damaged]) -> None:
         self._store = store
         self._damaged = damaged
-        self._saved = store.saved_state()
+        self._saved = store.read_saved_state()
         self._end = LogEnd(config, self._saved)
         self._node = config.node.id
 
@@ -108,8 +108,8 @@ class _Salvage:
         indexes = {
             damage.entry for damage in self._damaged if damage.entry is not None and (cut is None or damage.entry < cut)
         }
-        lost = _Lost(sorted(indexes), [] if cut is None else list(self._raws_from(cut)))
-        given_up = self._damaged + _of_cut(cut or 0, lost.cut)
+        lost = _Lost(sorted(indexes), [] if cut is None else list(self._read_raw_entries(cut)))
+        given_up = self._damaged + _describe_cut_entries(cut or 0, lost.cut)
         now_s = time.time()
         file = self._copy(now_s, lost, given_up)
         self._give_up(now_s, lost.damaged, cut)
@@ -133,7 +133,7 @@ class _Salvage:
             applied = 0 if meta is None else msgpack.unpackb(meta, use_list=False, strict_map_key=False)["applied"]
             if error.index <= applied:
                 raise StartError(
-                    f"{self._store.folder}: {error}; the checkpoint is newer than this entry, but the log needs it",
+                    f"{self._store.directory}: {error}; the checkpoint is newer than this entry, but the log needs it",
                     "restore the data directory from a backup; nothing was changed",
                 ) from error
             return error.index
@@ -145,12 +145,12 @@ class _Salvage:
         nodes = {*self._end.members.everyone} | ({*saved.disks} if saved.meta is None else set())
         if nodes != {node_id}:
             raise InvalidArgument(
-                f"node.id is {node_id}, but the members in {self._store.folder} are "
+                f"node.id is {node_id}, but the members in {self._store.directory} are "
                 f"{', '.join(map(str, sorted(nodes)))}",
                 "give the configuration of this node with --config; a node of a cluster repairs itself from the others",
             )
 
-    def _raws_from(self, index: int) -> Iterable[tuple[int, bytes]]:
+    def _read_raw_entries(self, index: int) -> Iterable[tuple[int, bytes]]:
         with self._store.transaction() as (txn, db):
             cursor = txn.cursor(db.log)
             if cursor.set_range(INDEX.pack(index)):
@@ -159,7 +159,7 @@ class _Salvage:
 
     def _copy(self, now_s: float, lost: _Lost, given_up: list[Damaged]) -> Path:
         """Save all discarded data to a file, as a sequence of msgpack dictionaries that starts with a header."""
-        directory = self._store.folder
+        directory = self._store.directory
         at_ms = int(now_s * 1000)
         timestamp = time.strftime("%Y%m%dT%H%M%S", time.gmtime(at_ms // 1000))
         file = directory / f"set-aside-{timestamp}.{at_ms % 1000:03d}Z.msgpack"
@@ -192,7 +192,7 @@ class _Salvage:
             for key, extent in _extents_of_topics(txn, db, self._saved):
                 if extent.entry_index in damaged:
                     topic_extents[extent.entry_index] = extent
-                    headers = {**(extent.extra_headers or {}), LOST: WHY}
+                    headers = {**(extent.extra_headers or {}), LOST: LOST_REASON}
                     put(txn, db.extents, key, msgpack.packb(extent._replace(extra_headers=headers)))
 
             for index in damaged:
@@ -216,7 +216,7 @@ def _extents_of_topics(txn: Any, db: Any, saved: SavedState) -> list[tuple[bytes
     ]
 
 
-def _of_cut(cut: int, raws: list[tuple[int, bytes]]) -> list[Damaged]:
+def _describe_cut_entries(cut: int, raws: list[tuple[int, bytes]]) -> list[Damaged]:
     """Describe the messages that are lost because they are in intact log entries after the damaged entry `cut`."""
     losses: list[Damaged] = []
     for index, raw in raws:

@@ -18,12 +18,12 @@ from ...peers.entry import CorruptEntry, Entry, decode
 from ..earlier_rows import full_meta
 from ..storage.checkpoint_writer import log_floor
 from ..storage.data_file import cannot_open, check_readable
-from ..storage.data_folder import LOCK, InUse, StartError, check_data, list_damage, refuse_other_host
-from ..storage.journal_file import entries_behind
+from ..storage.data_folder import LOCK, InUse, StartError, check_data, list_damage_hint, refuse_other_host
+from ..storage.journal_file import read_journal_entries
 from ..storage.rows import INDEX, TABLES, CorruptRow, Tables, read, refuse_unknown, unseal
 from .backup import back_up
 
-PART = 100  # The number of rows read at a time.
+ROWS_PER_READ = 100  # The number of rows read at a time.
 
 
 class StoredData:
@@ -35,7 +35,7 @@ class StoredData:
 
     def __init__(self, directory: Path) -> None:
         """Open the directory. Raises InUse if a broker is using it, and StartError for other problems."""
-        self.folder = directory
+        self.directory = directory
         check_data(directory)
         refuse_other_host(directory)
         with ExitStack() as stack:
@@ -43,7 +43,7 @@ class StoredData:
             check_readable(directory)
             try:
                 env = stack.enter_context(lmdb.open(str(directory), readonly=True, lock=False, max_dbs=16))
-                self._dbs = {name: _table(env, table) for name, table in zip(Tables._fields, TABLES, strict=True)}
+                self._dbs = {name: _open_table(env, table) for name, table in zip(Tables._fields, TABLES, strict=True)}
                 self._txn: Any = stack.enter_context(env.begin())
             except lmdb.Error as error:
                 raise cannot_open(directory, error) from error
@@ -56,7 +56,7 @@ class StoredData:
             try:
                 self._read_state()
             except (CorruptRow, CorruptEntry) as error:
-                raise StartError(f"{directory}: {error}", list_damage(directory)) from error
+                raise StartError(f"{directory}: {error}", list_damage_hint(directory)) from error
             self.close = stack.pop_all().close
 
     def _read_state(self) -> None:
@@ -67,7 +67,7 @@ class StoredData:
         }
         self.floor = log_floor(self._txn, self._dbs["state"])
         meta = full_meta(msgpack.unpackb(self.state.get(b"meta", b"\x80")))
-        self._journaled = entries_behind(self._txn, self._dbs["state"], self.folder)
+        self._journaled = read_journal_entries(self._txn, self._dbs["state"], self.directory)
 
         stamp_ms = meta.get("stamp_ms", 0)
         cursor = self._txn.cursor(self._dbs["log"])
@@ -87,7 +87,7 @@ class StoredData:
         """Yield all rows with keys in [start, end), in descending order if `is_reverse` is true."""
         if (db := self._dbs[table]) is None:
             return
-        while part := read(self._txn.cursor(db), table, start, end, PART, is_reverse):
+        while part := read(self._txn.cursor(db), table, start, end, ROWS_PER_READ, is_reverse):
             yield from part
             start, end = (start, part[-1][0]) if is_reverse else (part[-1][0] + b"\0", end)
 
@@ -109,7 +109,7 @@ class StoredData:
 
 
 @contextmanager
-def opened(directory: Path) -> Iterator[StoredData]:
+def open_data(directory: Path) -> Iterator[StoredData]:
     """Open the data in a directory, or a temporary copy if a broker is using it. Raises StartError."""
     with ExitStack() as stack:
         try:
@@ -139,7 +139,7 @@ def _lock_out_brokers(directory: Path, stack: ExitStack) -> None:
                 continue
 
 
-def _table(env: Any, name: bytes) -> Any:
+def _open_table(env: Any, name: bytes) -> Any:
     """Open an LMDB table. Return None if the release that wrote the data did not have this table."""
     try:
         return env.open_db(name, create=False)

@@ -101,11 +101,11 @@ class Group:
 
     # -- counts ------------------------------------------------------------------------------------------------------
 
-    def unfinished_count(self, next_offset: int) -> int:
+    def count_unfinished(self, next_offset: int) -> int:
         """Return the number of unfinished messages."""
         return next_offset - self.floor - self.ended.total
 
-    def unfinished_between(self, first: int, end: int) -> int:
+    def count_unfinished_between(self, first: int, end: int) -> int:
         """Return the number of unfinished messages in [first, end)."""
         first = max(first, self.floor)
         return end - first - self.ended.count_between(first, end) if first < end else 0
@@ -113,7 +113,7 @@ class Group:
     def ready_count(self, next_offset: int, now_ms: int) -> int:
         """Return how many messages could be leased now, ignoring limits and key ordering."""
         pending = self.pending
-        count = self.unfinished_count(next_offset) - self.leased - pending.awaiting_parents - pending.delayed
+        count = self.count_unfinished(next_offset) - self.leased - pending.awaiting_parents - pending.delayed
         return count + pending.due_count(now_ms) if pending.delayed else count
 
     def has_ready(self, next_offset: int, now_ms: int, numbers: Numbers | None = None) -> bool:
@@ -129,16 +129,16 @@ class Group:
             return self._first_fresh(next_offset, numbers) < next_offset or pending.has_ready_of(now_ms, numbers)
         if pending.total and pending.has_ready(now_ms):
             return True
-        return self.unfinished_count(next_offset) > self.leased + pending.total
+        return self.count_unfinished(next_offset) > self.leased + pending.total
 
-    def unfinished_by_kind(self, next_offset: int) -> Counter[int]:
+    def count_unfinished_by_kind(self, next_offset: int) -> Counter[int]:
         """Return the number of unfinished jobs of each kind (task and resource needs), keyed by the kind's number.
 
         The first call has to count all jobs. After that, the counts are kept up to date.
         """
         kinds = self.kinds
         if len(kinds.names) == 1:
-            return Counter({0: self.unfinished_count(next_offset)})
+            return Counter({0: self.count_unfinished(next_offset)})
         if kinds.unfinished is None:
             kinds.unfinished = Counter(kinds.count(self.ended.gaps(self.floor, next_offset)))
         return kinds.unfinished
@@ -160,7 +160,7 @@ class Group:
         """
         pieces: list[Piece] = []
         if only:
-            candidates = self._chosen(extents, next_offset, now_ms, only)
+            candidates = self._chosen_candidates(extents, next_offset, now_ms, only)
         else:
             candidates = self._candidates(extents, next_offset, now_ms, numbers, joins_blocked)
 
@@ -239,7 +239,7 @@ class Group:
         """Return whether so many messages wait for their keys that no further new message is examined."""
         return self.keys is not None and (self.keys.ranges if joins_blocked else self.pending.blocked) >= BLOCKED_MAX
 
-    def _chosen(
+    def _chosen_candidates(
         self, extents: Extents, next_offset: int, now_ms: int, only: Ranges
     ) -> Iterator[tuple[Extent, int, int, PendingRange | None]]:
         """Like `_candidates`, but yield the ready messages among `only`."""
@@ -299,7 +299,7 @@ class Group:
                 # new messages.
                 fresh = next_offset
 
-            item_without_priority = self._next_plain(fresh, now_ms, kinds) if pending.total else None
+            item_without_priority = self._next_without_priority(fresh, now_ms, kinds) if pending.total else None
             if item_without_priority is not None and item_without_priority.is_over(now_ms):
                 pending.skip_expired(item_without_priority)
             elif item_without_priority is not None:
@@ -316,7 +316,7 @@ class Group:
             else:
                 return
 
-    def _next_plain(self, fresh: int, now_ms: int, numbers: Numbers) -> PendingRange | None:
+    def _next_without_priority(self, fresh: int, now_ms: int, numbers: Numbers) -> PendingRange | None:
         """Return the next returned or delayed messages of priority 0 to deliver before the new one at `fresh`."""
         item = self.pending.next_undelayed(0, numbers)
         if item is not None and item.first < fresh:
@@ -439,7 +439,7 @@ class Group:
 
         This is called only if the queue's jobs are not all of the same kind as the new jobs.
         """
-        if not self.unfinished_count(first):
+        if not self.count_unfinished(first):
             # The job kinds are about to be renumbered, and the indexes of `pending` may still use the old numbers.
             self.pending.clear()
             self.kinds.begin(kinds, user)
@@ -478,7 +478,7 @@ class Group:
         Returns whether other messages became ready because their ordering key is no longer in use.
         """
         if self.pending.shares is not None:
-            self.pending.shares.note_finished(first, end)
+            self.pending.shares.on_finished(first, end)
         if self.kinds.unfinished is not None:
             self.kinds.unfinished.subtract(self.kinds.count([(first, end)]))
 
@@ -564,7 +564,7 @@ class Group:
 
         `leased` lists the ranges of leased messages in offset order.
         """
-        count = self.unfinished_count(next_offset) - self.leased
+        count = self.count_unfinished(next_offset) - self.leased
         self.kinds.unfinished = None
         self.pending.clear()
         self.skipped = RangeSet()

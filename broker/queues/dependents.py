@@ -2,7 +2,7 @@
 
 The parents' queue has a `Dependents` index, which maps ranges of offsets to the batches that wait for them. The
 children's queue has a `WaitingBatch` for each batch, which counts its unfinished parents. When parents finish,
-`Dependents.ended` creates a `ParentEnd` for each batch, and `broker/commands/dependencies.py` processes it.
+`Dependents.record_ended` creates a `ParentEnd` for each batch, and `broker/commands/dependencies.py` processes it.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from ...protocol.job_status import JobStatus
-from ...protocol.refusal_texts import cause_of
+from ...protocol.refusal_texts import describe_cause
 from ..rows.cells import AWAITED, Key, PersistentMap
 from ..rows.row_store import RowStore
 from .range_index import Range, RangeIndex
@@ -27,14 +27,14 @@ class WaitingBatch(NamedTuple):
     """
 
     end: int
-    left: int
+    unfinished: int
     # What happens to the batch when a job that it waits for fails: "cancel", or "release" to run it anyway.
     on_failure: str
     due_ms: int
 
 
 class ParentEnd(NamedTuple):
-    """A notice to the batch at offset `first` that `ended` more of its parents have finished.
+    """A notice to the batch at offset `first` that `record_ended` more of its parents have finished.
 
     `failed` is true if one of these parents, or an earlier one, has failed. `cause` then says which one, as in
     "study/17 is dead", or is empty if that is unknown.
@@ -54,7 +54,7 @@ class AwaitedRange(NamedTuple):
     batch listed the range among its parents.
     """
 
-    left: int
+    unfinished: int
     times: int
 
 
@@ -65,7 +65,7 @@ class Dependents:
     batches, and a batch is notified only when the whole range has finished or one of its jobs fails.
     """
 
-    __slots__ = ("_by_offset", "_children", "_left", "_ranges", "awaited")
+    __slots__ = ("_by_offset", "_children", "_ranges", "_unfinished", "awaited")
 
     def __init__(self, store: RowStore, queue_id: int) -> None:
         # Which batch waits for which jobs, keyed by (first parent offset, end offset, batch's queue id, batch's first
@@ -77,7 +77,7 @@ class Dependents:
         self._by_offset: dict[int, list[Key]] = {}
         # The `awaited` keys of the batches that wait for a range of several jobs, by that range.
         self._children: dict[Range, set[Key]] = {}
-        self._left: dict[Range, int] = {}  # The number of unfinished jobs in each awaited range of several jobs.
+        self._unfinished: dict[Range, int] = {}  # The number of unfinished jobs in each awaited range of several jobs.
         self._ranges = RangeIndex()  # The awaited ranges of several jobs.
 
     def __bool__(self) -> bool:
@@ -97,11 +97,11 @@ class Dependents:
             self._by_offset.setdefault(first, []).append(key)
             return
         if job_range not in self._children:
-            self._children[job_range], self._left[job_range] = set(), count_unfinished(first, end)
+            self._children[job_range], self._unfinished[job_range] = set(), count_unfinished(first, end)
             self._ranges.add(job_range)
         self._children[job_range].add(key)
 
-    def ended(self, first: int, end: int, status: str, queue: str = "") -> list[ParentEnd]:
+    def record_ended(self, first: int, end: int, status: str, queue: str = "") -> list[ParentEnd]:
         """Record that the jobs [first, end) of `queue` have finished, and return notices for waiting batches."""
         notices: list[tuple[Key, ParentEnd]] = []
         has_failed = status != JobStatus.DONE
@@ -115,18 +115,19 @@ class Dependents:
             notices += [(key, self._notice_for(key, 0, has_failed)) for key in by_offset.pop(offset, ())]
 
         for job_range in self._ranges.overlapping(first, end):
-            unfinished = self._left[job_range] = self._left[job_range] - (
+            unfinished = self._unfinished[job_range] = self._unfinished[job_range] - (
                 min(job_range[1], end) - max(job_range[0], first)
             )
             if has_failed or not unfinished:
                 notices += [(key, self._notice_for(key, unfinished, has_failed)) for key in self._children[job_range]]
             if not unfinished:
-                del self._children[job_range], self._left[job_range]
+                del self._children[job_range], self._unfinished[job_range]
                 self._ranges.remove(job_range)
 
         if has_failed and queue:
             notices = [
-                (key, notice._replace(cause=cause_of(queue, max(first, key[0]), status))) for key, notice in notices
+                (key, notice._replace(cause=describe_cause(queue, max(first, key[0]), status)))
+                for key, notice in notices
             ]
         return [parent_end for _, parent_end in sorted(notices)]
 
@@ -142,21 +143,21 @@ class Dependents:
         """
         awaited_range = self.awaited.values[key]
         if unfinished:
-            self.awaited.put(key, awaited_range._replace(left=unfinished))
+            self.awaited.put(key, awaited_range._replace(unfinished=unfinished))
         else:
             self.awaited.pop(key)
-        return ParentEnd(key[2], key[3], (awaited_range.left - unfinished) * awaited_range.times, has_failed)
+        return ParentEnd(key[2], key[3], (awaited_range.unfinished - unfinished) * awaited_range.times, has_failed)
 
     def take_all(self) -> list[tuple[Child, int]]:
         """Remove all waiting batches, and return them with the number of this queue's jobs that they wait for."""
         counts = Counter[Child]()
         for key, awaited_range in self.awaited.values.items():
-            counts[key[2], key[3]] += awaited_range.left * awaited_range.times
+            counts[key[2], key[3]] += awaited_range.unfinished * awaited_range.times
 
         self.awaited.clear()
         self._by_offset.clear()
         self._children.clear()
-        self._left.clear()
+        self._unfinished.clear()
         self._ranges = RangeIndex()
         return sorted(counts.items())
 

@@ -40,12 +40,12 @@ Lane = tuple[int, int]  # The negated priority, and the number of the job kind.
 class Tenant:
     """The unfinished jobs of one user or tenant, and the worker time that its jobs have used."""
 
-    __slots__ = ("each_ms", "key", "lanes", "leased", "since_ms", "turn", "unfinished", "used_ms")
+    __slots__ = ("job_ms", "key", "lanes", "leased", "since_ms", "turn", "unfinished", "used_ms")
 
     def __init__(self, key: Key, used_ms: float) -> None:
         self.key = key
         self.used_ms = used_ms
-        self.each_ms: float | None = None  # The recent mean of the time that one job takes.
+        self.job_ms: float | None = None  # The recent mean of the time that one job takes.
         self.unfinished = self.leased = 0
         self.since_ms = 0  # The sum of the times at which its leased jobs were leased.
         self.lanes: dict[Lane, list[tuple[int, int]]] = {}  # A heap of hints for each lane.
@@ -69,19 +69,19 @@ class FairShares:
         self.work = 0
         self._queue = queue
         self._group = queue.groups[""]
-        self._seen = self._group.floor  # Jobs from this offset on have not been examined yet.
+        self._examined_end = self._group.floor  # Jobs from this offset on have not been examined yet.
         self._has_leases = False  # Whether the leased jobs have been counted.
         self._level_ms = 0.0
-        self._each_ms = FIRST_JOB_MS
+        self._job_ms = FIRST_JOB_MS
         # Tenants with hints and no leased job are in the heap `_turns`, as (account, number, tenant). Those with leased
         # jobs are in `_busy`, because their accounts grow as time passes.
         self._turns: list[tuple[float, int, Tenant]] = []
         self._busy: dict[Key, Tenant] = {}
-        self._count = 0
+        self._last_turn = 0
         # Heaps of (due time, first, end) of delayed jobs, in log time and in wall-clock time.
         self._delayed: tuple[list[tuple[int, int, int]], ...] = [], []
         self._settled_ms: dict[int, int] = {}  # When jobs last left each lease that still has others.
-        self._hints = 0  # The number of hints that `note_pending` has added since the last choice.
+        self._new_hint_count = 0  # The number of hints that `on_pending` has added since the last choice.
 
     # -- building ----------------------------------------------------------------------------------------------------
 
@@ -90,21 +90,21 @@ class FairShares:
         queue = self._queue
         group = self._group
         budget = SCAN_MAX
-        for start, stop in group.ended.gaps(max(self._seen, group.floor), queue.next):
-            for key, first, end in self._keys(start, stop):
+        for start, stop in group.ended.gaps(max(self._examined_end, group.floor), queue.next):
+            for key, first, end in self._split_by_key(start, stop):
                 if budget <= 0:
-                    self._seen = first
+                    self._examined_end = first
                     return False
                 tenant = self.tenants.get(key) or self.tenants.setdefault(key, Tenant(key, self._level_ms))
                 tenant.unfinished += end - first
                 budget -= 1 + self._add_hints(tenant, first, end, now_ms)
-        self._seen = queue.next
+        self._examined_end = queue.next
 
         if not self._has_leases:
             self._has_leases = True
             for lease in leases:
                 if lease.group is group:
-                    self.note_leased(lease)
+                    self.on_leased(lease)
             # The accounts of an earlier primary are unknown, so let the tenants with few jobs go first.
             for tenant in sorted(self.tenants.values(), key=lambda tenant: tenant.unfinished):
                 self._enqueue(tenant)
@@ -112,23 +112,23 @@ class FairShares:
 
     def key_at(self, offset: int) -> Key:
         """Return the user or tenant of an unfinished job."""
-        return next(self._keys(offset, offset + 1))[0]
+        return next(self._split_by_key(offset, offset + 1))[0]
 
     def find_tenant(self, first: int, end: int) -> tuple[Tenant, int]:
         """Return the tenant of the unfinished job `first`, and an offset, at most `end`, up to which jobs share it."""
-        key, _, stop = next(self._keys(first, end))
+        key, _, stop = next(self._split_by_key(first, end))
         return self.tenants[key], stop
 
-    def _keys(self, first: int, end: int) -> Iterator[tuple[Key, int, int]]:
+    def _split_by_key(self, first: int, end: int) -> Iterator[tuple[Key, int, int]]:
         queue = self._queue
         if queue.options.fair_by == BY_USER:
             return ((user, start, stop) for start, stop, user in queue.submitters.users(first, end))
         parts = queue.extents.between(first, end)
         return (((extent.properties or {}).get("tenant", ""), start, stop) for extent, start, stop in parts)
 
-    def _known(self, first: int, end: int) -> Iterator[tuple[Tenant, int, int]]:
+    def _split_by_tenant(self, first: int, end: int) -> Iterator[tuple[Tenant, int, int]]:
         """Split the unfinished jobs [first, end) by tenant, leaving out those that have not been examined."""
-        for key, start, stop in self._keys(first, min(end, self._seen)):
+        for key, start, stop in self._split_by_key(first, min(end, self._examined_end)):
             yield self.tenants[key], start, stop
 
     def _add_hints(self, tenant: Tenant, first: int, end: int, now_ms: int) -> int:
@@ -139,11 +139,11 @@ class FairShares:
             if item is not None and item.due_ms != READY and not self._group.pending.is_ready(item, now_ms):
                 self._delay(item, start, stop)
             else:
-                self._hint(tenant, 0 if item is None else item.priority, start, stop)
+                self._add_hint(tenant, 0 if item is None else item.priority, start, stop)
         self.work += 1 + added
         return added
 
-    def _hint(self, tenant: Tenant, priority: int, first: int, end: int) -> None:
+    def _add_hint(self, tenant: Tenant, priority: int, first: int, end: int) -> None:
         kinds = self._group.kinds
         was_empty = not tenant.lanes
         while first < end:
@@ -164,8 +164,8 @@ class FairShares:
             heappush(self._delayed[item.due_ms >= MOMENT], (item.due_ms, first, end))
 
     def _enqueue(self, tenant: Tenant) -> None:
-        self._count += 1
-        tenant.turn = self._count
+        self._last_turn += 1
+        tenant.turn = self._last_turn
         if tenant.lanes and not tenant.leased:
             heappush(self._turns, (tenant.used_ms, tenant.turn, tenant))
         self._drop_stale_turns()
@@ -177,26 +177,26 @@ class FairShares:
 
     # -- what the state machine reports ------------------------------------------------------------------------------
 
-    def note_pending(self, item: PendingRange) -> None:
+    def on_pending(self, item: PendingRange) -> None:
         """Record that jobs were put back, or that they no longer wait for their parents."""
-        if item.first >= self._seen or item.due_ms < READY:
+        if item.first >= self._examined_end or item.due_ms < READY:
             return
-        self._hints += 1
+        self._new_hint_count += 1
         if item.due_ms != READY:
-            self._delay(item, item.first, min(item.end, self._seen))
+            self._delay(item, item.first, min(item.end, self._examined_end))
             return
-        for tenant, first, end in self._known(item.first, item.end):
-            self._hint(tenant, item.priority, first, end)
+        for tenant, first, end in self._split_by_tenant(item.first, item.end):
+            self._add_hint(tenant, item.priority, first, end)
 
-    def note_leased(self, lease: Lease) -> None:
+    def on_leased(self, lease: Lease) -> None:
         for span in lease.spans:
-            for tenant, first, end in self._known(span.first, span.end):
+            for tenant, first, end in self._split_by_tenant(span.first, span.end):
                 tenant.leased += end - first
                 tenant.since_ms += (end - first) * lease.since_ms
                 tenant.turn = 0
                 self._busy[tenant.key] = tenant
 
-    def note_returned(self, lease: Lease, spans: Sequence[Span], now_ms: int, runs: Sequence[RunFields] | None) -> None:
+    def on_returned(self, lease: Lease, spans: Sequence[Span], now_ms: int, runs: Sequence[RunFields] | None) -> None:
         """Charge the tenants for jobs that leave a lease. `runs` is None if the consumer has not worked on the jobs.
 
         Without a run record, the jobs share the time since the lease was granted or jobs last left it.
@@ -211,11 +211,11 @@ class FairShares:
         records = sorted([Run(*fields) for fields in runs or ()], key=lambda run: -run.first)
 
         for span in sorted(spans):
-            for tenant, first, end in self._known(span.first, span.end):
+            for tenant, first, end in self._split_by_tenant(span.first, span.end):
                 while records and records[-1].first + records[-1].count <= first:
                     records.pop()
                 if runs is not None:
-                    measured_ms = _measured_ms(records, first, end)
+                    measured_ms = _sum_run_times_ms(records, first, end)
                     self._charge(tenant, first, end - first, measured_ms or elapsed_ms * (end - first) / count)
                 tenant.leased -= end - first
                 tenant.since_ms -= (end - first) * lease.since_ms
@@ -228,15 +228,15 @@ class FairShares:
         needs = kind_of(None if isinstance(kind, tuple) else kind).needs
         job_ms = max(LEAST_MS, took_ms * (needs.ranks or 1) * (needs.cores or 1) / count)
         tenant.used_ms += job_ms * count
-        tenant.each_ms = job_ms if tenant.each_ms is None else (tenant.each_ms + job_ms) / 2
-        self._each_ms += (job_ms - self._each_ms) / 8
+        tenant.job_ms = job_ms if tenant.job_ms is None else (tenant.job_ms + job_ms) / 2
+        self._job_ms += (job_ms - self._job_ms) / 8
 
-    def note_finished(self, first: int, end: int) -> None:
-        for tenant, start, stop in self._known(first, end):
+    def on_finished(self, first: int, end: int) -> None:
+        for tenant, start, stop in self._split_by_tenant(first, end):
             tenant.unfinished -= stop - start
             if not tenant.unfinished:
                 # Without this, a stream of new tenants with one job each would keep all others waiting.
-                self._level_ms += (tenant.each_ms or 0) / len(self.tenants)
+                self._level_ms += (tenant.job_ms or 0) / len(self.tenants)
                 del self.tenants[tenant.key]
                 tenant.turn = 0
                 tenant.lanes = {}
@@ -246,13 +246,13 @@ class FairShares:
 
     def can_follow(self, lease: Lease) -> bool:
         """Return whether this index is complete enough to record a new lease, which another primary may have chosen."""
-        return self._has_leases and lease.spans[-1].end <= self._seen
+        return self._has_leases and lease.spans[-1].end <= self._examined_end
 
     @property
     def is_bloated(self) -> bool:
         """Whether so many hints may be stale that the index should be built again."""
         pending = self._group.pending.total
-        return self._hints + sum(map(len, self._delayed)) > 2 * pending + 100 * SCAN_MAX
+        return self._new_hint_count + sum(map(len, self._delayed)) > 2 * pending + 100 * SCAN_MAX
 
     # -- choosing ----------------------------------------------------------------------------------------------------
 
@@ -265,8 +265,8 @@ class FairShares:
         The caller must pass the result to `restore` after it has leased some, all or none of the jobs. The result
         also has the picks that `admits` has refused, but they use up nobody's turn.
         """
-        self._hints = 0
-        self._ripen(now_ms)
+        self._new_hint_count = 0
+        self._promote_due_jobs(now_ms)
 
         leased_max = self._queue.options.max_leased_per_tenant
         rivals = [
@@ -329,7 +329,7 @@ class FairShares:
 
     def _account_ms(self, tenant: Tenant, job_count: int, now_ms: int) -> float:
         """Return a tenant's used time, plus the expected or elapsed time of `job_count` jobs, whichever is longer."""
-        job_ms = tenant.each_ms or self._each_ms
+        job_ms = tenant.job_ms or self._job_ms
         elapsed_ms = tenant.leased * now_ms - tenant.since_ms
         return tenant.used_ms + max(elapsed_ms, tenant.leased * job_ms) + (job_count - tenant.leased) * job_ms
 
@@ -338,7 +338,7 @@ class FairShares:
         times = now_ms, self._queue.clock.moment(now_ms)
         return any(heap and heap[0][0] <= present_ms for heap, present_ms in zip(self._delayed, times, strict=True))
 
-    def _ripen(self, now_ms: int) -> None:
+    def _promote_due_jobs(self, now_ms: int) -> None:
         """Turn the delayed jobs that have become due into hints."""
         for heap, present_ms in zip(self._delayed, (now_ms, self._queue.clock.moment(now_ms)), strict=True):
             for _ in range(SCAN_MAX):
@@ -347,8 +347,8 @@ class FairShares:
                 due_ms, first, end = heappop(heap)
                 for start, stop, item in [*self._group.waiting_between(first, end)]:
                     if item is not None and item.due_ms == due_ms:
-                        for tenant, *part in self._known(start, stop):
-                            self._hint(tenant, item.priority, *part)
+                        for tenant, *part in self._split_by_tenant(start, stop):
+                            self._add_hint(tenant, item.priority, *part)
                 self.work += 1
 
     def _pick(self, tenant: Tenant, count: int, numbers: Numbers | None, now_ms: int) -> Pick | None:
@@ -387,14 +387,14 @@ class FairShares:
 
     # -- describing --------------------------------------------------------------------------------------------------
 
-    def largest(self, count: int) -> list[Tenant]:
+    def find_largest(self, count: int) -> list[Tenant]:
         """Return the tenants with the most unfinished jobs."""
         self.work += len(self.tenants) >> 3
         return nlargest(count, self.tenants.values(), key=lambda tenant: tenant.unfinished)
 
-    def before(self, key: Key, now_ms: int) -> list[Key]:
+    def find_tenants_before(self, key: Key, now_ms: int) -> list[Key]:
         """Return the tenants with waiting jobs whose turn comes before the next turn of `key`, in order."""
-        self._ripen(now_ms)
+        self._promote_due_jobs(now_ms)
         leased_max = self._queue.options.max_leased_per_tenant
         self.work += len(self.tenants)
         ranks = {
@@ -405,7 +405,7 @@ class FairShares:
         }
         return sorted((other_key for other_key, rank in ranks.items() if rank < ranks[key]), key=ranks.__getitem__)
 
-    def ahead(self, offset: int) -> tuple[int, bool]:
+    def count_jobs_ahead(self, offset: int) -> tuple[int, bool]:
         """Return how many waiting jobs of the same tenant come before this job, and whether all were counted."""
         item = self._group.pending.at(offset)
         count = 0
@@ -428,7 +428,7 @@ class FairShares:
         return count, budget > 0
 
 
-def _measured_ms(records: Sequence[Run], first: int, end: int) -> float:
+def _sum_run_times_ms(records: Sequence[Run], first: int, end: int) -> float:
     """Return the time that the jobs [first, end) took according to `records`, which are in descending order."""
     total_us = 0.0
     for run in reversed(records):

@@ -27,7 +27,7 @@ class Array(NamedTuple):
 
     user: int
     jobs: tuple[Range, ...]
-    left: int
+    unfinished: int
     ended_ms: int
     lives: int = 0
 
@@ -45,7 +45,7 @@ ARRAYS: Final[RowKind[Array]] = RowKind(
     ARRAY,
     lambda raw: Array(*fields_of(raw)),
     due_prefix=ARRAY_END,
-    due_ms=lambda array: None if array.left else array.ended_ms,
+    due_ms=lambda array: None if array.unfinished else array.ended_ms,
 )
 MEMBERS: Final = RowKind("cells", ARRAY_MEMBERS, lambda raw: Members(*fields_of(raw)))
 
@@ -86,9 +86,9 @@ class JobArrays:
             yield Members(first, min(end, members.end), members.ids)
             first = members.end
 
-    def ended_by(self, stamp_ms: int, limit: int) -> tuple[list[int], int]:
+    def find_ended_by(self, stamp_ms: int, limit: int) -> tuple[list[int], int]:
         """Return the ids of up to `limit` arrays that had finished by this time, and the next end if there are none."""
-        keys, next_ms = self._arrays.overdue(stamp_ms, limit)
+        keys, next_ms = self._arrays.find_overdue(stamp_ms, limit)
         return [int.from_bytes(key, "big") for key in keys], next_ms
 
     # -- writing ------------------------------------------------------------------------------------------------------
@@ -98,9 +98,9 @@ class JobArrays:
     ) -> None:
         """Add jobs to an array, and create it if needed. `count_unfinished` counts the unfinished jobs in a range."""
         old_array = self.get(id)
-        ranges, unfinished = ([], 0) if old_array is None else ([*old_array.jobs], old_array.left)
+        ranges, unfinished = ([], 0) if old_array is None else ([*old_array.jobs], old_array.unfinished)
         for first, end, ids in (part for job_range in jobs for part in self.along(*job_range) if id not in part.ids):
-            other_ids = ids if len(ids) < FEW else [other_id for other_id in ids if self[other_id].left]
+            other_ids = ids if len(ids) < FEW else [other_id for other_id in ids if self[other_id].unfinished]
             self._assign(Members(first, end, (*other_ids, id)))
             unfinished += count_unfinished(first, end) + self.purged.count_between(first, end)
             ranges.append((ranges.pop()[0] if ranges and ranges[-1][1] == first else first, end))
@@ -121,8 +121,10 @@ class JobArrays:
         for start, stop, ids in self.along(first, end):
             for id in ids:
                 # An array that had finished before its export is imported before its jobs.
-                if (array := self[id]).left:
-                    self._replace(id, array, array._replace(left=array.left - (stop - start), ended_ms=stamp_ms))
+                if (array := self[id]).unfinished:
+                    self._replace(
+                        id, array, array._replace(unfinished=array.unfinished - (stop - start), ended_ms=stamp_ms)
+                    )
 
     def set_lives(self, id: int, lives: int) -> None:
         self._replace(id, self[id], self[id]._replace(lives=lives))
@@ -147,7 +149,7 @@ class JobArrays:
         """Remove up to STEP_MAX ranges from the front of these finished arrays, and delete the empty arrays."""
         budget = STEP_MAX
         for id in ids:
-            if (array := self.get(id)) is None or array.left:
+            if (array := self.get(id)) is None or array.unfinished:
                 continue
             for index, (first, end) in enumerate(array.jobs):
                 for part in self.along(first, end):
@@ -175,7 +177,7 @@ class JobArrays:
     def _replace(self, id: int, old_array: Array | None, array: Array) -> None:
         self._arrays.put(number(id), array, old_array)
         self.count += old_array is None
-        self.unfinished += bool(array.left) - bool(old_array and old_array.left)
+        self.unfinished += bool(array.unfinished) - bool(old_array and old_array.unfinished)
 
     def _assign(self, part: Members) -> None:
         """Store the arrays of one of the ranges that `along` has yielded."""

@@ -36,7 +36,7 @@ def job_record_of(fields: Any) -> JobRecord:
     return record if record.saved is None else record._replace(saved=SavedValues(*record.saved))
 
 
-def _packed(record: JobRecord) -> bytes:
+def _pack_record(record: JobRecord) -> bytes:
     """Pack a record. Later fields are omitted if they are unused, so that earlier releases can read the row."""
     if record.saved is not None and not record.saved.stamp_ms:
         record = record._replace(saved=record.saved[:-1])  # type: ignore[arg-type]
@@ -46,7 +46,7 @@ def _packed(record: JobRecord) -> bytes:
     return packed
 
 
-RECORDS: Final = RowKind("job_records", b"", lambda raw: job_record_of(fields_of(raw)), _packed)
+RECORDS: Final = RowKind("job_records", b"", lambda raw: job_record_of(fields_of(raw)), _pack_record)
 
 
 class JobRecords:
@@ -71,14 +71,14 @@ class JobRecords:
         """Return the record of the job at `offset`, or None."""
         return self._records.over(offset) if self.rows else None
 
-    def _next(self, offset: int, end: int) -> JobRecord | None:
+    def _find_overlapping(self, offset: int, end: int) -> JobRecord | None:
         """Return the first record that overlaps [offset, end), or None."""
         return self._records.next_over(offset, end) if self.rows else None
 
     def along(self, first: int, end: int) -> Iterator[tuple[int, int, JobRecord | None]]:
         """Yield (first, end, record or None) for each part of the jobs [first, end) that shares a record."""
         while first < end:
-            record = self._next(first, end)
+            record = self._find_overlapping(first, end)
             if record is None or first < record.first:
                 stop = end if record is None else record.first
                 yield first, stop, None
@@ -97,7 +97,7 @@ class JobRecords:
     def change(self, first: int, end: int, change: Change) -> None:
         """Apply `change` to the records of the jobs [first, end), creating records for jobs that have none."""
         while first < end:
-            record = self._next(first, end)
+            record = self._find_overlapping(first, end)
             if record is None:
                 self._put(change(JobRecord(first, end)))
                 return
@@ -123,7 +123,7 @@ class JobRecords:
         self.dropped_values = []
         while self.to_drop:
             first, end = self.to_drop.pop()
-            while first < end and (record := self._next(first, end)) is not None:
+            while first < end and (record := self._find_overlapping(first, end)) is not None:
                 if rows >= DROP_MAX:
                     self.to_drop.append((first, end))
                     return True

@@ -42,7 +42,7 @@ class KeyOrder:
             return True
         owner = self._owner.get(key)
         if owner is None:
-            self._own(key, offset)
+            self._assign_key(key, offset)
             return True
         if owner == offset:
             return True
@@ -64,7 +64,7 @@ class KeyOrder:
         """Return the key with the most ranges of waiting messages. There must be one."""
         return max(self._blocked, key=lambda key: (len(self._blocked[key]), key))
 
-    def _own(self, key: str, offset: int) -> None:
+    def _assign_key(self, key: str, offset: int) -> None:
         self._owner[key] = offset
         self._owned[offset] = key
 
@@ -111,7 +111,7 @@ class KeyOrder:
 
     def hand_over(self, key: str, offset: int) -> None:
         """Mark a freed ordering key as in use by the message at `offset`, which was waiting for it."""
-        self._own(key, offset)
+        self._assign_key(key, offset)
 
     def owner_of(self, key: str) -> int | None:
         """Return the offset of the message that is using an ordering key, or None."""
@@ -125,7 +125,7 @@ class KeyOrder:
         self._blocked.clear()
         self.ranges = 0
         for offset, key in owners:
-            self._own(key, offset)
+            self._assign_key(key, offset)
 
     def pack(self) -> list[tuple[str, int, list[Stored]]]:
         return [
@@ -137,7 +137,7 @@ class KeyOrder:
     def unpack(packed: Iterable[tuple[str, int, Sequence[Stored]]]) -> KeyOrder:
         order = KeyOrder()
         for key, owner, blocked in packed:
-            order._own(key, owner)
+            order._assign_key(key, owner)
             if blocked:
                 order._blocked[key] = sorted(
                     (stored, stored + 1) if isinstance(stored, int) else stored for stored in blocked

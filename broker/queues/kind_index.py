@@ -35,7 +35,7 @@ FIRST_KINDS_MAX: Final = 64, 48  # KINDS_MAX and USER_KINDS_MAX for a cluster th
 # Programs often compute a job's memory requirement from its input size, which creates many kinds of job (task and
 # resource needs). So a new job's memory is rounded up if the queue has many kinds already. Each pair is (number of
 # kinds above which to round, rounding steps between two powers of 2).
-ROUNDED: Final = ((100, 16), (130, 4), (155, 1))
+ROUNDING_STEPS: Final = ((100, 16), (130, 4), (155, 1))
 NUMBERS_MAX: Final = 1_000  # The most results of `numbers_of` that are cached.
 BLOCK_BITS: Final = 12  # The index stores the job kinds of 2**12 = 4096 consecutive messages in one block.
 BLOCK: Final = 1 << BLOCK_BITS
@@ -46,7 +46,7 @@ Numbers: TypeAlias = Sequence[int]
 Ranges: TypeAlias = Iterable[tuple[int, int]]  # Half-open ranges of offsets.
 
 
-class Wanted(NamedTuple):
+class JobFilter(NamedTuple):
     """A filter for the jobs that a pull accepts.
 
     `tasks` lists the accepted tasks, where a None item stands for jobs without a task. `room` gives the resources that
@@ -68,7 +68,7 @@ class Wanted(NamedTuple):
         return (self.tasks is None or kind.task in self.tasks) and (self.room is None or kind.fits(self.room))
 
 
-ALL: Final = Wanted()
+ALL: Final = JobFilter()
 
 
 class KindIndex:
@@ -91,7 +91,7 @@ class KindIndex:
         # left.
         self.searched: dict[Numbers, int] = {}
         # A cache for `numbers_of`, which is cleared when `names` changes.
-        self._numbers: dict[Wanted, tuple[int, ...] | None] = {}
+        self._numbers: dict[JobFilter, tuple[int, ...] | None] = {}
         # The number of unfinished jobs of each kind, keyed by index into `names`, or None if not computed yet.
         self.unfinished: Counter[int] | None = None
 
@@ -102,7 +102,7 @@ class KindIndex:
         """The numbers of all job kinds in the queue, which are their indexes in `names`."""
         return range(len(self.names))
 
-    def numbers_of(self, job_filter: Wanted) -> tuple[int, ...] | None:
+    def numbers_of(self, job_filter: JobFilter) -> tuple[int, ...] | None:
         """Return the indexes in `names` of the job kinds that a pull accepts, or None if it accepts them all."""
         if job_filter is ALL:
             return None
@@ -114,14 +114,14 @@ class KindIndex:
         self._numbers[job_filter] = numbers = None if len(accepted) == len(self.names) else accepted
         return numbers
 
-    def rounded(self, kinds: JobKinds) -> JobKinds:
+    def round_memory(self, kinds: JobKinds) -> JobKinds:
         """Return a batch's job kinds, with their memory needs rounded up if the queue already has many kinds.
 
         Rounding makes similar jobs share a kind. The primary puts the result into the command that it logs.
         """
         existing = {*self.names}
-        replacements = {name: name for name in _each(kinds) if name not in existing}
-        for kinds_limit, steps in ROUNDED:
+        replacements = {name: name for name in _as_sequence(kinds) if name not in existing}
+        for kinds_limit, steps in ROUNDING_STEPS:
             if len(existing) + len({*replacements.values()} - existing) <= kinds_limit:
                 break
             replacements = {
@@ -134,13 +134,13 @@ class KindIndex:
     def check_room(self, kinds: JobKinds, unfinished: Ranges, user: int, protocol: int) -> None:
         """Raise InvalidArgument if new jobs would exceed the number of job kinds allowed per queue or per user."""
         queue_max, user_max = kinds_max(protocol)
-        batch_kinds = {*_each(kinds)}
+        batch_kinds = {*_as_sequence(kinds)}
         new_count = len(batch_kinds.difference(self.names))
         user_count = self.users.count(user) if user else 0
         if not new_count or (len(self.names) + new_count <= queue_max and user_count + new_count <= user_max):
             return
 
-        unused = self._unused(unfinished, batch_kinds)
+        unused = self._find_unused(unfinished, batch_kinds)
         used = len(self.names) - len(unused)
         if used + new_count > queue_max:
             raise InvalidArgument(
@@ -157,7 +157,7 @@ class KindIndex:
                 f"and one user may add {user_max}: use another queue, or wait until some are done",
             )
 
-    def _unused(self, unfinished: Ranges, new_kinds: AbstractSet[JobKinds]) -> list[int]:
+    def _find_unused(self, unfinished: Ranges, new_kinds: AbstractSet[JobKinds]) -> list[int]:
         """Return the indexes in `names` of the job kinds that no unfinished job and no new job (`new_kinds`) has."""
         used: set[int] = set()
         for first, end in unfinished:
@@ -166,7 +166,7 @@ class KindIndex:
                 used.update((0,) if block is None else block[max(0, first - start) : end - start])
         return [number for number in self.numbers if number not in used and self.names[number] not in new_kinds]
 
-    def _numbers_for(
+    def _assign_numbers(
         self, batch_kinds: Sequence[JobKinds], unfinished: Ranges, user: int, queue_max: int
     ) -> dict[JobKinds, int]:
         """Map each of `batch_kinds` to its index in `names`, adding the kinds that are new on behalf of `user`."""
@@ -174,7 +174,7 @@ class KindIndex:
         if new_kinds:
             self._numbers.clear()
 
-        unused = self._unused(unfinished, {*batch_kinds}) if len(self.names) + len(new_kinds) > queue_max else []
+        unused = self._find_unused(unfinished, {*batch_kinds}) if len(self.names) + len(new_kinds) > queue_max else []
         for name in new_kinds:
             if unused:
                 number = unused.pop()
@@ -197,7 +197,7 @@ class KindIndex:
         """
         self._numbers.clear()
         self.unfinished = None
-        self.names = [_each(kinds)[0]]
+        self.names = [_as_sequence(kinds)[0]]
         self.users = [user]
         self.blocks.clear()
 
@@ -206,8 +206,8 @@ class KindIndex:
 
         `unfinished` gives the offset ranges of the earlier jobs that have not finished.
         """
-        batch_kinds = _each(kinds)
-        number_by_kind = self._numbers_for(batch_kinds, unfinished, user, kinds_max(protocol)[0])
+        batch_kinds = _as_sequence(kinds)
+        number_by_kind = self._assign_numbers(batch_kinds, unfinished, user, kinds_max(protocol)[0])
         numbers = (
             bytes([number_by_kind[name] for name in batch_kinds])
             if len(batch_kinds) > 1
@@ -314,7 +314,7 @@ def kinds_max(protocol: int) -> tuple[int, int]:
     return FIRST_KINDS_MAX if protocol < 2 else (KINDS_MAX, USER_KINDS_MAX)
 
 
-def _each(kinds: JobKinds) -> Sequence[JobKinds]:
+def _as_sequence(kinds: JobKinds) -> Sequence[JobKinds]:
     """Return a batch's job kinds as a sequence, with either one item per message or a single item for all messages."""
     return kinds if isinstance(kinds, tuple) and kinds else (kinds,)
 

@@ -79,14 +79,14 @@ class MessageIds:
 
         Long ids appear as hashes.
         """
-        return [key.decode() for key in self._ids.overdue(now_ms, limit)[0]] if self.count else []
+        return [key.decode() for key in self._ids.find_overdue(now_ms, limit)[0]] if self.count else []
 
     def next_recheck_ms(self) -> int:
         """Return the earliest time at which a deduplication id may expire.
 
         The result is valid only if no id is overdue.
         """
-        return self._ids.overdue(0, 0)[1]
+        return self._ids.find_overdue(0, 0)[1]
 
     def sweep(self) -> None:
         """Remove up to SWEPT_MAX deduplication ids of a deleted queue."""

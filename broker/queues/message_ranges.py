@@ -89,7 +89,7 @@ class PendingRange(NamedTuple):
         return 0 < self.expires_ms <= now_ms
 
 
-def shared_properties(extent: Extent, keeps_parents: bool = False) -> dict[str, Any] | None:
+def select_lasting_properties(extent: Extent, keeps_parents: bool = False) -> dict[str, Any] | None:
     """Return the properties that messages keep when they become dead letters or are submitted again.
 
     With `keeps_parents`, the property `after` stays, so that the results of the parents are kept for a retry.
@@ -115,7 +115,9 @@ class Outcome(NamedTuple):
     count: int  # type: ignore[assignment]
     entry_index: int
     start: int  # The index of the first job's result or error in the log entry's payload, or -1 if there is none.
-    each: bool  # True if each job has its own result in the log entry, and False if all share one result or error.
+    is_per_job: (
+        bool  # True if each job has its own result in the log entry, and False if all share one result or error.
+    )
     status: str
     reason: str
     attempt: int
@@ -136,7 +138,7 @@ class Outcome(NamedTuple):
         return self._replace(
             first=first,
             count=end - first,
-            start=self.start + shift if self.each else self.start,
+            start=self.start + shift if self.is_per_job else self.start,
             dead_offset=self.dead_offset + shift if self.dead_offset >= 0 else -1,
             message=self.message and (self.message[0], self.message[1] + shift, self.message[2]),
         )

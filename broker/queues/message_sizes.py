@@ -36,22 +36,22 @@ class MessageSizes:
         self.bytes = 0  # The total size of the measured, unfinished messages.
         self.searched = 0  # The primary has found nothing to measure below this offset. This is not replicated.
 
-    def knows(self, offset: int) -> bool:
+    def is_measured(self, offset: int) -> bool:
         """Return whether the message's extent is measured."""
         return offset < self.end and self.measured.end_at(offset) is not None
 
     def is_exact(self, extent: Extent, first: int, end: int) -> bool:
         """Return whether `size` is more than an estimate for these messages."""
-        return end - first == extent.total or self.knows(first)
+        return end - first == extent.total or self.is_measured(first)
 
     def size(self, extent: Extent, first: int, end: int) -> int:
         """Return the size of an extent's messages [first, end). Unless they are measured, use the extent's average."""
-        if not self.knows(first):
+        if not self.is_measured(first):
             return extent.size * (end - first) // extent.count
         low, high = self._totals(extent, (first, end))
         return high - low
 
-    def each(self, extent: Extent, first: int, end: int) -> list[int]:
+    def list_sizes(self, extent: Extent, first: int, end: int) -> list[int]:
         """Return the sizes of the messages [first, end) of a measured extent."""
         return [high - low for low, high in pairwise(self._totals(extent, range(first, end + 1)))]
 
@@ -75,7 +75,7 @@ class MessageSizes:
 
     def drop(self, extent: Extent) -> int:
         """Forget an extent that is being dropped, and return the size with which it still counted."""
-        if not self.knows(extent.first):
+        if not self.is_measured(extent.first):
             return extent.size
         self.measured.cut(extent.first, extent.end)
         if (totals := self._rows.get(number(extent.first))) is not None:

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 import msgpack
 
 from ...protocol.limits import OFFSET_MAX
-from ..earlier_rows import acked_in, has_counts
+from ..earlier_rows import has_counts, read_acked_ranges
 from ..rows.row_store import Ranges, RowKind, Rows, RowStore, fields_of, number
 from .message_ranges import Outcome
 from .ranges import RangeSet
@@ -69,7 +69,7 @@ class OutcomeCounts:
         return result
 
 
-class Place(NamedTuple):
+class Locator(NamedTuple):
     """An index entry that maps a range of jobs with the same outcome to the log entry that finished them."""
 
     first: int
@@ -88,7 +88,7 @@ def _step_of(raw: bytes) -> Step:
     return {fields[0]: Outcome(*fields) for fields in fields_of(raw)}
 
 
-def _packed(step: Step) -> bytes:
+def _pack_step(step: Step) -> bytes:
     """Pack a step. The last two fields are omitted if they are unused, so that earlier releases can read the row."""
     packed: bytes = msgpack.packb(
         [outcome if outcome.runs else outcome[:-1] if outcome.message else outcome[:-2] for outcome in step.values()]
@@ -101,8 +101,8 @@ def entries_of(entry_index: int, step: Iterable[Outcome]) -> list[int]:
     return [entry_index, *(outcome.message[0] for outcome in step if outcome.message is not None)]
 
 
-STEPS: Final = RowKind("steps", b"", _step_of, _packed, cached_bytes=1 << 20)
-PLACES: Final = RowKind("outcomes", b"", lambda raw: Place(*fields_of(raw)))
+STEPS: Final = RowKind("steps", b"", _step_of, _pack_step, cached_bytes=1 << 20)
+LOCATORS: Final = RowKind("outcomes", b"", lambda raw: Locator(*fields_of(raw)))
 
 
 class Outcomes:
@@ -111,7 +111,7 @@ class Outcomes:
     The outcomes of jobs that finished in log entries up to index `floor` have been forgotten.
     """
 
-    __slots__ = ("_places", "_steps", "acked", "counts", "floor", "forgotten", "held")
+    __slots__ = ("_locators", "_steps", "acked", "counts", "floor", "forgotten", "retained")
 
     def __init__(self, queue_id: int, store: RowStore) -> None:
         self.floor = 0
@@ -119,10 +119,12 @@ class Outcomes:
         self.forgotten: dict[int, RangeSet] = {}
         self.counts = OutcomeCounts()
         self.acked = RangeSet()  # Jobs that were acked. They are done but have no stored outcome.
-        self.held = RangeSet()  # Jobs that a user has forgotten, but whose outcomes stay for their unfinished children.
+        self.retained = (
+            RangeSet()
+        )  # Jobs that a user has forgotten, but whose outcomes stay for their unfinished children.
         # The outcomes of the jobs that each log entry finished, keyed by log index.
         self._steps = Rows(store, STEPS, queue_id)
-        self._places = Ranges(store, PLACES, queue_id)
+        self._locators = Ranges(store, LOCATORS, queue_id)
 
     def add(self, outcome: Outcome) -> bool:
         """Store an outcome, and return whether it is the first one from its log entry."""
@@ -131,11 +133,11 @@ class Outcomes:
         if is_first := step is None:
             self._steps.put(key, step := {})
         step[outcome.first] = outcome
-        self._places.put(number(outcome.first), Place(outcome.first, outcome.count, outcome.entry_index))
+        self._locators.put(number(outcome.first), Locator(outcome.first, outcome.count, outcome.entry_index))
         self.counts.add(outcome)
         return is_first
 
-    def note_acked(self, first: int, end: int) -> None:
+    def record_acked(self, first: int, end: int) -> None:
         """Record that these jobs were acked, so they are done without a result."""
         self.acked.add(first, end)
         if len(self.acked) > ACKED_MAX:
@@ -143,13 +145,13 @@ class Outcomes:
 
     def at(self, offset: int) -> Outcome | None:
         """Return the outcome that covers the job at `offset`, or None if there is none or it was forgotten."""
-        locator = self._places.over(offset)
+        locator = self._locators.over(offset)
         if locator is None:
             return None
-        parts = self._kept(self._outcome_of(locator))
+        parts = self._remembered_parts(self._outcome_of(locator))
         return next((part for part in parts if part.first <= offset < part.first + part.count), None)
 
-    def _outcome_of(self, locator: Place) -> Outcome:
+    def _outcome_of(self, locator: Locator) -> Outcome:
         """Return the stored outcome of the jobs in `locator`, including any jobs that have since been forgotten."""
         step = self._steps.get(number(locator.entry_index))
         assert step is not None, locator
@@ -161,10 +163,10 @@ class Outcomes:
         Sort jobs by this index before reading many outcomes, so that each entry's outcomes are read from disk only
         once.
         """
-        locator = self._places.over(offset)
+        locator = self._locators.over(offset)
         return 0 if locator is None else locator.entry_index
 
-    def _kept(self, outcome: Outcome) -> Iterator[Outcome]:
+    def _remembered_parts(self, outcome: Outcome) -> Iterator[Outcome]:
         """Yield the parts of an outcome that have not been forgotten."""
         forgotten = self.forgotten.get(outcome.entry_index)
         if forgotten is None:
@@ -175,21 +177,21 @@ class Outcomes:
 
     def between(self, first: int, end: int = OFFSET_MAX) -> Iterator[Outcome]:
         """Yield the outcomes of the jobs [first, end) in offset order."""
-        first_locator = self._places.over(first)
+        first_locator = self._locators.over(first)
         if first_locator is not None:
-            yield from self._kept_between(first_locator, first, end)
+            yield from self._remembered_between(first_locator, first, end)
             first = first_locator.end
         if first < end:
-            for _, locator in self._places.scan(number(first), number(end)):
-                yield from self._kept_between(locator, first, end)
+            for _, locator in self._locators.scan(number(first), number(end)):
+                yield from self._remembered_between(locator, first, end)
 
-    def _kept_between(self, locator: Place, first: int, end: int) -> Iterator[Outcome]:
+    def _remembered_between(self, locator: Locator, first: int, end: int) -> Iterator[Outcome]:
         """Yield the parts of an outcome that are within [first, end) and have not been forgotten."""
         outcome = self._outcome_of(locator)
         if locator.first >= first and locator.end <= end and locator.entry_index not in self.forgotten:
             yield outcome
             return
-        for part in self._kept(outcome):
+        for part in self._remembered_parts(outcome):
             start = max(first, part.first)
             stop = min(end, part.first + part.count)
             if start < stop:
@@ -197,11 +199,11 @@ class Outcomes:
 
     def has_any(self, first: int, end: int) -> bool:
         """Return whether an outcome of the jobs [first, end) may be stored, without reading it."""
-        return self._places.next_over(first, end) is not None
+        return self._locators.next_over(first, end) is not None
 
     def lowest(self) -> int | None:
         """Return a lower bound on the offsets of the stored outcomes, or None if there are no outcomes."""
-        key = self._places.lowest()
+        key = self._locators.lowest()
         return None if key is None else int.from_bytes(key, "big")
 
     def common_status(self, block: int, ended: int) -> str | None:
@@ -240,7 +242,7 @@ class Outcomes:
         Jobs whose outcomes have been forgotten are left out.
         """
         for step_index, step in self.steps_after(entry_index):
-            yield step_index, [part for outcome in step for part in self._kept(outcome)]
+            yield step_index, [part for outcome in step for part in self._remembered_parts(outcome)]
 
     def steps_after(self, entry_index: int) -> Iterator[tuple[int, list[Outcome]]]:
         """Yield (log index, outcomes) for each log entry after `entry_index` that finished jobs.
@@ -253,7 +255,7 @@ class Outcomes:
     def forget_step(self, entry_index: int, step: list[Outcome]) -> None:
         """Forget all outcomes of log entry `entry_index`, which must be the oldest entry that still has outcomes."""
         for outcome in step:
-            for part in self._kept(outcome):
+            for part in self._remembered_parts(outcome):
                 self.counts.add(part, -1)
         self._drop(entry_index, {outcome.first: outcome for outcome in step})
         self.floor = entry_index
@@ -280,7 +282,7 @@ class Outcomes:
     def _drop(self, entry_index: int, step: Step) -> None:
         self._steps.remove(number(entry_index), step)
         for outcome in step.values():
-            self._places.remove(number(outcome.first), Place(outcome.first, outcome.count, entry_index))
+            self._locators.remove(number(outcome.first), Locator(outcome.first, outcome.count, entry_index))
 
     def pack(self) -> list[Any]:
         """Return the fields that are stored in the queue's row. The outcomes themselves have their own rows."""
@@ -295,7 +297,7 @@ class Outcomes:
     def restore(self, packed: Any) -> None:
         """Load the fields that `pack` returned."""
         self.floor = packed[0]
-        self.acked = RangeSet.unpack(acked_in(packed))
+        self.acked = RangeSet.unpack(read_acked_ranges(packed))
         self.forgotten = {entry_index: RangeSet(ranges) for entry_index, ranges in packed[1]}
         if has_counts(packed):
             self.counts = OutcomeCounts.unpack(packed[2])

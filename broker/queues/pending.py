@@ -45,9 +45,9 @@ def _low_bits(item: PendingRange) -> int:
 class PendingIndex(Protocol):
     """An index that follows the changes of a group's messages, such as `FairShares`."""
 
-    def note_pending(self, item: PendingRange) -> None: ...
+    def on_pending(self, item: PendingRange) -> None: ...
 
-    def note_finished(self, first: int, end: int) -> None: ...
+    def on_finished(self, first: int, end: int) -> None: ...
 
 
 class PendingMessages:
@@ -59,12 +59,12 @@ class PendingMessages:
     __slots__ = (
         "_delayed_counts",
         "_failed_counts",
-        "_held",
-        "_held_until",
         "_moments",
         "_range_count",
         "_ready_heaps",
         "_timers",
+        "_unready_by_bucket",
+        "_unready_counts",
         "awaiting_parents",
         "blocked",
         "chunks",
@@ -94,8 +94,8 @@ class PendingMessages:
         # Counts for `count_unready_by_kind`. `_unready_counts` has the number of messages that wait for parent jobs or
         # a due time, for each job kind number except 0, whose count is the remainder. `_unready_by_bucket` counts the
         # delayed messages among them, keyed by time bucket << NUMBER_BITS | job kind number.
-        self._held: Counter[int] = Counter()
-        self._held_until: dict[int, int] = {}
+        self._unready_counts: Counter[int] = Counter()
+        self._unready_by_bucket: dict[int, int] = {}
         self.expiries = TimerQueue()
         self._range_count = 0
         # The number of pending messages in all, and how many of them are ready, wait for parent jobs, or wait for their
@@ -109,7 +109,7 @@ class PendingMessages:
         """Add messages, which must not be pending already."""
         self._put(item)
         if self.shares is not None:
-            self.shares.note_pending(item)
+            self.shares.on_pending(item)
 
     def _put(self, item: PendingRange) -> None:
         first = item.first
@@ -167,11 +167,11 @@ class PendingMessages:
             self.ready += count
         elif item.due_ms == AWAITING_PARENTS:
             self.awaiting_parents += count
-            self._count_held(item, count)
+            self._count_unready(item, count)
         elif item.due_ms == BLOCKED:
             self.blocked += count
         else:
-            self._count_held(item, count)
+            self._count_unready(item, count)
             bucket = item.due_ms >> BUCKET_BITS
             for counts in (self._delayed_counts, self._failed_counts) if item.failures else (self._delayed_counts,):
                 if new_count := counts.get(bucket, 0) + count:
@@ -179,15 +179,15 @@ class PendingMessages:
                 else:
                     del counts[bucket]
 
-    def _count_held(self, item: PendingRange, count: int) -> None:
+    def _count_unready(self, item: PendingRange, count: int) -> None:
         if len(self.kinds.names) > 1 and (number := self.kinds.number_at(item.first)):
-            self._held[number] += count
+            self._unready_counts[number] += count
             if item.due_ms != AWAITING_PARENTS:
                 key = item.due_ms >> BUCKET_BITS << NUMBER_BITS | number
-                if new_count := self._held_until.get(key, 0) + count:
-                    self._held_until[key] = new_count
+                if new_count := self._unready_by_bucket.get(key, 0) + count:
+                    self._unready_by_bucket[key] = new_count
                 else:
-                    del self._held_until[key]
+                    del self._unready_by_bucket[key]
 
     def at(self, offset: int) -> PendingRange | None:
         """Return the pending range that contains `offset`, or None."""
@@ -223,8 +223,8 @@ class PendingMessages:
         self._moments.clear()
         self._delayed_counts.clear()
         self._failed_counts.clear()
-        self._held.clear()
-        self._held_until.clear()
+        self._unready_counts.clear()
+        self._unready_by_bucket.clear()
         self.expiries = TimerQueue()
         self._range_count = self.total = self.ready = self.awaiting_parents = self.blocked = self.failed = 0
 
@@ -386,7 +386,7 @@ class PendingMessages:
         """The number of messages with a due time, whether or not it has passed."""
         return self.total - self.ready - self.awaiting_parents - self.blocked
 
-    def delayed_at_first(self, now_ms: int) -> int:
+    def count_delayed_unfailed(self, now_ms: int) -> int:
         """Return the number of messages that are not due yet and have never failed."""
         unfailed_count = self.delayed - sum(self._failed_counts.values())
         return unfailed_count - self.due_count(now_ms) + self.due_count(now_ms, only_failed=True)
@@ -425,7 +425,7 @@ class PendingMessages:
                 count += item.end - item.first
         return count
 
-    def held_by_kind(self, now_ms: int) -> Counter[int]:
+    def count_unready_by_kind(self, now_ms: int) -> Counter[int]:
         """Return the number of messages that wait for parent jobs or a due time, keyed by the number of their job kind.
 
         A message may still be counted for up to a second after it becomes due.
@@ -435,12 +435,12 @@ class PendingMessages:
         future_buckets = {
             bucket for bucket in self._delayed_counts if not (bucket < stamp or first_moment <= bucket < moment)
         }
-        for key in [key for key in self._held_until if key >> NUMBER_BITS not in future_buckets]:
+        for key in [key for key in self._unready_by_bucket if key >> NUMBER_BITS not in future_buckets]:
             # Stop counting messages that have become due. When they are delivered later, their entry in
             # `_unready_by_bucket` goes negative, and the next call compensates for that.
-            self._held[key & NUMBER_MASK] -= self._held_until.pop(key)
+            self._unready_counts[key & NUMBER_MASK] -= self._unready_by_bucket.pop(key)
 
-        counts = Counter(self._held)
+        counts = Counter(self._unready_counts)
         counts[0] = (
             self.awaiting_parents + sum([self._delayed_counts[bucket] for bucket in future_buckets]) - counts.total()
         )

@@ -23,15 +23,15 @@ from .wall_clock import MOMENT
 # The pending messages within each 2**10 = 1024 consecutive offsets are stored together as one chunk.
 CHUNK_BITS: Final = 10
 CHUNK_MASK: Final = (1 << CHUNK_BITS) - 1
-FIELDS: Final = len(PendingRange._fields)
-DUE_AT: Final = PendingRange._fields.index("due_ms")
+FIELD_COUNT: Final = len(PendingRange._fields)
+DUE_MS_INDEX: Final = PendingRange._fields.index("due_ms")
 NUMBER_BYTES: Final = 8
 # The suffix that turns a chunk's key on disk into the key of the bitmap that marks the chunk's removed ranges.
-REMOVED: Final = b"-"
+REMOVED_SUFFIX: Final = b"-"
 # For estimating how long a checkpoint takes: writing one chunk of pending messages counts as this many small rows.
 CHUNK_ROWS: Final = 8
 # A chunk of pending messages is rewritten on disk once less than 1/REWRITE_RATIO of its stored ranges are left.
-LEFT_MIN: Final = 8
+REWRITE_RATIO: Final = 8
 
 
 class Chunk(NamedTuple):
@@ -51,16 +51,16 @@ class PendingChunks:
     The ranges neither overlap nor cross a multiple of 1024 offsets.
     """
 
-    __slots__ = ("_changed", "_chunks", "_prefix", "_removed", "_store", "_thinned")
+    __slots__ = ("_changed", "_chunks", "_prefix", "_removed", "_shrunk", "_store")
 
     def __init__(self, store: RowStore, queue_id: int, group_id: int) -> None:
         self._store = store
         self._prefix = PENDING + queue_id.to_bytes(4, "big") + group_id.to_bytes(4, "big")
         self._chunks: dict[int, Chunk] = {}  # The chunks of pending ranges, keyed by offset >> CHUNK_BITS.
-        # `_changed` and `_thinned` track which chunks have changed since the last checkpoint.
+        # `_changed` and `_shrunk` track which chunks have changed since the last checkpoint.
         self._changed: set[int] = set()  # The numbers of the chunks that the next checkpoint must rewrite or delete.
         # The numbers of the chunks from which ranges were removed since the last checkpoint.
-        self._thinned: set[int] = set()
+        self._shrunk: set[int] = set()
         # For each chunk, a bitmap of the ranges that have been removed but are still in the chunk on disk.
         self._removed: dict[int, bytearray] = {}
 
@@ -77,8 +77,8 @@ class PendingChunks:
         else:
             index = bisect_left(firsts, item.first)
             firsts.insert(index, item.first)
-            fields[index * FIELDS : index * FIELDS] = array("q", item)
-        self._note_change(number)
+            fields[index * FIELD_COUNT : index * FIELD_COUNT] = array("q", item)
+        self._mark_changed(number)
 
     def remove(self, first: int) -> None:
         """Remove the range that starts at `first`."""
@@ -86,7 +86,7 @@ class PendingChunks:
         firsts, fields = self._chunks[number]
         index = bisect_left(firsts, first)
         assert firsts[index] == first, first
-        del firsts[index], fields[index * FIELDS : (index + 1) * FIELDS]
+        del firsts[index], fields[index * FIELD_COUNT : (index + 1) * FIELD_COUNT]
         if not firsts:
             del self._chunks[number]
 
@@ -98,19 +98,19 @@ class PendingChunks:
         bit = first & CHUNK_MASK
         removed[bit >> 3] |= 1 << (bit & 7)
 
-        if number not in self._thinned:
-            self._thinned.add(number)
-            self._store.note(self)
+        if number not in self._shrunk:
+            self._shrunk.add(number)
+            self._store.mark_changed(self)
 
     def clear(self) -> None:
         for number in (*self._chunks, *self._removed):
-            self._note_change(number)
+            self._mark_changed(number)
         self._chunks.clear()
 
-    def _note_change(self, number: int) -> None:
+    def _mark_changed(self, number: int) -> None:
         if number not in self._changed:
             self._changed.add(number)
-            self._store.note(self, CHUNK_ROWS)
+            self._store.mark_changed(self, CHUNK_ROWS)
 
     def at(self, offset: int) -> PendingRange | None:
         """Return the range that contains `offset`, or None."""
@@ -119,10 +119,10 @@ class PendingChunks:
             return None
 
         firsts, fields = chunk
-        start = (bisect_right(firsts, offset) - 1) * FIELDS
+        start = (bisect_right(firsts, offset) - 1) * FIELD_COUNT
         if start < 0 or offset >= fields[start + 1]:
             return None
-        return PendingRange(*fields[start : start + FIELDS])
+        return PendingRange(*fields[start : start + FIELD_COUNT])
 
     def lowest(self) -> int | None:
         """Return the lowest pending offset, or None."""
@@ -132,16 +132,16 @@ class PendingChunks:
         """Yield all ranges in offset order."""
         for number in sorted(self._chunks):
             fields = self._chunks[number].fields
-            for start in range(0, len(fields), FIELDS):
-                yield PendingRange(*fields[start : start + FIELDS])
+            for start in range(0, len(fields), FIELD_COUNT):
+                yield PendingRange(*fields[start : start + FIELD_COUNT])
 
     def between(self, first: int, end: int) -> Iterator[PendingRange]:
         """Yield the ranges that overlap [first, end), in offset order."""
         for number in range(first >> CHUNK_BITS, ((end - 1) >> CHUNK_BITS) + 1):
             fields = self._chunks[number].fields if number in self._chunks else ()
-            for start in range(0, len(fields), FIELDS):
+            for start in range(0, len(fields), FIELD_COUNT):
                 if first < fields[start + 1] and fields[start] < end:
-                    yield PendingRange(*fields[start : start + FIELDS])
+                    yield PendingRange(*fields[start : start + FIELD_COUNT])
 
     def due_between(self, least_ms: int, most_ms: int, moment_ms: int) -> Iterator[PendingRange]:
         """Yield the ranges whose `due_ms` is in [least_ms, most_ms] or is a wall-clock time up to `moment_ms`.
@@ -152,29 +152,34 @@ class PendingChunks:
         """
         for number in sorted(self._chunks):
             fields = self._chunks[number].fields
-            for index, due_ms in enumerate(fields[DUE_AT::FIELDS]):
+            for index, due_ms in enumerate(fields[DUE_MS_INDEX::FIELD_COUNT]):
                 if least_ms <= due_ms <= most_ms or MOMENT <= due_ms <= moment_ms:
-                    yield PendingRange(*fields[index * FIELDS : (index + 1) * FIELDS])
+                    yield PendingRange(*fields[index * FIELD_COUNT : (index + 1) * FIELD_COUNT])
 
     # -- disk --------------------------------------------------------------------------------------------------------
 
     def save(self, changes: Changes) -> None:
         """Add the changed chunks to a checkpoint's `changes`."""
         cells = changes["cells"]
-        for number in sorted(self._changed | self._thinned):
+        for number in sorted(self._changed | self._shrunk):
             key = self._prefix + number.to_bytes(NUMBER_BYTES, "big")
             chunk = self._chunks.get(number)
             removed = self._removed.get(number)
-            if removed is not None and number not in self._changed and chunk is not None and _is_full(chunk, removed):
-                cells[key + REMOVED] = bytes(removed)
+            if (
+                removed is not None
+                and number not in self._changed
+                and chunk is not None
+                and _is_worth_bitmap(chunk, removed)
+            ):
+                cells[key + REMOVED_SUFFIX] = bytes(removed)
                 continue
 
             cells[key] = None if chunk is None else chunk.fields.tobytes()
             if removed is not None:
-                cells[key + REMOVED] = None
+                cells[key + REMOVED_SUFFIX] = None
                 del self._removed[number]
 
-        self._changed, self._thinned = set(), set()
+        self._changed, self._shrunk = set(), set()
 
     def restore(self) -> None:
         """Load the chunks from the last checkpoint into this empty object."""
@@ -183,7 +188,7 @@ class PendingChunks:
             number = int.from_bytes(key[:NUMBER_BYTES], "big")
             if len(key) == NUMBER_BYTES:
                 fields = array("q", value)
-                self._chunks[number] = Chunk(fields[::FIELDS], fields)
+                self._chunks[number] = Chunk(fields[::FIELD_COUNT], fields)
                 continue
 
             self._removed[number] = bytearray(value)
@@ -192,15 +197,15 @@ class PendingChunks:
             for index, first in enumerate(firsts):
                 bit = first & CHUNK_MASK
                 if not value[bit >> 3] >> (bit & 7) & 1:
-                    remaining.extend(fields[index * FIELDS : (index + 1) * FIELDS])
-            self._chunks[number] = Chunk(remaining[::FIELDS], remaining)
+                    remaining.extend(fields[index * FIELD_COUNT : (index + 1) * FIELD_COUNT])
+            self._chunks[number] = Chunk(remaining[::FIELD_COUNT], remaining)
 
     def pack(self) -> list[tuple[int, bytes]]:
         """Return all chunks, for computing a digest of the state."""
         return [(number, self._chunks[number].fields.tobytes()) for number in sorted(self._chunks)]
 
 
-def _is_full(chunk: Chunk, removed: bytearray) -> bool:
+def _is_worth_bitmap(chunk: Chunk, removed: bytearray) -> bool:
     """Return whether so many of a chunk's ranges are left that only a bitmap of the removed ones is written."""
     remaining = len(chunk.firsts)
-    return remaining * LEFT_MIN >= remaining + int.from_bytes(removed, "big").bit_count()
+    return remaining * REWRITE_RATIO >= remaining + int.from_bytes(removed, "big").bit_count()

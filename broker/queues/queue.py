@@ -34,13 +34,13 @@ from .submitters import Submitters
 from .wall_clock import WallClock
 
 BURST_US = 100_000  # A rate-limited queue can deliver this many microseconds' worth of messages in one burst.
-US = 1_000
+US_PER_MS = 1_000
 # The most extents (stored batches of messages) that one command drops. Later `Sweep` commands drop the rest, so that no
 # command takes long.
 DROP_MAX = 256
 # For limiting the work of one command: a stored batch counts as one more for every this many deduplication ids or keys
 # in it.
-NAMES = 64
+NAMES_PER_EXTENT = 64
 
 
 class RateLimiter:
@@ -59,29 +59,31 @@ class RateLimiter:
     def allowance(self, rate: tuple[int, int], now_ms: int) -> int:
         """Return how many messages may be delivered now. `rate` is (messages, period_ms)."""
         messages = rate[0]
-        period_us = rate[1] * US
+        period_us = rate[1] * US_PER_MS
         burst_us = max(BURST_US, -(-period_us // messages))
-        spare_us = min(burst_us, now_ms * US + burst_us - self.next_us)
+        spare_us = min(burst_us, now_ms * US_PER_MS + burst_us - self.next_us)
         return max(0, spare_us * messages // period_us)
 
     def take(self, rate: tuple[int, int], now_ms: int, count: int) -> None:
         """Record that `count` messages were delivered."""
         messages = rate[0]
-        period_us = rate[1] * US
-        self.next_us = max(self.next_us, now_ms * US) + -(-count * period_us // messages)
+        period_us = rate[1] * US_PER_MS
+        self.next_us = max(self.next_us, now_ms * US_PER_MS) + -(-count * period_us // messages)
 
     def change(self, old: tuple[int, int] | None, new: tuple[int, int], now_ms: int) -> None:
         """Switch to another rate. The same fraction of the allowance stays used, so a change gives nothing away."""
-        old_us, new_us = (max(BURST_US, -(-period_ms * US // messages)) for messages, period_ms in (old or new, new))
-        if (used_us := min(old_us, self.next_us - now_ms * US)) > 0:
-            self.next_us = now_ms * US + -(-used_us * new_us // old_us)
+        old_us, new_us = (
+            max(BURST_US, -(-period_ms * US_PER_MS // messages)) for messages, period_ms in (old or new, new)
+        )
+        if (used_us := min(old_us, self.next_us - now_ms * US_PER_MS)) > 0:
+            self.next_us = now_ms * US_PER_MS + -(-used_us * new_us // old_us)
 
     def next_ms(self, rate: tuple[int, int]) -> int:
         """Return the time at which one more message may be delivered."""
         messages = rate[0]
-        period_us = rate[1] * US
+        period_us = rate[1] * US_PER_MS
         interval_us = -(-period_us // messages)
-        return -(-(self.next_us - max(BURST_US, interval_us) + interval_us) // US)
+        return -(-(self.next_us - max(BURST_US, interval_us) + interval_us) // US_PER_MS)
 
 
 class Queue:
@@ -190,7 +192,7 @@ class Queue:
         """Raise QueueFull if adding `count` messages, of `size` bytes in total, would exceed a limit."""
         options = self.options
         if options.max_messages is not None:
-            unfinished = self.groups[""].unfinished_count(self.next)
+            unfinished = self.groups[""].count_unfinished(self.next)
             if unfinished + count > options.max_messages:
                 raise QueueFull(
                     Fullness(unfinished, options.max_messages, MESSAGES, count).describe(self.name),
@@ -247,7 +249,7 @@ class Queue:
             work += 1
             if extent.keys is not None or extent.properties is not None:
                 name_count = len(extent.keys or ()) + len((extent.properties or {}).get("ids", ()))
-                work += name_count // NAMES
+                work += name_count // NAMES_PER_EXTENT
 
             dropped.append(extent)
             self.extents.drop(extent)
@@ -290,7 +292,11 @@ class Queue:
 
     def is_forgotten(self, first: int, end: int) -> bool:
         """Return whether the jobs [first, end) have all finished, and have neither an outcome nor a record."""
-        if self.kind != QUEUE or self.groups[""].unfinished_between(first, end) or self.outcomes.has_any(first, end):
+        if (
+            self.kind != QUEUE
+            or self.groups[""].count_unfinished_between(first, end)
+            or self.outcomes.has_any(first, end)
+        ):
             return False
         return not any(record for _, _, record in self.job_records.along(first, end))
 
@@ -307,7 +313,7 @@ class Queue:
         for group in self.groups.values():
             group.pending.restore()
         if self.kind == QUEUE:
-            self.dependents.restore(self.groups[""].unfinished_between)
+            self.dependents.restore(self.groups[""].count_unfinished_between)
 
     def maps(self) -> list[PersistentMap[Any]]:
         """Return the persistent dictionaries that queues have and topics lack, for computing a digest of the state."""

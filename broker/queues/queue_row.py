@@ -74,7 +74,7 @@ class QueueRow(NamedTuple):
     set_options: Sequence[tuple[str, bool]] = ()  # They are stored from disk format 11 on.
     sizes: Sequence[Any] = ()  # The fields of `MessageSizes`, from disk format 11 on.
     incarnation: str = ""  # From disk format 11 on.
-    held: tuple[tuple[int, int], ...] = ()  # The ranges of `Outcomes.held`. From disk format 11 on.
+    held: tuple[tuple[int, int], ...] = ()  # The ranges of `Outcomes.retained`. From disk format 11 on.
 
     def is_quiet(self) -> bool:
         """Return whether the queue has no leases and no data waiting to be deleted or measured."""
@@ -109,7 +109,7 @@ def row_of(queue: Queue, leases: list[Lease]) -> tuple[Any, ...]:
         queue.message_ids.count, queue.rate_limiter.next_us,
         [_group_row(group, leases_by_group.get(group.name, [])) for group in queue.groups.values()], queue.user,
         [*queue.task_options.items()], queue.arrays.pack(), sorted(queue.set_options.items()), queue.sizes.pack(),
-        queue.incarnation, tuple(queue.outcomes.held),
+        queue.incarnation, tuple(queue.outcomes.retained),
     )  # fmt: skip
 
     # Omit unused trailing fields, so that earlier releases can read the row.
@@ -151,7 +151,7 @@ def key_of(queue_id: int) -> bytes:
     return b"q" + number(queue_id)
 
 
-def stored_row(store: RowStore, queue_id: int) -> QueueRow:
+def read_row(store: RowStore, queue_id: int) -> QueueRow:
     """Return a queue's row from the last checkpoint."""
     raw = store.disk.row("state", key_of(queue_id))
     assert raw is not None, queue_id
@@ -173,7 +173,7 @@ def queue_of(row: QueueRow, store: RowStore, clock: WallClock) -> Queue:
 
     queue.outcomes.restore(row.outcomes)
     queue.sizes.restore(row.sizes)
-    queue.incarnation, queue.outcomes.held = row.incarnation, RangeSet(row.held)
+    queue.incarnation, queue.outcomes.retained = row.incarnation, RangeSet(row.held)
     queue.arrays.restore(row.arrays)
     queue.job_records.restore(row.job_records)
     queue.message_ids.count = row.message_ids

@@ -21,7 +21,7 @@ from .leases import Lease
 from .message_ids import MessageIds
 from .outcomes import Outcomes
 from .queue import Queue
-from .queue_row import GroupRow, QueueRow, queue_of, stored_row
+from .queue_row import GroupRow, QueueRow, queue_of, read_row
 from .wall_clock import WallClock
 
 
@@ -33,7 +33,7 @@ class IdleQueue:
     failed parent might have cancelled one of its jobs.
     """
 
-    __slots__ = ("_rests_until_ms", "id", "kind", "may_have_children", "name", "user")
+    __slots__ = ("_next_expiry_ms", "id", "kind", "may_have_children", "name", "user")
 
     def __init__(self, row: QueueRow) -> None:
         self.id = row.id
@@ -44,21 +44,21 @@ class IdleQueue:
         if self.may_have_children and row.next <= GroupRow(*row.groups[0]).floor:
             counts = row.outcomes[2] if has_counts(row.outcomes) else ()
             self.may_have_children = any(status == JobStatus.CANCELLED for status, *_ in counts)
-        self._rests_until_ms: int | None = None
+        self._next_expiry_ms: int | None = None
 
-    def rests_until_ms(self, store: RowStore) -> int:
+    def next_expiry_ms(self, store: RowStore) -> int:
         """Return the earliest time at which one of the queue's outcomes, deduplication ids or messages can expire."""
-        if self._rests_until_ms is None:
-            self._rests_until_ms = min(self._retention_ends(store))
-        return self._rests_until_ms
+        if self._next_expiry_ms is None:
+            self._next_expiry_ms = min(self._expiry_times(store))
+        return self._next_expiry_ms
 
-    def _retention_ends(self, store: RowStore) -> Iterator[int]:
-        row = stored_row(store, self.id)
+    def _expiry_times(self, store: RowStore) -> Iterator[int]:
+        row = read_row(store, self.id)
         options = Options(**row.options)
 
         if row.arrays:
             (arrays := JobArrays(self.id, store)).restore(row.arrays)
-            yield 0 if arrays.purged else arrays.ended_by(-1, 1)[1] + options.result_ttl_ms
+            yield 0 if arrays.purged else arrays.find_ended_by(-1, 1)[1] + options.result_ttl_ms
         for _, step in islice(Outcomes(self.id, store).steps_after(0), 1):
             yield step[0].stamp_ms + options.result_ttl_ms
         yield MessageIds(self.id, store).next_recheck_ms()
@@ -110,7 +110,7 @@ class Queues(Mapping[str, Queue]):
         queue = self.get(name)
         return queue if queue is not None and queue.incarnation == incarnation else None
 
-    def deleted_parents(self, properties: Mapping[str, Any] | None, after: Any = None) -> list[str]:
+    def find_deleted_parents(self, properties: Mapping[str, Any] | None, after: Any = None) -> list[str]:
         """Return the deleted queues among those of a job's parents. A finished job has `after` only in its headers."""
         incarnations = dict((properties := properties or {}).get(INCARNATIONS, ()))
         names = {name: None for name, _, _ in after or properties.get("after", ())}
@@ -131,7 +131,7 @@ class Queues(Mapping[str, Queue]):
         return dict(sorted(self.loaded.items()))
 
     def _load(self, idle: IdleQueue) -> Queue:
-        queue = queue_of(stored_row(self._store, idle.id), self._store, self._clock)
+        queue = queue_of(read_row(self._store, idle.id), self._store, self._clock)
         queue.totals_at_load = queue.totals()
         self.named[idle.name] = self.loaded[idle.id] = queue
         del self.idle[idle.id]

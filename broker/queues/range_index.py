@@ -19,13 +19,13 @@ class RangeIndex:
         self._buckets: dict[int, dict[int, set[Range]]] = {}
 
     def add(self, item: Range) -> None:
-        bits = _bits(*item)
-        for number in _numbers(*item, bits):
+        bits = _bucket_bits(*item)
+        for number in _bucket_numbers(*item, bits):
             self._buckets.setdefault(bits, {}).setdefault(number, set()).add(item)
 
     def remove(self, item: Range) -> None:
-        buckets = self._buckets[bits := _bits(*item)]
-        for number in _numbers(*item, bits):
+        buckets = self._buckets[bits := _bucket_bits(*item)]
+        for number in _bucket_numbers(*item, bits):
             buckets[number].discard(item)
             if not buckets[number]:
                 del buckets[number]
@@ -34,7 +34,7 @@ class RangeIndex:
         """Return the ranges that have an offset in [first, end)."""
         matches = set[Range]()
         for bits, buckets in self._buckets.items():
-            numbers = _numbers(first, end, bits)
+            numbers = _bucket_numbers(first, end, bits)
             candidates = numbers if len(numbers) < len(buckets) else [number for number in buckets if number in numbers]
             matches.update(
                 item for number in candidates for item in buckets.get(number, ()) if item[0] < end and first < item[1]
@@ -42,10 +42,10 @@ class RangeIndex:
         return matches
 
 
-def _bits(first: int, end: int) -> int:
+def _bucket_bits(first: int, end: int) -> int:
     """Return log2 of the size of the buckets in which the range [first, end) is stored."""
     return max(BUCKET_BITS, (end - first - 1).bit_length())
 
 
-def _numbers(first: int, end: int, bits: int) -> range:
+def _bucket_numbers(first: int, end: int, bits: int) -> range:
     return range(first >> bits, (end - 1 >> bits) + 1)

@@ -188,7 +188,7 @@ class RangeSet:
         """Return how many offsets of [start, end) are in the set."""
         return end - start - sum(stop - first for first, stop in self.gaps(start, end))
 
-    def counted(self) -> tuple[tuple[int, int], ...]:
+    def to_count_pairs(self) -> tuple[tuple[int, int], ...]:
         """Return the ranges as (first, count) pairs, as commands have them."""
         return tuple([(start, end - start) for start, end in self])
 

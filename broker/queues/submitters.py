@@ -69,7 +69,7 @@ class Submitters:
     the last message. After a restart it is None until the next message arrives.
     """
 
-    __slots__ = ("_firsts", "_origins", "_prefix", "_read", "_store", "_stored", "_swept", "latest")
+    __slots__ = ("_cached_row", "_firsts", "_origins", "_prefix", "_row_starts", "_store", "_sweep_offset", "latest")
 
     def __init__(self, queue_id: int, store: RowStore) -> None:
         # The submitter and job kind of the newest message. The kind is never a tuple with one item per message.
@@ -80,10 +80,10 @@ class Submitters:
         self._prefix = SUBMITTERS + queue_id.to_bytes(4, "big")
         self._store = store
         # The first offset that each row on disk covers, or None if not loaded yet.
-        self._stored: list[int] | None = None
-        self._swept = 0  # The next sweep starts with the first row after this offset.
+        self._row_starts: list[int] | None = None
+        self._sweep_offset = 0  # The next sweep starts with the first row after this offset.
         # The row that was last read from disk, as (its first offset, offsets at which the origin changes, origins).
-        self._read: tuple[int, list[int], list[Origin]] = (-1, [], [])
+        self._cached_row: tuple[int, list[int], list[Origin]] = (-1, [], [])
 
     def begin_run(self, first: int, submitter: Submitter, kinds: JobKinds) -> None:
         """Record the submitter and job kinds of the new messages from offset `first` on.
@@ -116,39 +116,39 @@ class Submitters:
         stop = None
         if not firsts or offset < firsts[0]:
             stop = firsts[0] if firsts else None
-            firsts, origins = self._runs_on_disk(offset)
-            row_starts = self._cells_on_disk()
+            firsts, origins = self._read_runs(offset)
+            row_starts = self._load_row_starts()
             if (row_index := bisect_right(row_starts, offset)) < len(row_starts):
                 stop = row_starts[row_index]
 
         index = bisect_right(firsts, offset)
-        return origins[index - 1] if index else NOWHERE, firsts[index] if index < len(firsts) else stop
+        return origins[index - 1] if index else UNKNOWN_ORIGIN, firsts[index] if index < len(firsts) else stop
 
     def start_of_run(self, offset: int) -> int:
         """Return an offset from which the submitter and job kind stay the same up to the message at `offset`."""
-        firsts = self._firsts if self._firsts and offset >= self._firsts[0] else self._runs_on_disk(offset)[0]
+        firsts = self._firsts if self._firsts and offset >= self._firsts[0] else self._read_runs(offset)[0]
         index = bisect_right(firsts, offset)
         return firsts[index - 1] if index else 0
 
-    def _runs_on_disk(self, offset: int) -> tuple[list[int], list[Origin]]:
-        row_starts = self._cells_on_disk()
+    def _read_runs(self, offset: int) -> tuple[list[int], list[Origin]]:
+        row_starts = self._load_row_starts()
         index = bisect_right(row_starts, offset)
         if not index:
             return [], []
 
         first = row_starts[index - 1]
-        if self._read[0] != first:
+        if self._cached_row[0] != first:
             raw = self._store.disk.row("cells", self._key(first))
             assert raw is not None, (self._prefix, first)
             deltas, numbers, packed = msgpack.unpackb(raw)
-            origins = [_unpacked(item) for item in packed]
-            self._read = first, list(accumulate(deltas, initial=first)), [origins[number] for number in numbers]
-        return self._read[1:]
+            origins = [_unpack_origin(item) for item in packed]
+            self._cached_row = first, list(accumulate(deltas, initial=first)), [origins[number] for number in numbers]
+        return self._cached_row[1:]
 
-    def _cells_on_disk(self) -> list[int]:
-        if self._stored is None:
-            self._stored = [int.from_bytes(key, "big") for key, _ in read_cells(self._store, self._prefix)]
-        return self._stored
+    def _load_row_starts(self) -> list[int]:
+        if self._row_starts is None:
+            self._row_starts = [int.from_bytes(key, "big") for key, _ in read_cells(self._store, self._prefix)]
+        return self._row_starts
 
     def _key(self, first: int) -> bytes:
         return self._prefix + first.to_bytes(8, "big")
@@ -160,7 +160,7 @@ class Submitters:
 
         With `is_forgotten`, which judges a range of offsets, also delete a few of the later records.
         """
-        row_starts = self._cells_on_disk()
+        row_starts = self._load_row_starts()
         write = self._store.write
         if is_forgotten is not None and len(row_starts) > 2:
             self._sweep(is_forgotten, SWEPT_ROWS * (1 + len(self._firsts) // RUNS_MAX))
@@ -170,7 +170,7 @@ class Submitters:
             origins = self._origins[index : index + RUNS_MAX]
             numbers = {origin: number for number, origin in enumerate(dict.fromkeys(origins))}
             deltas = [second - first for first, second in pairwise(firsts)]
-            packed = deltas, [numbers[origin] for origin in origins], [_packed(origin) for origin in numbers]
+            packed = deltas, [numbers[origin] for origin in origins], [_pack_origin(origin) for origin in numbers]
             write("cells", self._key(firsts[0]), msgpack.packb(packed))
             row_starts.append(firsts[0])
         self._firsts = []
@@ -185,10 +185,10 @@ class Submitters:
 
     def _sweep(self, is_forgotten: Callable[[int, int], bool], count: int) -> None:
         """Look at the next `count` rows on disk. `save` deletes the first row, and the last row has no end yet."""
-        row_starts = self._cells_on_disk()
+        row_starts = self._load_row_starts()
         write = self._store.write
-        index = max(1, bisect_right(row_starts, self._swept))
-        follows_gap = index < len(row_starts) and self._runs_on_disk(row_starts[index - 1])[1] == [NOWHERE]
+        index = max(1, bisect_right(row_starts, self._sweep_offset))
+        follows_gap = index < len(row_starts) and self._read_runs(row_starts[index - 1])[1] == [UNKNOWN_ORIGIN]
 
         for _ in range(min(count, len(row_starts) - 1 - index)):
             is_gap = is_forgotten(row_starts[index], row_starts[index + 1])
@@ -200,24 +200,24 @@ class Submitters:
             index = index + 1
             follows_gap = is_gap
 
-        self._swept = row_starts[index - 1] if index < len(row_starts) - 1 else 0
-        self._read = (-1, [], [])
+        self._sweep_offset = row_starts[index - 1] if index < len(row_starts) - 1 else 0
+        self._cached_row = (-1, [], [])
 
     def clear(self) -> None:
         """Delete all submitter records, because the queue has no message or outcome left."""
-        for first in self._cells_on_disk():
+        for first in self._load_row_starts():
             self._store.write("cells", self._key(first), None)
         self.latest = None
         self._firsts = []
         self._origins = []
-        self._stored = []
+        self._row_starts = []
 
 
-NOWHERE = Origin(UNKNOWN, None)
+UNKNOWN_ORIGIN = Origin(UNKNOWN, None)
 GAP = msgpack.packb(([], [0], [UNKNOWN]))
 
 
-def _packed(origin: Origin) -> Any:
+def _pack_origin(origin: Origin) -> Any:
     """Pack an `Origin` as [name, user, job kind].
 
     Without a job kind, pack just the submitter, as earlier releases did.
@@ -228,7 +228,7 @@ def _packed(origin: Origin) -> Any:
     return (submitter, 0, kind) if isinstance(submitter, str) else (*submitter, kind)
 
 
-def _unpacked(stored: Any) -> Origin:
+def _unpack_origin(stored: Any) -> Origin:
     if isinstance(stored, str):
         return Origin(stored, None)
     name, user, *kind = stored

@@ -10,7 +10,7 @@ from typing import TypeVar
 
 T = TypeVar("T", int, tuple[int, int])
 BUCKET_BITS = 10  # Future timers are grouped into buckets of 2**10 ms, which is about one second.
-LOOKED_MAX = 64  # The most timers that `next_ms` searches for the exact next due time.
+SEARCHED_MAX = 64  # The most timers that `next_ms` searches for the exact next due time.
 
 
 def ascending(heap: list[T]) -> Iterator[T]:
@@ -33,7 +33,7 @@ class TimerQueue:
     A pair in a future bucket takes 16 bytes, so a million delayed messages need little memory.
     """
 
-    __slots__ = ("_earliest", "_far", "_far_buckets", "_listed", "_near", "_near_bucket", "_pruning", "count")
+    __slots__ = ("_earliest", "_far", "_far_buckets", "_listed", "_near", "_near_bucket", "_unpruned_buckets", "count")
 
     def __init__(self) -> None:
         self.count = 0  # The number of timers in the queue.
@@ -44,7 +44,9 @@ class TimerQueue:
         self._earliest: dict[int, int] = {}  # The earliest due time in each future time bucket, keyed like `_far`.
         self._far_buckets: list[int] = []  # A heap of the keys of `_far`. It may contain keys that have been removed.
         self._listed: set[int] = set()  # The contents of `_far_buckets`, as a set.
-        self._pruning: list[int] = []  # The future time buckets that `prune` has yet to visit, in descending order.
+        self._unpruned_buckets: list[
+            int
+        ] = []  # The future time buckets that `prune` has yet to visit, in descending order.
 
     def add(self, due_ms: int, offset: int) -> None:
         self.count += 1
@@ -99,7 +101,7 @@ class TimerQueue:
 
         if near and self._near_bucket >= now_ms >> BUCKET_BITS:
             # Searching a large heap is slow, so return the start of the next one-second time bucket instead.
-            if len(near) > LOOKED_MAX:
+            if len(near) > SEARCHED_MAX:
                 return ((now_ms >> BUCKET_BITS) + 1) << BUCKET_BITS
             if future_times := [due_ms for due_ms, _ in near if due_ms > now_ms]:
                 return min(future_times)
@@ -112,11 +114,11 @@ class TimerQueue:
 
         Each call moves on to the next bucket.
         """
-        if not self._pruning:
-            self._pruning = sorted(self._far, reverse=True)
+        if not self._unpruned_buckets:
+            self._unpruned_buckets = sorted(self._far, reverse=True)
 
-        while self._pruning:
-            bucket = self._pruning.pop()
+        while self._unpruned_buckets:
+            bucket = self._unpruned_buckets.pop()
             packed = self._far.get(bucket)
             if packed is None:
                 continue

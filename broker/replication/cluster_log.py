@@ -14,7 +14,7 @@ from ...peers.transport.transport import PeerAddress
 
 LOG_INTERVAL_MS: Final = 60_000  # The interval between repeated warnings.
 # Warn after this many election timeouts without a primary, which is longer than a normal election takes.
-ELECTIONS: Final = 3
+GRACE_ELECTIONS: Final = 3
 
 logger = logging.getLogger("penstock.cluster")
 
@@ -36,19 +36,19 @@ class ClusterLog:
         self._primary = 0
         self._term = 0
         self._lost_ms = now_ms  # The time at which the last primary was lost.
-        self._warn_ms = now_ms + ELECTIONS * raft.timing.election_ms
-        self._reached: dict[int, bool] = {}  # Whether each other node was reachable when it was last logged.
-        self._looked_ms = now_ms
+        self._warn_ms = now_ms + GRACE_ELECTIONS * raft.timing.election_ms
+        self._reachable: dict[int, bool] = {}  # Whether each other node was reachable when it was last logged.
+        self._checked_ms = now_ms
         self._pause = (0, -LOG_INTERVAL_MS)  # The (duration, end time) of this process's most recent stall.
-        self._missed_ms: dict[int, int] = {}  # The time at which the connection to each node was lost.
+        self._disconnected_ms: dict[int, int] = {}  # The time at which the connection to each node was lost.
         self._members = raft.members
         # Whether this node is still joining. It counts itself as a non-voting member until it has the log, which may
         # not list it yet.
-        self._joins = raft.member_history[-1][0] == 0 and raft.node in raft.members.learners
+        self._is_joining = raft.member_history[-1][0] == 0 and raft.node in raft.members.learners
         if raft.node not in raft.members.everyone:
             self._log_not_added()
 
-    def look(self, now_ms: int, connected: Collection[int], awaited: Collection[int]) -> None:
+    def log_changes(self, now_ms: int, connected: Collection[int], awaited: Collection[int]) -> None:
         """Log the cluster changes since the last call.
 
         `awaited` lists the nodes that a new cluster is still waiting for.
@@ -56,18 +56,18 @@ class ClusterLog:
         raft = self._raft
         # Detect that this process was stalled. Normally a replica sleeps for less than two election timeouts, and a
         # primary wakes up for every heartbeat.
-        if now_ms - self._looked_ms > (1 if self._primary == raft.node else 2) * raft.timing.election_ms:
-            self._pause = (now_ms - self._looked_ms, now_ms)
-        self._looked_ms = now_ms
+        if now_ms - self._checked_ms > (1 if self._primary == raft.node else 2) * raft.timing.election_ms:
+            self._pause = (now_ms - self._checked_ms, now_ms)
+        self._checked_ms = now_ms
 
         if raft.members != self._members and raft.member_history[-1][0] <= raft.log.commit:
             self._log_members()
 
         for node in raft.members.everyone:
             if node in connected:
-                self._missed_ms.pop(node, None)
-            if node != raft.node and (node in connected) is not self._reached.get(node):
-                self._log_reached(node, node in connected, now_ms)
+                self._disconnected_ms.pop(node, None)
+            if node != raft.node and (node in connected) is not self._reachable.get(node):
+                self._log_reachability(node, node in connected, now_ms)
 
         # A node that is running for election no longer trusts the old primary, even if `raft.primary` still names it.
         primary = raft.primary if raft.role in (Role.REPLICA, Role.PRIMARY) else 0
@@ -90,7 +90,7 @@ class ClusterLog:
         old_primary = self._primary
         self._primary = 0
         self._lost_ms = now_ms
-        self._warn_ms = now_ms + ELECTIONS * self._raft.timing.election_ms
+        self._warn_ms = now_ms + GRACE_ELECTIONS * self._raft.timing.election_ms
 
         pause_ms, end_ms = self._pause
         reason = (
@@ -113,30 +113,30 @@ class ClusterLog:
             logger.warning(
                 "the new cluster has waited %d s for node %s, and serves no client until then: start all nodes, and "
                 "give all of them the same list of [[cluster.peer]]",
-                waited_s, _list(awaited),
+                waited_s, _format_nodes(awaited),
             )  # fmt: skip
         elif raft.node not in raft.members.everyone:
             self._log_not_added()
         else:
             missing = [node for node in raft.members.voters if node != raft.node and node not in connected]
-            voters = _list(raft.members.voters)
+            voters = _format_nodes(raft.members.voters)
             refusals = "; ".join(f"node {node}: {self._refusals[node]}" for node in missing if node in self._refusals)
             if missing:
-                reason = f"this node cannot reach {_list(missing)} of the voters {voters}: " + (
+                reason = f"this node cannot reach {_format_nodes(missing)} of the voters {voters}: " + (
                     refusals or "start them, or repair the network"
                 )
             else:
                 reason = f"all voters {voters} are connected: see their logs"
             logger.warning("no primary for %d s, so no client is served; %s", waited_s, reason)
 
-    def _log_reached(self, node: int, is_reachable: bool, now_ms: int) -> None:
+    def _log_reachability(self, node: int, is_reachable: bool, now_ms: int) -> None:
         # Allow a grace period. A node that has just started or joined is still connecting. And if this process was
         # frozen, the other nodes have closed their connections but will reconnect in a moment.
-        grace_ms = self._raft.timing.election_ms * (1 if node in self._reached else ELECTIONS)
-        if not is_reachable and now_ms < self._missed_ms.setdefault(node, now_ms) + grace_ms:
+        grace_ms = self._raft.timing.election_ms * (1 if node in self._reachable else GRACE_ELECTIONS)
+        if not is_reachable and now_ms < self._disconnected_ms.setdefault(node, now_ms) + grace_ms:
             return
 
-        self._reached[node] = is_reachable
+        self._reachable[node] = is_reachable
         if is_reachable:
             logger.info("node %d is connected", node)
         else:
@@ -148,14 +148,16 @@ class ClusterLog:
         raft = self._raft
         old_members = self._members
         self._members = members = raft.members
-        self._reached = {node: is_reachable for node, is_reachable in self._reached.items() if node in members.everyone}
-        learners = f", learners {_list(members.learners)}" if members.learners else ""
-        logger.info("the members are now: voters %s%s", _list(members.voters), learners)
+        self._reachable = {
+            node: is_reachable for node, is_reachable in self._reachable.items() if node in members.everyone
+        }
+        learners = f", learners {_format_nodes(members.learners)}" if members.learners else ""
+        logger.info("the members are now: voters %s%s", _format_nodes(members.voters), learners)
 
         # A joining node also receives the lists of members from before it was added.
-        if raft.node in old_members.everyone and raft.node not in members.everyone and not self._joins:
+        if raft.node in old_members.everyone and raft.node not in members.everyone and not self._is_joining:
             logger.warning("node %d was removed from the cluster: stop it, and never use its id again", raft.node)
-        self._joins = self._joins and raft.node not in members.everyone
+        self._is_joining = self._is_joining and raft.node not in members.everyone
 
     def _log_not_added(self) -> None:
         logger.info(
@@ -164,5 +166,5 @@ class ClusterLog:
         )  # fmt: skip
 
 
-def _list(nodes: Collection[int]) -> str:
+def _format_nodes(nodes: Collection[int]) -> str:
     return ", ".join(map(str, sorted(nodes)))

@@ -17,12 +17,12 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable
 
-from ...peers.entry import decode, thinned_at
+from ...peers.entry import decode, get_thinning_index
 from ...peers.raft.core import FOREVER_MS, Raft
 from ...peers.transport.messages import EntryCopy, RequestEntry, ThinnedCopy
 from ..storage.damaged_entries import DamagedEntries, is_sound
 
-AGAIN_MS = 500  # If a request for a copy of a damaged entry gets no reply for this long, the next node is asked.
+RETRY_MS = 500  # If a request for a copy of a damaged entry gets no reply for this long, the next node is asked.
 REQUESTS_MAX = 16  # The most damaged log entries whose copies are requested at a time.
 
 logger = logging.getLogger("penstock.repair")
@@ -35,53 +35,53 @@ class EntryRepair:
 
     def __init__(self, raft: Raft, log: DamagedEntries, admits: Callable[[int, int], bool]) -> None:
         """Start the repair. `admits` is `Node.admits_copy`."""
-        self._admits = admits
+        self._admits_copy = admits
         self.raft = raft
         self.log = log
-        self._wanted: list[int] = []
+        self._damaged: list[int] = []
         self._copies: list[tuple[int, RepairMessage]] = []
-        self._due_ms = 0
+        self._next_request_ms = 0
         self._tries = 0
-        self._asked = 0  # The node that has the latest requests.
-        self._update_wanted()
-        if self._wanted:
+        self._asked_node = 0  # The node that has the latest requests.
+        self._reload_damaged()
+        if self._damaged:
             logger.warning(
                 "log entries %s are damaged on this disk: this node fetches them from the others and cannot become "
                 "primary until then; check the disk, and replace it if this happens again",
-                ", ".join(map(str, self._wanted[:REQUESTS_MAX])),
+                ", ".join(map(str, self._damaged[:REQUESTS_MAX])),
             )
 
-    def _update_wanted(self) -> None:
+    def _reload_damaged(self) -> None:
         """Reload the list of damaged entries, since some may have been deleted or replaced by a snapshot."""
-        self._wanted = self.log.damaged()
-        self.raft.may_campaign = not self._wanted
+        self._damaged = self.log.list_damaged()
+        self.raft.may_campaign = not self._damaged
 
     @property
     def is_busy(self) -> bool:
         """Whether this node has damaged entries to fetch."""
-        return bool(self._wanted)
+        return bool(self._damaged)
 
     def handle(self, peer_messages: Iterable[RepairMessage]) -> None:
         """Answer requests for copies, and repair the entries for which a copy has arrived."""
         for message in peer_messages:
             if isinstance(message, RequestEntry):
-                self._give_copy(message)
-            elif message.index in self._wanted:
+                self._queue_copy(message)
+            elif message.index in self._damaged:
                 self._repair(message)
 
-    def note_arriving(self, node: int, now_ms: int) -> None:
+    def on_data_arriving(self, node: int, now_ms: int) -> None:
         """Handle the news that data from `node` is arriving, which may be the copy that it was asked for."""
-        if node == self._asked:
-            self._due_ms = now_ms + AGAIN_MS
+        if node == self._asked_node:
+            self._next_request_ms = now_ms + RETRY_MS
 
-    def _give_copy(self, request: RequestEntry) -> None:
-        raw = self.log.sound_entry(request.index) if request.index <= self.raft.log.commit else None
+    def _queue_copy(self, request: RequestEntry) -> None:
+        raw = self.log.read_if_sound(request.index) if request.index <= self.raft.log.commit else None
         if raw is None:
             return
 
         header = (self.raft.term, self.raft.node, request.index)
         log = self.raft.log
-        if thinned_at(decode(request.index, raw)):
+        if get_thinning_index(decode(request.index, raw)):
             self._copies.append((request.sender, ThinnedCopy(*header, log.commit, log.term_at(log.commit) or 0, raw)))
         else:
             self._copies.append((request.sender, EntryCopy(*header, raw)))
@@ -90,38 +90,38 @@ class EntryRepair:
         if not is_sound(copy.index, copy.raw):
             logger.warning("node %d sent a damaged copy of log entry %d: asking another node", copy.sender, copy.index)
             return
-        if copy.index not in self.log.damaged():
+        if copy.index not in self.log.list_damaged():
             return  # The entry was deleted after the request, and must not be brought back.
 
         # There may be no primary to announce the commit, because this node has the longest log and cannot campaign.
         if isinstance(copy, ThinnedCopy) and self.raft.log.term_at(copy.commit) == copy.commit_term:
             self.raft.log.commit = max(self.raft.log.commit, copy.commit)
-        if not self._admits(copy.index, thinned_at(decode(copy.index, copy.raw))):
+        if not self._admits_copy(copy.index, get_thinning_index(decode(copy.index, copy.raw))):
             return
 
         self.log.replace_entry(copy.index, copy.raw)
         logger.warning("log entry %d was damaged, and is repaired with the copy of node %d", copy.index, copy.sender)
-        self._due_ms = self._asked = 0
-        self._update_wanted()
+        self._next_request_ms = self._asked_node = 0
+        self._reload_damaged()
 
     def next_messages(self, now_ms: int) -> list[tuple[int, RepairMessage]]:
         """Return the messages to send now, as (node id, message) pairs."""
         messages = self._copies
         self._copies = []
-        if not self._wanted or now_ms < self._due_ms:
+        if not self._damaged or now_ms < self._next_request_ms:
             return messages
 
-        self._due_ms = now_ms + AGAIN_MS
-        self._update_wanted()
+        self._next_request_ms = now_ms + RETRY_MS
+        self._reload_damaged()
         others = [node for node in self.raft.members.everyone if node != self.raft.node]
         if others:
-            target = self._asked = others[self._tries % len(others)]
+            target = self._asked_node = others[self._tries % len(others)]
             self._tries += 1
             term = self.raft.term
             node = self.raft.node
-            messages += [(target, RequestEntry(term, node, index)) for index in self._wanted[:REQUESTS_MAX]]
+            messages += [(target, RequestEntry(term, node, index)) for index in self._damaged[:REQUESTS_MAX]]
         return messages
 
     def wait_ms(self, now_ms: int) -> int:
         """Return how long the main loop may sleep if no message arrives."""
-        return max(0, self._due_ms - now_ms) if self._wanted else FOREVER_MS
+        return max(0, self._next_request_ms - now_ms) if self._damaged else FOREVER_MS

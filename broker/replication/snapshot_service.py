@@ -65,7 +65,7 @@ class SnapshotService:
         # Nodes that have received the snapshot being sent, or have stopped answering. If they need one again, they get
         # a newer one.
         self._finished: set[int] = set()
-        self._kept: dict[int, _KeptEntries] = {}
+        self._kept_entries: dict[int, _KeptEntries] = {}
         # State for receiving snapshots.
         self._import: SnapshotImport | None = None  # The snapshot that is being received, or was received last.
         self._receiver = SnapshotReceiver(FORMATS, self._open_import)
@@ -74,7 +74,7 @@ class SnapshotService:
     @property
     def is_busy(self) -> bool:
         """Whether a snapshot is under way, or entries are being kept for its receiver."""
-        return bool(self._kept) or self._export is not None or self._receiver.sink is not None
+        return bool(self._kept_entries) or self._export is not None or self._receiver.sink is not None
 
     # -- called in each iteration of the main loop ------------------------------------------------------------------
 
@@ -100,15 +100,15 @@ class SnapshotService:
             if self._export is None:
                 self._export = self.store.export()
             self._senders[node] = SnapshotSender(self._export, now_ms)
-            self._kept.setdefault(node, _KeptEntries(self._export.index, now_ms)).progress_ms = now_ms
+            self._kept_entries.setdefault(node, _KeptEntries(self._export.index, now_ms)).progress_ms = now_ms
             logger.info("sending a snapshot up to entry %d to node %d, which lags behind", self._export.index, node)
 
-    def note_leaving(self, node: int, now_ms: int) -> None:
+    def on_data_leaving(self, node: int, now_ms: int) -> None:
         """Handle the news that data for this node is still on its way."""
         if node in self._senders:
-            self._senders[node].note_leaving(now_ms)
-        if node in self._kept:
-            self._kept[node].progress_ms = now_ms
+            self._senders[node].on_data_leaving(now_ms)
+        if node in self._kept_entries:
+            self._kept_entries[node].progress_ms = now_ms
 
     def install(self, now_ms: int) -> StateMachine | None:
         """If a snapshot has arrived completely, replace the log and the stored data with it and return the new state.
@@ -149,7 +149,7 @@ class SnapshotService:
         raft = self.raft
         for node, sender in self._senders.items():
             assert export is not None
-            for number, last, payload in sender.due(now_ms, TURN_BYTES):
+            for number, last, payload in sender.next_pieces(now_ms, TURN_BYTES):
                 chunk = make_chunk(raft.term, raft.node, export.index, export.index_term, number, last, payload)
                 peer_messages.append((node, chunk))
         return peer_messages
@@ -162,7 +162,7 @@ class SnapshotService:
         """Return the highest index up to which the log may be deleted. Nodes need the entries after their snapshots."""
         peers = self.raft.peers
         commit = self.raft.log.commit
-        for node, entries in list(self._kept.items()):
+        for node, entries in list(self._kept_entries.items()):
             match = peers[node].match if node in peers else 0
             if node in self._senders:
                 entries.progress_ms = now_ms
@@ -170,8 +170,8 @@ class SnapshotService:
                 entries.index = match
                 entries.progress_ms = now_ms
             if match >= commit or now_ms >= entries.progress_ms + CATCH_UP_MS or not self.raft.is_primary:
-                del self._kept[node]
-        return min([entries.index for entries in self._kept.values()], default=FOREVER_MS)
+                del self._kept_entries[node]
+        return min([entries.index for entries in self._kept_entries.values()], default=FOREVER_MS)
 
     # -- sending ------------------------------------------------------------------------------------------------------
 

@@ -26,7 +26,7 @@ from ..storage.snapshot_export import chain
 from ..storage.snapshot_import import BadSnapshot, NoRoom
 
 WINDOW_BYTES = 4 << 20  # The most snapshot bytes that may be sent to one node without being acknowledged.
-AGAIN_MS = 500  # After this long without progress, the sender resends the unacknowledged pieces.
+RESEND_MS = 500  # After this long without progress, the sender resends the unacknowledged pieces.
 # After this long without progress, the sender gives up, because an open snapshot makes the data file grow.
 GIVE_UP_MS = 10_000
 # If a snapshot makes no progress for this long, the receiver accepts any other snapshot instead, even an older one.
@@ -42,7 +42,7 @@ class Source(Protocol):
     index_term: int
 
     @property
-    def known(self) -> int:
+    def highest_piece(self) -> int:
         """The highest piece number that can be passed to `piece` so far.
 
         Reading that piece makes the next one available.
@@ -78,7 +78,7 @@ class SnapshotSender:
         self._next = 0  # The number of the next piece to send.
         self._acked = 0  # The receiver has all pieces below this number.
         # The piece that the receiver last asked for, if it had already acknowledged that piece, and otherwise None.
-        self._lower: int | None = None
+        self._requested_again: int | None = None
         self._count: int | None = None  # The total number of pieces, once the last piece has been read.
         self._unacked: deque[tuple[int, int]] = deque()  # The (number, size in bytes) of each unacknowledged piece.
         self._unacked_bytes = 0
@@ -95,7 +95,7 @@ class SnapshotSender:
 
     def acknowledge(self, next_piece: int, now_ms: int) -> None:
         """Handle an acknowledgement, which says that the receiver needs piece `next_piece` next."""
-        self._lower = next_piece if next_piece < self._acked else None
+        self._requested_again = next_piece if next_piece < self._acked else None
         if next_piece > self._acked:
             self._acked = next_piece
             self._next = max(self._next, next_piece)
@@ -108,37 +108,37 @@ class SnapshotSender:
             self._acked = 0
             self._rewind()
 
-    def note_leaving(self, now_ms: int) -> None:
+    def on_data_leaving(self, now_ms: int) -> None:
         """Do not count the time since the last piece was sent, because pieces are still on their way."""
         self._progress_ms = min(now_ms, self._progress_ms + now_ms - self._sent_ms)
         self._sent_ms = now_ms
 
     @property
-    def _again_ms(self) -> int:
+    def _resend_ms(self) -> int:
         """When the unacknowledged pieces are sent again. The receiver is silent while it writes them."""
-        return self._sent_ms + AGAIN_MS + self._unacked_bytes // HANDLED_BYTES_PER_MS
+        return self._sent_ms + RESEND_MS + self._unacked_bytes // HANDLED_BYTES_PER_MS
 
     def _rewind(self) -> None:
         self._next = self._acked
         self._unacked.clear()
         self._unacked_bytes = 0
 
-    def due(self, now_ms: int, bytes_max: int) -> list[SnapshotPiece]:
+    def next_pieces(self, now_ms: int, bytes_max: int) -> list[SnapshotPiece]:
         """Return the snapshot pieces to send now, about `bytes_max` bytes in total.
 
         Sending pauses while WINDOW_BYTES are unacknowledged.
         """
-        if self._unacked and now_ms >= self._again_ms:
+        if self._unacked and now_ms >= self._resend_ms:
             # If the receiver still asks for a piece that it had acknowledged, it has restarted since, so resend from
             # that piece.
-            self._acked = self._acked if self._lower is None else self._lower
+            self._acked = self._acked if self._requested_again is None else self._requested_again
             self._rewind()
 
         pieces: list[SnapshotPiece] = []
         while bytes_max > 0 and self._may_send:
             # The receiver may ask for a piece that has not been read from disk yet, if it got the preceding pieces in
             # an earlier transfer of the same snapshot. The preceding pieces are then read but not sent.
-            number = min(self._next, self._source.known)
+            number = min(self._next, self._source.highest_piece)
             payload, is_last = self._source.piece(number)
             bytes_max -= max(len(payload), 1)
             if is_last:
@@ -160,10 +160,10 @@ class SnapshotSender:
         return has_more and self._unacked_bytes < WINDOW_BYTES
 
     def next_ms(self, now_ms: int) -> int:
-        """Return the time at which `due` or `is_stuck` must next be called."""
+        """Return the time at which `next_pieces` or `is_stuck` must next be called."""
         if self._may_send:
             return now_ms
-        return min(self._again_ms, self._progress_ms + GIVE_UP_MS)
+        return min(self._resend_ms, self._progress_ms + GIVE_UP_MS)
 
 
 class Arrived(NamedTuple):
@@ -189,11 +189,11 @@ class SnapshotReceiver:
         # Identifies the snapshot being received, as (sender, sender's term, index of its last entry, term of that
         # entry).
         self._stream = (0, 0, 0, 0)
-        self._head = 0  # The checksum of the current snapshot's first piece.
+        self._first_checksum = 0  # The checksum of the current snapshot's first piece.
         # The (term, last log index) of the snapshot being received. A snapshot with a higher pair replaces it.
-        self._age = (0, 0)
+        self._version = (0, 0)
         self._next = 0
-        self._records = 0
+        self._record_count = 0
         self._digest = b""
         self._progress_ms = 0
         self._rejected = (0, 0, 0, 0)  # Identifies the most recent bad snapshot, in the same form as `_stream`.
@@ -211,7 +211,7 @@ class SnapshotReceiver:
         stream = (chunk.sender, chunk.term, chunk.index, chunk.index_term)
         if not chunk.is_sound or (stream == self._rejected and now_ms < self._rejected_ms + REJECT_MS):
             return None
-        if stream == self._stream and chunk.number == 0 and chunk.checksum != self._head:
+        if stream == self._stream and chunk.number == 0 and chunk.checksum != self._first_checksum:
             self.discard()  # The sender has exported the snapshot again, and the pieces have changed.
         if stream != self._stream:
             if not self._is_replaced_by(chunk, now_ms):
@@ -239,7 +239,7 @@ class SnapshotReceiver:
         self.sink = None
         self.arrived = None
         self._stream = (0, 0, 0, 0)
-        self._age = (0, 0)
+        self._version = (0, 0)
         self._next = 0
         if sink is not None:
             sink.discard()
@@ -256,7 +256,7 @@ class SnapshotReceiver:
         self.discard()
 
     def _is_replaced_by(self, chunk: SnapshotChunk, now_ms: int) -> bool:
-        is_newer = (chunk.term, chunk.index) > self._age
+        is_newer = (chunk.term, chunk.index) > self._version
         return self.sink is None or is_newer or now_ms >= self._progress_ms + STALE_MS
 
     def _accept(self, chunk: SnapshotChunk, stream: tuple[int, int, int, int], now_ms: int) -> None:
@@ -264,12 +264,12 @@ class SnapshotReceiver:
         if chunk.number == 0:
             self._begin(chunk, stream)
         elif chunk.last:
-            if _unpack(chunk.payload) != (self._records, self._digest):
-                raise BadSnapshot(f"it differs from what was sent: {self._records} records arrived")
+            if _unpack(chunk.payload) != (self._record_count, self._digest):
+                raise BadSnapshot(f"it differs from what was sent: {self._record_count} records arrived")
             self.arrived = Arrived(chunk.index, chunk.index_term)
         else:
             assert self.sink is not None
-            self._records += self.sink.write(chunk.payload)
+            self._record_count += self.sink.write(chunk.payload)
             self._digest = chain(self._digest, chunk.payload)
         self._next = chunk.number + 1
 
@@ -284,9 +284,9 @@ class SnapshotReceiver:
 
         self.sink = self._open_sink(size)
         self._stream = stream
-        self._head = chunk.checksum
-        self._age = (chunk.term, chunk.index)
-        self._records, self._digest = 0, chain(b"", chunk.payload)
+        self._first_checksum = chunk.checksum
+        self._version = (chunk.term, chunk.index)
+        self._record_count, self._digest = 0, chain(b"", chunk.payload)
 
 
 def _unpack(payload: bytes) -> tuple[Any, Any]:

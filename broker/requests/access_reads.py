@@ -13,17 +13,17 @@ from ...protocol.users.audit import OTHER_OPS
 from ..commands.access import table_of, user_info, user_of
 from ..state.access import AccessTable, Caller
 from ..state.state import State
-from .key_rights import may_see_keys
+from .key_rights import list_visible_keys
 from .payload_reader import PayloadReader, ReadResult
 from .proposals import Args
 
 
-def _texts(grants: Grants) -> list[str]:
+def _format_grants(grants: Grants) -> list[str]:
     return list(map(str, grants))
 
 
-def _scope(scope: Scope) -> list[str] | None:
-    return None if scope is None else _texts(scope)
+def _format_scope(scope: Scope) -> list[str] | None:
+    return None if scope is None else _format_grants(scope)
 
 
 def whoami(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
@@ -34,8 +34,8 @@ def whoami(state: State, args: Args, now_ms: int, payload: PayloadReader, caller
     return ReadResult(
         {
             "user": None if user is None else user.name, "realm": state.access.realm, "kind": caller.kind,
-            "roles": [] if user is None else list(user.roles), "grants": _texts(caller.grants),
-            "scope": _scope(caller.scope), "expires_ms": caller.expires_ms,
+            "roles": [] if user is None else list(user.roles), "grants": _format_grants(caller.grants),
+            "scope": _format_scope(caller.scope), "expires_ms": caller.expires_ms,
             "passwords": state.access.has_passwords,
         }
     )  # fmt: skip
@@ -49,11 +49,15 @@ def list_users(state: State, args: Args, now_ms: int, payload: PayloadReader, ca
 def list_roles(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
     roles = [*ROLES.items(), *sorted(table_of(state).roles.items())]
     return ReadResult(
-        {"items": [{"name": name, "grants": _texts(grants), "built_in": name in ROLES} for name, grants in roles]}
+        {
+            "items": [
+                {"name": name, "grants": _format_grants(grants), "built_in": name in ROLES} for name, grants in roles
+            ]
+        }
     )
 
 
-def _name_of(access: AccessTable, token: bytes | None) -> str | None:
+def _token_name(access: AccessTable, token: bytes | None) -> str | None:
     """Return the name of the token with this public key, or None if it does not exist."""
     key = None if token is None else access.keys.get(token)
     return None if key is None else key.name
@@ -67,13 +71,13 @@ def list_keys(state: State, args: Args, now_ms: int, payload: PayloadReader, cal
     access = table_of(state)
     state.work += len(access.keys)
     owner = user_of(state, args["user"]).id if "user" in args else None
-    visible_keys = access.keys.keys() if caller is None or caller.is_admin else may_see_keys(access, caller)
+    visible_keys = access.keys.keys() if caller is None or caller.is_admin else list_visible_keys(access, caller)
 
     items: list[dict[str, Any]] = [
         {
-            "user": access.users[key.user].name, "kind": key.kind, "name": key.name, "scope": _scope(key.scope),
+            "user": access.users[key.user].name, "kind": key.kind, "name": key.name, "scope": _format_scope(key.scope),
             "created_ms": key.created_ms, "expires_ms": key.expires_ms,
-            "public": None if key.kind == PASSWORD else public, "issuer": _name_of(access, key.issuer),
+            "public": None if key.kind == PASSWORD else public, "issuer": _token_name(access, key.issuer),
         }
         for public, key in access.keys.items()
         if public in visible_keys and owner in (None, key.user)

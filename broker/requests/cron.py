@@ -18,7 +18,7 @@ ALIASES = {
     "@hourly": "0 * * * *", "@daily": "0 0 * * *", "@midnight": "0 0 * * *", "@weekly": "0 0 * * 0",
     "@monthly": "0 0 1 * *", "@yearly": "0 0 1 1 *", "@annually": "0 0 1 1 *",
 }  # fmt: skip
-FIELDS = {
+FIELD_HINTS = {
     "second": "second: 0 to 59",
     "minute": "minute: 0 to 59",
     "hour": "hour: 0 to 23",
@@ -26,7 +26,9 @@ FIELDS = {
     "month": "month: 1 to 12 or JAN to DEC",
     "day-of-week": "day of the week: 0 to 7 (0 and 7 are Sunday) or SUN to SAT, 5L (the last Friday), MON#1",
 }
-HOW = "write minute hour day-of-month month day-of-week, such as '30 2 * * MON-FRI' or '*/15 * * * *', or @daily"
+SYNTAX_HINT = (
+    "write minute hour day-of-month month day-of-week, such as '30 2 * * MON-FRI' or '*/15 * * * *', or @daily"
+)
 
 
 class Calendar:
@@ -40,7 +42,7 @@ class Calendar:
         if timing.cron is None:
             periods = max(0, (after_ms - timing.first_ms) // timing.every_ms + 1)
             return timing.first_ms + periods * timing.every_ms
-        for at_ms in _times(timing.cron, timing.tz, after_ms):
+        for at_ms in _iter_due_times(timing.cron, timing.tz, after_ms):
             # When daylight saving time ends, CronSim can return a time that has already passed.
             if at_ms > after_ms:
                 return at_ms
@@ -70,22 +72,22 @@ class Calendar:
             return now_ms + timing.every_ms
         next_ms = self.next_ms(timing, now_ms)
         if next_ms is None:
-            raise _never(timing.cron)
+            raise _never_due_error(timing.cron)
         return next_ms
 
 
-def _times(cron: str, zone: str, after_ms: int) -> Iterator[int]:
-    start = datetime.fromtimestamp(after_ms // 1000, _zone(zone))
+def _iter_due_times(cron: str, zone: str, after_ms: int) -> Iterator[int]:
+    start = datetime.fromtimestamp(after_ms // 1000, _load_zone(zone))
     expression = ALIASES.get(cron, cron)
     try:
         times = CronSim(expression, start)
     except CronSimError as error:
-        raise _refusal(cron, expression, str(error)) from error
+        raise _invalid_cron_error(cron, expression, str(error)) from error
     for time in times:
         yield int(time.timestamp()) * 1000
 
 
-def _zone(zone: str) -> ZoneInfo:
+def _load_zone(zone: str) -> ZoneInfo:
     try:
         return ZoneInfo(zone)
     except (ZoneInfoNotFoundError, ValueError, OSError) as error:
@@ -94,17 +96,19 @@ def _zone(zone: str) -> ZoneInfo:
         ) from error
 
 
-def _refusal(cron: str, expression: str, reason: str) -> InvalidArgument:
+def _invalid_cron_error(cron: str, expression: str, reason: str) -> InvalidArgument:
     """Build the error for an invalid cron expression, naming the bad field and its allowed values."""
     fields = expression.split()
     if len(fields) not in (5, 6):
-        return InvalidArgument(f"cron is {shown(cron)}, which has {len(fields)} fields instead of five", HOW)
+        return InvalidArgument(f"cron is {shown(cron)}, which has {len(fields)} fields instead of five", SYNTAX_HINT)
 
     field = reason.removeprefix("Bad ")
-    index = list(FIELDS).index(field) - 6 + len(fields)
+    index = list(FIELD_HINTS).index(field) - 6 + len(fields)
     if field == "day-of-month" and _is_valid([*fields[: index + 1], "*", fields[index + 2]]):
-        return _never(cron)
-    return InvalidArgument(f"cron is {shown(cron)}: its {field} is {shown(fields[index])}", f"{FIELDS[field]}; {HOW}")
+        return _never_due_error(cron)
+    return InvalidArgument(
+        f"cron is {shown(cron)}: its {field} is {shown(fields[index])}", f"{FIELD_HINTS[field]}; {SYNTAX_HINT}"
+    )
 
 
 def _is_valid(fields: list[str]) -> bool:
@@ -116,5 +120,5 @@ def _is_valid(fields: list[str]) -> bool:
     return True
 
 
-def _never(cron: str) -> InvalidArgument:
+def _never_due_error(cron: str) -> InvalidArgument:
     return InvalidArgument(f"cron is {shown(cron)}, which is never due", "choose a day that exists in the given months")

@@ -1,8 +1,8 @@
 """The `demand` request, which reports the resources that the jobs of some queues need.
 
 Programs that start pools ask every few seconds, even about queues with a million jobs. So a queue's jobs are counted
-once, and the counts are then updated with each change (`Group.unfinished_by_kind`). Queues that nobody asks about are
-not counted.
+once, and the counts are then updated with each change (`Group.count_unfinished_by_kind`). Queues that nobody asks about
+are not counted.
 """
 
 from __future__ import annotations
@@ -21,19 +21,19 @@ from .proposals import Args
 
 def demand(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
     queues = [job_queue(state, name) for name in dict.fromkeys(args["queues"])]
-    return ReadResult({"kinds": [row for queue in queues for row in _kinds(state, queue, now_ms)]})
+    return ReadResult({"kinds": [row for queue in queues for row in _describe_kinds(state, queue, now_ms)]})
 
 
-def _kinds(state: State, queue: Queue, now_ms: int) -> Iterator[dict[str, Any]]:
+def _describe_kinds(state: State, queue: Queue, now_ms: int) -> Iterator[dict[str, Any]]:
     """Yield one row for each kind of job (task and resource needs) in the queue that is leased or ready to run."""
     group = queue.groups[""]
     figures = state.job_figures.of(queue.id)
     spans = [(first, end) for lease in state.leases_of(queue) for first, end, _, _ in lease.spans]
     state.work += len(state.leases) + len(spans) + len(group.kinds.names)
     leased = group.kinds.count(spans)
-    blocked = group.pending.held_by_kind(now_ms)
+    blocked = group.pending.count_unready_by_kind(now_ms)
 
-    for number, count in sorted(group.unfinished_by_kind(queue.next).items()):
+    for number, count in sorted(group.count_unfinished_by_kind(queue.next).items()):
         name = group.kinds.names[number]
         leased_count = leased.get(number, 0)
         ready = 0 if queue.paused else count - leased_count - blocked[number]

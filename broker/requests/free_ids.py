@@ -19,7 +19,7 @@ from .proposals import check_protocol
 LONG_AGO_MS: Final = 1  # An expiry time in the distant past, which makes a deduplication id free at once.
 
 
-def freeing(state: State, name: str, ids: Iterable[str]) -> cmd.Restore | None:
+def build_free_command(state: State, name: str, ids: Iterable[str]) -> cmd.Restore | None:
     """Return the command that frees the deduplication ids in `ids` whose jobs have finished, or None.
 
     The command is a `Restore`, which can give an id any expiry time. Raises InvalidArgument if a node is too old to

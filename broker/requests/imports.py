@@ -16,17 +16,17 @@ from ...protocol.incarnations import INCARNATION, INCARNATIONS
 from ...protocol.job_status import JobStatus
 from ...protocol.kinds import Integer, Text
 from ...protocol.limits import DIGESTS_MAX, PARENTS_MAX
-from ...protocol.message_options import OF_TASKS
+from ...protocol.message_options import TASK_PROPERTIES
 from ...protocol.operations import INCARNATIONS_KIND, OPERATIONS
 from ...protocol.reuse import SAVED_VALUES
 from ...protocol.version import LONG_LIFE_PROTOCOL, RESULTS_PROTOCOL, TASKS_PROTOCOL
 from ...protocol.wire import pack_payload
-from ..commands.publish import KEPT
+from ..commands.publish import STORED_PROPERTIES
 from ..state.job_status import job_queue
 from ..state.once import check_answer
 from ..state.state import State
 from . import notices
-from .message_properties import check_added, check_headers, properties_of
+from .message_properties import check_added_headers, check_headers, properties_of
 from .proposals import (
     NO_PAYLOAD,
     Args,
@@ -34,23 +34,23 @@ from .proposals import (
     MakeProposal,
     Proposal,
     batch_args,
-    bodies,
+    check_payload,
     check_protocol,
     check_task_options,
     keys_and_kinds,
-    unpacked,
+    unpack_within_limits,
 )
 
 DETAILS: Final = ("runs", "attempts", "kept", "acked")
-OF_CODE: Final = {"default": Text(), "modules": Text(DIGESTS_MAX), "number": Integer(0)}
+CODE_OPTIONS: Final = {"default": Text(), "modules": Text(DIGESTS_MAX), "number": Integer(0)}
 
 
-def _restore(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
+def _propose_restore(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
     """Build a `Restore` command. The payload holds the messages, then results and errors, then saved values."""
     check_protocol(bounds.state, "can restore jobs")
     counts = [row[1] for row in args["messages"]]
     ended = [cmd.EndedJobs(*row) for row in args["ended"]]
-    details = _details(args, bounds.state)
+    details = _check_details(args, bounds.state)
     kept_properties = dict(args["kept"])
 
     for jobs in ended:
@@ -70,13 +70,15 @@ def _restore(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
         check_protocol(bounds.state, "can restore finished jobs that were run again", TASKS_PROTOCOL)
 
     total = sum(counts) + sum([jobs.bodies for jobs in ended]) + len(args["saved"])
-    raw, all_bodies, headers = unpacked(payload, total, bounds)
+    raw, all_bodies, headers = unpack_within_limits(payload, total, bounds)
     if headers is not None:
         remaining = iter(headers)
         unchecked = [*islice(remaining, sum(counts))]
         for jobs in ended:
             for body_header in islice(remaining, jobs.bodies):
-                unchecked += _of_result(args["queue"], body_header) if jobs.status == JobStatus.DONE else [body_header]
+                unchecked += (
+                    _check_result_header(args["queue"], body_header) if jobs.status == JobStatus.DONE else [body_header]
+                )
         check_headers([*unchecked, *remaining], None)
 
     messages = []
@@ -85,7 +87,7 @@ def _restore(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
     range_count = sum([len(done) + len(tried) for *_, done, tried in args["groups"]])
     for row, count in zip(args["messages"], counts, strict=True):
         added, properties = row[-2:]
-        check_added(added)
+        check_added_headers(added)
         if relative_times := {"ttl_ms", "delay_ms"} & properties.keys():
             raise InvalidArgument(
                 f"{min(relative_times)} is given for a stored message", "use absolute times: expires_ms, due_ms"
@@ -111,15 +113,15 @@ def _restore(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
     return Proposal(command, raw)
 
 
-def _restore_answers(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
+def _propose_restore_answers(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
     check_protocol(bounds.state, "can restore jobs")
-    raw, answers, _ = bodies(payload, len(args["answers"]), bounds)
+    raw, answers, _ = check_payload(payload, len(args["answers"]), bounds)
     for answer in answers:
         check_answer(answer)
     return Proposal(cmd.RestoreAnswers(args["answers"]), raw)
 
 
-def _details(args: Args, state: State) -> tuple[Any, ...]:
+def _check_details(args: Args, state: State) -> tuple[Any, ...]:
     """Check and return the field `details` of a `Restore` command."""
     runs, attempts, kept_properties, acked = details = tuple([args.get(name, ()) for name in DETAILS])
     if INCARNATION in args:
@@ -136,20 +138,22 @@ def _details(args: Args, state: State) -> tuple[Any, ...]:
     if any(first + count > args["end"] for first, count in acked):
         raise InvalidArgument("acked has jobs that do not exist", f"the jobs end at {args['end']}")
     for _, properties in kept_properties:
-        _check_kept(args["queue"], properties)
+        _check_kept_properties(args["queue"], properties)
     return details
 
 
-def _check_kept(queue: str, properties: Mapping[str, Any]) -> None:
+def _check_kept_properties(queue: str, properties: Mapping[str, Any]) -> None:
     """Check the properties that a job keeps for its next run."""
-    if unknown := properties.keys() - {*KEPT, SAVED_VALUES, "after", "on_failure", INCARNATIONS}:
-        raise InvalidArgument(f"a job has kept the property {shown(unknown.pop())}", f"give some of {', '.join(KEPT)}")
+    if unknown := properties.keys() - {*STORED_PROPERTIES, SAVED_VALUES, "after", "on_failure", INCARNATIONS}:
+        raise InvalidArgument(
+            f"a job has kept the property {shown(unknown.pop())}", f"give some of {', '.join(STORED_PROPERTIES)}"
+        )
     if INCARNATIONS in properties and not INCARNATIONS_KIND.fits(properties[INCARNATIONS]):
         raise INCARNATIONS_KIND.wrong(properties[INCARNATIONS], INCARNATIONS)
     batch_args(queue, 1, {name: value for name, value in properties.items() if name != INCARNATIONS})
 
 
-def _of_result(queue: str, header: dict[str, Any] | None) -> list[dict[str, Any] | None]:
+def _check_result_header(queue: str, header: dict[str, Any] | None) -> list[dict[str, Any] | None]:
     """Check the copy of a job's message in the header of its result. Return the headers that are left to check."""
     result_header = {**(header or {})}
     match (
@@ -161,12 +165,12 @@ def _of_result(queue: str, header: dict[str, Any] | None) -> list[dict[str, Any]
             type(name) is str for name in job_header or ()
         ):
             if properties:
-                _check_kept(queue, unpackb(packb(properties), use_list=False, strict_map_key=False))
+                _check_kept_properties(queue, unpackb(packb(properties), use_list=False, strict_map_key=False))
             return [result_header, job_header]
     raise InvalidArgument("a result has an invalid copy of its job", "repeat the export")
 
 
-def _restore_other(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
+def _propose_restore_other(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
     """Build the command for the options of a queue's tasks, a watch, an unsent notice or a period of a pool."""
     check_protocol(state := bounds.state, "can restore notices, tasks and pools", RESULTS_PROTOCOL)
     parts = [name for name in ("tasks", "watch", "notice", "pool") if args.get(name)]
@@ -190,11 +194,11 @@ def _restore_other(args: Args, payload: bytes | None, bounds: Bounds) -> Proposa
         return notices.watch(state, watch_args, user, [watch_args["to"]])._replace(payload=pack_payload([packb(value)]))
 
     for task, properties in args["tasks"]:
-        is_code = task.startswith(DECLARED_CODE) and properties.keys() == OF_CODE.keys()
-        check_task_options(properties, OF_CODE if is_code else OF_TASKS)
+        is_code = task.startswith(DECLARED_CODE) and properties.keys() == CODE_OPTIONS.keys()
+        check_task_options(properties, CODE_OPTIONS if is_code else TASK_PROPERTIES)
     return Proposal(cmd.DeclareTasks(args["queue"], args["tasks"]), NO_PAYLOAD)
 
 
 IMPORTS: Final[Mapping[str, MakeProposal]] = {
-    "restore": _restore, "restore_answers": _restore_answers, "restore_other": _restore_other,
+    "restore": _propose_restore, "restore_answers": _propose_restore_answers, "restore_other": _propose_restore_other,
 }  # fmt: skip

@@ -46,7 +46,7 @@ def job_codes(state: State, args: Args, now_ms: int, payload: PayloadReader, cal
             break
         state.work += OUTCOME_WORK
         if outcome.status == JobStatus.DONE:
-            for code, count in _codes_of_results(outcome, payload):
+            for code, count in _count_result_codes(outcome, payload):
                 codes[code] += count
     return ReadResult({"codes": [*codes.items()], "next": end})
 
@@ -57,7 +57,7 @@ def pool_code(state: State, args: Args, now_ms: int, payload: PayloadReader, cal
     return ReadResult({name: code.get(name, "") for name in ("default", "modules")})
 
 
-def declared_codes(queue: Queue, outcomes: Iterable[tuple[str, int, int]]) -> dict[str, Any]:
+def group_by_code(queue: Queue, outcomes: Iterable[tuple[str, int, int]]) -> dict[str, Any]:
     """Return the field `codes` for a reply, given the owner, first offset and end of each outcome in it.
 
     It groups the jobs by task and version of the code. Versions that `pool_code` does not know are left out.
@@ -85,7 +85,7 @@ def code_of(outcome: Outcome | None, offset: int, message: tuple[Extent, int] | 
     if outcome is None:
         return ""
     if outcome.status == JobStatus.DONE:
-        return next((code for code, _ in _codes_of_results(outcome.part(offset, offset + 1), payloads)), "")
+        return next((code for code, _ in _count_result_codes(outcome.part(offset, offset + 1), payloads)), "")
 
     pool_version, runs_bundles = code_of_owner(outcome.owner)
     if not runs_bundles:
@@ -94,7 +94,7 @@ def code_of(outcome: Outcome | None, offset: int, message: tuple[Extent, int] | 
         return ""
 
     reference = reference_in(
-        unpackb(next(_headers(payloads, message[0].entry_index, message[1], 1)), strict_map_key=False)
+        unpackb(next(_read_headers(payloads, message[0].entry_index, message[1], 1)), strict_map_key=False)
     )
     return (reference and reference.version) or pool_version or ""
 
@@ -106,16 +106,16 @@ def bundle_versions(payloads: PayloadReader, extent: Extent, start: int, stop: i
     """
     code_headers: list[bytes] = []
     messages = extent.entry_index, extent.start + start - extent.first, stop - start
-    if extent.plain or not _may_have(_BUNDLE_KEY, payloads, *messages):
+    if extent.plain or not _may_have_key(_BUNDLE_KEY, payloads, *messages):
         return code_headers
 
-    for header, run in groupby(_headers(payloads, *messages)):
+    for header, run in groupby(_read_headers(payloads, *messages)):
         reference = reference_in(unpackb(header, strict_map_key=False)) if _BUNDLE_KEY in header else None
         code_headers += [_CODE_KEY + packb(reference.version) if reference and reference.version else b""] * len([*run])
     return code_headers
 
 
-def _codes_of_results(outcome: Outcome, payloads: PayloadReader) -> Iterator[tuple[str, int]]:
+def _count_result_codes(outcome: Outcome, payloads: PayloadReader) -> Iterator[tuple[str, int]]:
     pool_version, runs_bundles = code_of_owner(outcome.owner)
     if pool_version is None:
         return
@@ -125,22 +125,22 @@ def _codes_of_results(outcome: Outcome, payloads: PayloadReader) -> Iterator[tup
 
     payloads.state.work += outcome.count // 4
     results = outcome.entry_index, outcome.start, outcome.count
-    if not _may_have(_CODE_KEY, payloads, *results):
+    if not _may_have_key(_CODE_KEY, payloads, *results):
         yield pool_version, outcome.count
         return
-    for header in _headers(payloads, *results):
+    for header in _read_headers(payloads, *results):
         code = unpackb(header, strict_map_key=False).get(CODE) if _CODE_KEY in header else None
         yield (code if type(code) is str else pool_version), 1
 
 
-def _may_have(key: bytes, payloads: PayloadReader, entry_index: int, start: int, count: int) -> bool:
+def _may_have_key(key: bytes, payloads: PayloadReader, entry_index: int, start: int, count: int) -> bool:
     """Return whether a packed key occurs anywhere in the headers of some messages of a log entry."""
     raw = payloads(entry_index)
     positions = payloads.bounds(entry_index, raw).headers
     return positions is not None and raw.find(key, positions[start], positions[start + count]) >= 0
 
 
-def _headers(payloads: PayloadReader, entry_index: int, start: int, count: int) -> Iterator[bytes]:
+def _read_headers(payloads: PayloadReader, entry_index: int, start: int, count: int) -> Iterator[bytes]:
     """Yield the packed headers of some messages of a log entry."""
     raw = payloads(entry_index)
     positions = payloads.bounds(entry_index, raw).headers

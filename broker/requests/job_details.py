@@ -27,8 +27,8 @@ from ...protocol.incarnations import INCARNATIONS
 from ...protocol.job_status import PARENT_FAILED, JobStatus
 from ...protocol.large_values import inline_size, is_stub
 from ...protocol.limits import ERROR_KEPT_MAX
-from ...protocol.message_options import OF_TASKS
-from ...protocol.refusal_texts import cause_of
+from ...protocol.message_options import TASK_PROPERTIES
+from ...protocol.refusal_texts import describe_cause
 from ...protocol.scheduled import SUBMITTER_PREFIX
 from ...protocol.wire import pack_payload
 from ..commands.endings import holder_of
@@ -40,18 +40,18 @@ from ..state.job_status import Jobs
 from ..state.queue_info import dead_letter_name
 from ..state.state import State
 from .job_codes import code_of
-from .kept_messages import KeptOptions, Message, kept_arguments, kept_messages, stored_messages
+from .kept_messages import KeptOptions, Message, read_kept_arguments, read_kept_messages, read_messages
 from .latest_parents import find_retried, list_latest_parents
 from .payload_reader import PayloadReader
 from .permissions import may_read_texts
 from .scheduled_jobs import ScheduledJobs
 
-TIMES = ("submitted_ms", "leased_ms", "started_ms", "ended_ms", "due_ms", "at_ms")
+TIME_FIELDS = ("submitted_ms", "leased_ms", "started_ms", "ended_ms", "due_ms", "at_ms")
 # Message bodies larger than this many bytes are omitted from a job's details. `pull` and `peek` still return them.
 BODY_MAX = 64 << 10
 DEPENDENTS_MAX = 100
 STEPS_MAX = 20  # The log entries of each queue that are searched for the children of a dead job.
-COPIED = {*OF_TASKS, "tenant", "on_failure"}  # The properties that a copy of a job gets.
+COPIED_PROPERTIES = {*TASK_PROPERTIES, "tenant", "on_failure"}  # The properties that a copy of a job gets.
 
 
 def describe_job(state: State, queue: Queue, offset: int, now_ms: int, payloads: PayloadReader) -> dict[str, Any]:
@@ -70,7 +70,7 @@ def describe_job(state: State, queue: Queue, offset: int, now_ms: int, payloads:
 
     record = queue.job_records.at(offset)
     outcome = queue.outcomes.at(offset)
-    info |= {"user": jobs.user(offset), **run_of(jobs, info, outcome, record)}
+    info |= {"user": jobs.user(offset), **describe_run(jobs, info, outcome, record)}
     info["runs"] = attempts_of(jobs, offset, offset + 1, outcome, record)
     if record is not None:
         info |= {"lines": list(record.lines), "dropped": record.dropped, "error": record.error or None}
@@ -80,9 +80,9 @@ def describe_job(state: State, queue: Queue, offset: int, now_ms: int, payloads:
         error = payloads.messages(outcome.entry_index, outcome.start, 1)[0][0]
         info["error"] = error if len(error) <= ERROR_KEPT_MAX else None
 
-    location = place_of(payloads, queue, offset, info.get("dead_offset"))
+    location = locate_message(payloads, queue, offset, info.get("dead_offset"))
     info["code"] = code_of(outcome, offset, location, payloads)
-    if pool_option(info["task"]) and (called := KeptOptions(payloads).called(offset, location, outcome)):
+    if pool_option(info["task"]) and (called := KeptOptions(payloads).describe_call(offset, location, outcome)):
         info["called"] = called
     is_scheduled = SUBMITTER_PREFIX in info["submitter"]
     if is_scheduled and (scheduled := ScheduledJobs(queue, payloads).find(offset, location, outcome)):
@@ -90,16 +90,16 @@ def describe_job(state: State, queue: Queue, offset: int, now_ms: int, payloads:
 
     if location is not None:
         extent, body_index = location
-        info |= _message(next(stored_messages(payloads, extent.entry_index, body_index, 1, extent.properties)))
+        info |= _describe_message(next(read_messages(payloads, extent.entry_index, body_index, 1, extent.properties)))
         ids = (extent.properties or {}).get("ids", ())
         info["own_id"] = ids[body_index - extent.start] if len(ids) == extent.count else None
     elif (
         outcome is not None
-        and (kept_message := next(kept_messages(outcome.part(offset, offset + 1), payloads))) is not None
+        and (kept_message := next(read_kept_messages(outcome.part(offset, offset + 1), payloads))) is not None
     ):
-        info |= _message(kept_message)
+        info |= _describe_message(kept_message)
     else:
-        body, is_whole = kept_arguments(outcome, offset, payloads)
+        body, is_whole = read_kept_arguments(outcome, offset, payloads)
         if body is not None and is_whole:
             info |= {"size": len(body), "body": body if len(body) <= BODY_MAX else None}
 
@@ -108,7 +108,7 @@ def describe_job(state: State, queue: Queue, offset: int, now_ms: int, payloads:
             if find_retried(state, info["parents"]):
                 info["latest_parents"] = list_latest_parents(state, info["parents"])
 
-    info["history"] = _history(info, record)
+    info["history"] = _build_history(info, record)
     # The times collected above are on the log's clock, and clients need wall-clock times.
     for times in (info, *info["history"]):
         to_wall_clock(state, times)
@@ -122,7 +122,9 @@ def dependents_of(state: State, queue: Queue, offset: int, caller: Caller | None
     """
     dependents = []
     if (outcome := queue.outcomes.at(offset)) is not None and outcome.status == JobStatus.DEAD:
-        cancelled = _cancelled_by(state, f"{PARENT_FAILED}: {cause_of(queue.name, offset, outcome.status)}", outcome)
+        cancelled = _find_cancelled(
+            state, f"{PARENT_FAILED}: {describe_cause(queue.name, offset, outcome.status)}", outcome
+        )
         return [
             *islice(
                 (batch for batch in cancelled if caller is None or may_read_texts(state, caller, *batch)),
@@ -137,7 +139,11 @@ def dependents_of(state: State, queue: Queue, offset: int, caller: Caller | None
     for queue_id, first in children:
         child_queue = state.queues.with_id(queue_id)
         batch = None if child_queue is None else child_queue.waiting_batches.values.get((first,))
-        if child_queue is None or batch is None or not child_queue.groups[""].unfinished_between(first, batch.end):
+        if (
+            child_queue is None
+            or batch is None
+            or not child_queue.groups[""].count_unfinished_between(first, batch.end)
+        ):
             continue
         if caller is None or may_read_texts(state, caller, child_queue.name, first, 1):
             dependents.append((child_queue.name, first, batch.end - first))
@@ -146,7 +152,7 @@ def dependents_of(state: State, queue: Queue, offset: int, caller: Caller | None
     return dependents
 
 
-def _cancelled_by(state: State, reason: str, parent: Outcome) -> Iterator[tuple[str, int, int]]:
+def _find_cancelled(state: State, reason: str, parent: Outcome) -> Iterator[tuple[str, int, int]]:
     """Yield the jobs with this reason. Only the outcomes that closely follow the parent's death are searched."""
     queues = state.queues
     ids = (id for id in queues.ids() if id not in queues.idle or queues.idle[id].may_have_children)
@@ -162,7 +168,7 @@ def _cancelled_by(state: State, reason: str, parent: Outcome) -> Iterator[tuple[
                     yield child_queue.name, outcome.first, outcome.count
 
 
-def run_of(jobs: Jobs, info: dict[str, Any], outcome: Outcome | None, record: JobRecord | None) -> dict[str, Any]:
+def describe_run(jobs: Jobs, info: dict[str, Any], outcome: Outcome | None, record: JobRecord | None) -> dict[str, Any]:
     """Return a job's task, its current or last consumer, its timestamps and its progress.
 
     `info` is the job's description from `Jobs`. All times are log times.
@@ -197,27 +203,29 @@ def run_of(jobs: Jobs, info: dict[str, Any], outcome: Outcome | None, record: Jo
 
 def to_wall_clock(state: State, times: dict[str, Any]) -> None:
     """Convert the log times in a dictionary to wall-clock times, in place."""
-    times.update({name: state.clock.at(times[name]) for name in TIMES if times.get(name)})
+    times.update({name: state.clock.at(times[name]) for name in TIME_FIELDS if times.get(name)})
 
 
-def place_of(payloads: PayloadReader, queue: Queue, offset: int, dead_offset: int | None) -> tuple[Extent, int] | None:
+def locate_message(
+    payloads: PayloadReader, queue: Queue, offset: int, dead_offset: int | None
+) -> tuple[Extent, int] | None:
     """Return where in the log a job's message, or else its dead letter, is stored, as (extent, index of the body).
 
     Returns None if both are gone. A finished message stays with the rest of its batch until the batch is thinned.
     """
-    location = _location(queue, offset)
+    location = _locate_in_queue(queue, offset)
     if location is not None and (
         not queue.groups[""].has_ended(offset) or payloads.has_body(location[0].entry_index, location[1])
     ):
         return location
 
-    location = _location_of_letter(payloads.state, queue, offset, dead_offset)
-    if location is None or dead_offset is None or is_letter_there(payloads.state, queue, offset, dead_offset):
+    location = _locate_dead_letter(payloads.state, queue, offset, dead_offset)
+    if location is None or dead_offset is None or has_dead_letter(payloads.state, queue, offset, dead_offset):
         return location
     return location if payloads.has_body(location[0].entry_index, location[1]) else None
 
 
-def _location(queue: Queue, offset: int) -> tuple[Extent, int] | None:
+def _locate_in_queue(queue: Queue, offset: int) -> tuple[Extent, int] | None:
     """Return where in the log a message is stored, as (extent, index of its body), or None if it is gone."""
     if not queue.dropped <= offset < queue.next or queue.holes.end_at(offset) is not None:
         return None
@@ -225,18 +233,18 @@ def _location(queue: Queue, offset: int) -> tuple[Extent, int] | None:
     return extent, extent.start + offset - extent.first
 
 
-def is_letter_there(state: State, queue: Queue, offset: int, dead_offset: int) -> bool:
+def has_dead_letter(state: State, queue: Queue, offset: int, dead_offset: int) -> bool:
     """Return whether a job's dead letter still exists, so that the job can be retried."""
     letters = state.queues.get(dead_letter_name(state, queue))
     if letters is None or letters.groups[""].has_ended(dead_offset):
         return False
-    return _location_of_letter(state, queue, offset, dead_offset) is not None
+    return _locate_dead_letter(state, queue, offset, dead_offset) is not None
 
 
-def _location_of_letter(state: State, queue: Queue, offset: int, dead_offset: int | None) -> tuple[Extent, int] | None:
+def _locate_dead_letter(state: State, queue: Queue, offset: int, dead_offset: int | None) -> tuple[Extent, int] | None:
     """Return where in the log a job's dead letter is stored, as (extent, index of its body), or None if it is gone."""
     letters = state.queues.get(dead_letter_name(state, queue))
-    location = _location(letters, dead_offset) if letters is not None and dead_offset is not None else None
+    location = _locate_in_queue(letters, dead_offset) if letters is not None and dead_offset is not None else None
     if location is None:
         return None
 
@@ -248,27 +256,27 @@ def _location_of_letter(state: State, queue: Queue, offset: int, dead_offset: in
     return location if is_from_job else None
 
 
-def whole_message(state: State, queue: Queue, info: dict[str, Any], payloads: PayloadReader) -> bytes | None:
+def read_whole_message(state: State, queue: Queue, info: dict[str, Any], payloads: PayloadReader) -> bytes | None:
     """Return a payload with the body and all headers of the job that `info` describes, or None if they are gone."""
     offset = info["offset"]
     message = None
     entry_index = 0
-    if (location := place_of(payloads, queue, offset, info.get("dead_offset"))) is not None:
+    if (location := locate_message(payloads, queue, offset, info.get("dead_offset"))) is not None:
         entry_index = location[0].entry_index
-        message = next(stored_messages(payloads, entry_index, location[1], 1, None))
+        message = next(read_messages(payloads, entry_index, location[1], 1, None))
     elif (outcome := queue.outcomes.at(offset)) is not None:
         entry_index = outcome.entry_index if outcome.message is None else outcome.message[0]
-        message = next(kept_messages(outcome.part(offset, offset + 1), payloads))
+        message = next(read_kept_messages(outcome.part(offset, offset + 1), payloads))
     if message is None:
         return None
 
     headers = unpackb(message.headers, strict_map_key=False)
     if headers:
         headers.pop(SCHEDULED, None)  # Clients make copies of jobs from this payload, and a copy is not scheduled.
-    return payloads.inlined(pack_payload([message.body], [headers]), [entry_index])
+    return payloads.inline_values(pack_payload([message.body], [headers]), [entry_index])
 
 
-def _message(message: Message) -> dict[str, Any]:
+def _describe_message(message: Message) -> dict[str, Any]:
     """Return the job details that come from the message's body, headers and properties."""
     body = message.body
     header = unpackb(message.headers, strict_map_key=False) or {}
@@ -280,13 +288,13 @@ def _message(message: Message) -> dict[str, Any]:
         "needs": client_header(header, NEEDS),
         **({INCARNATIONS: properties[INCARNATIONS]} if INCARNATIONS in properties else {}),
         "priority": properties.get("priority", 0), "tenant": properties.get("tenant"),
-        "properties": {name: value for name, value in properties.items() if name in COPIED},
+        "properties": {name: value for name, value in properties.items() if name in COPIED_PROPERTIES},
         "headers": {name: value for name, value in header.items() if not str(name).startswith(RESERVED)},
         "size": inline_size(body), "body": body if len(body) <= BODY_MAX and not is_stub(body) else None,
     }  # fmt: skip
 
 
-def _history(info: dict[str, Any], record: JobRecord | None) -> list[dict[str, Any]]:
+def _build_history(info: dict[str, Any], record: JobRecord | None) -> list[dict[str, Any]]:
     """Return the events of a job's life in order.
 
     Each event's `what` is "submitted", "leased", "running", "nacked", "rejected", "expired", "interrupted", or the

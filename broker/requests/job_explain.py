@@ -16,7 +16,7 @@ from ...protocol.version import TASKS_PROTOCOL
 from ..commands.endings import holder_of
 from ..commands.retries import is_isolated
 from ..queues.job_records import INTERRUPTED
-from ..queues.kind_index import KindIndex, Numbers, Wanted
+from ..queues.kind_index import JobFilter, KindIndex, Numbers
 from ..queues.message_ranges import AWAITING_PARENTS, Span, parents_in
 from ..queues.queue import Queue
 from ..state.job_status import Jobs, job_queue
@@ -24,7 +24,7 @@ from ..state.state import State
 from ..state.tenants import name_of, shares_of
 from .refused_results import VALUE_WAITS, RefusedResults
 
-UNTAKEN_WORK = 8_000  # The most work for `first_untaken`, in the units of `State.work`.
+UNACCEPTED_WORK = 8_000  # The most work for `find_first_unaccepted`, in the units of `State.work`.
 STORAGE_FULL = (
     "the broker's storage is full, or too small for a result, so pools hold their results and start no further jobs: "
     "free some of its disk, delete results with `penstock job forget`, or give a larger [storage] map_size"
@@ -39,7 +39,7 @@ NAMED_MAX = 10  # The most parent jobs or tasks that one sentence of an explanat
 class Consumers(NamedTuple):
     """What the primary knows about the consumers of a queue."""
 
-    present: AbstractSet[Wanted]  # The tasks and resource limits that each connected consumer accepts.
+    present: AbstractSet[JobFilter]  # The tasks and resource limits that each connected consumer accepts.
     granted_ms: int  # The time at which the latest lease was granted, or 0 if unknown.
     # The most messages that may be leased at once, or 0 if every user with a waiting pull has reached the per-user
     # limit.
@@ -73,32 +73,32 @@ def explain(state: State, name: str, offset: int, now_ms: int, consumers: Consum
         full_reasons.append(_reason("result_queue_full", RESULT_QUEUE_FULL))
 
     if status in IN_HAND:
-        return [*full_reasons, _leased_reason(jobs, offset, status, refusal)]
+        return [*full_reasons, _explain_leased(jobs, offset, status, refusal)]
     if status not in UNFINISHED:
         reason_text = f": {info['reason']}" if info.get("reason") else ""
         retry_text = f"; it was retried as {info['retried_as']}" if "retried_as" in info else ""
         return [_reason("ended", f"it has ended: {status_in(info)}{reason_text}{retry_text}")]
 
-    reasons = [*full_reasons, *_waiting(state, queue, jobs, offset, consumers)]
+    reasons = [*full_reasons, *_explain_waiting(state, queue, jobs, offset, consumers)]
     # These remarks get no code of their own, because a pool lends a waiting job's rank only if it knows all codes.
     if reasons and reasons[-1]["code"] in ("next", "behind", "turn"):
         if consumers.busy_ranks:
             reasons[-1]["text"] += f"; all ranks of its pools are busy ({consumers.busy_ranks})"
         if consumers.drained:
-            reasons[-1]["text"] += f"; the pools on {_some_of(iter(consumers.drained))} are drained"
+            reasons[-1]["text"] += f"; the pools on {_join_names(iter(consumers.drained))} are drained"
     return reasons
 
 
-def first_untaken(state: State, name: str, ranges: Ranges, consumers: Consumers) -> int | None:
+def find_first_unaccepted(state: State, name: str, ranges: Ranges, consumers: Consumers) -> int | None:
     """Return the first waiting job in `ranges` whose task or needs no consumer accepts, or None.
 
     The result is also None if the queue has no consumer at all.
     """
     queue = job_queue(state, name)
     group = queue.groups[""]
-    accepted = {number for selector in consumers.present for number in _numbers(group.kinds, selector)}
+    accepted = {number for selector in consumers.present for number in _accepted_kinds(group.kinds, selector)}
     unaccepted = tuple(number for number in group.kinds.numbers if number not in accepted)
-    work_max = state.work + UNTAKEN_WORK
+    work_max = state.work + UNACCEPTED_WORK
     if consumers.present and unaccepted:
         for first, count in ranges:
             for start, stop in group.ended.gaps(max(first, group.floor), min(first + count, queue.next)):
@@ -116,7 +116,7 @@ def first_untaken(state: State, name: str, ranges: Ranges, consumers: Consumers)
     return None
 
 
-def _numbers(kinds: KindIndex, selector: Wanted) -> Numbers:
+def _accepted_kinds(kinds: KindIndex, selector: JobFilter) -> Numbers:
     numbers = kinds.numbers_of(selector)
     return kinds.numbers if numbers is None else numbers
 
@@ -125,7 +125,7 @@ def _reason(code: str, text: str) -> dict[str, Any]:
     return {"code": code, "text": text}
 
 
-def _leased_reason(jobs: Jobs, offset: int, status: JobStatus, refusal: str | None) -> dict[str, Any]:
+def _explain_leased(jobs: Jobs, offset: int, status: JobStatus, refusal: str | None) -> dict[str, Any]:
     lease = jobs.lease_at(offset)
     assert lease is not None, (jobs.queue.name, offset)
     owner = holder_of(jobs.state, lease).owner or "a client"
@@ -138,7 +138,9 @@ def _leased_reason(jobs: Jobs, offset: int, status: JobStatus, refusal: str | No
     return _reason(status, f"{progress_text}: {owner} has it since {since}, and lease {lease.id} ends {ends}")
 
 
-def _waiting(state: State, queue: Queue, jobs: Jobs, offset: int, consumers: Consumers) -> Iterator[dict[str, Any]]:
+def _explain_waiting(
+    state: State, queue: Queue, jobs: Jobs, offset: int, consumers: Consumers
+) -> Iterator[dict[str, Any]]:
     now_ms = jobs.now_ms
     if queue.paused:
         yield _reason("paused", f"queue {queue.name} is paused: resume it")
@@ -151,10 +153,10 @@ def _waiting(state: State, queue: Queue, jobs: Jobs, offset: int, consumers: Con
         cause_text = (
             f", after it {event}: {last_failure.reason or last_failure.how}" if last_failure is not None else ""
         )
-        until = f"{moment_text(state.clock.at(due_ms))} ({_span(due_ms - now_ms)} from now)"
+        until = f"{moment_text(state.clock.at(due_ms))} ({_format_duration(due_ms - now_ms)} from now)"
         yield _reason("delayed", f"it is delayed until {until}{cause_text}")
 
-    blockers = list(_held_back(state, queue, offset, now_ms, consumers))
+    blockers = list(_explain_blockers(state, queue, offset, now_ms, consumers))
     yield from blockers
     yield from (_reason("pool_waiting", text) for text in consumers.waiting[:NAMED_MAX])
 
@@ -163,7 +165,7 @@ def _waiting(state: State, queue: Queue, jobs: Jobs, offset: int, consumers: Con
     kind = kinds.between(offset, offset + 1)
     acceptors = [selector for selector in present if selector.accepts(kind)]
     if consumers.drained and not acceptors:
-        hosts = _some_of(iter(consumers.drained))
+        hosts = _join_names(iter(consumers.drained))
         first_host = consumers.drained[0]
         yield _reason("drained", f"the pools on {hosts} are drained: `penstock pool resume {first_host}` ends that")
         return
@@ -181,11 +183,11 @@ def _waiting(state: State, queue: Queue, jobs: Jobs, offset: int, consumers: Con
         yield _reason("no_taker", "its arguments exceed max_message: start a pool of Penstock 0.5.0 or later")
         return
     elif not acceptors:
-        rooms = [selector.room for selector in present if selector.room and Wanted(selector.tasks).accepts(kind)]
+        rooms = [selector.room for selector in present if selector.room and JobFilter(selector.tasks).accepts(kind)]
         yield (
-            _reason("no_room", _no_room(queue.name, kind, rooms))
+            _reason("no_room", _explain_no_room(queue.name, kind, rooms))
             if rooms
-            else _reason("no_taker", _no_taker(queue.name, kind, present))
+            else _reason("no_taker", _explain_no_taker(queue.name, kind, present))
         )
         return
 
@@ -193,18 +195,20 @@ def _waiting(state: State, queue: Queue, jobs: Jobs, offset: int, consumers: Con
         return
     if queue.options.fair_by is not None:
         if not blockers and (due_ms or 0) <= now_ms:
-            yield from _turn(state, queue, offset, now_ms, consumers.may_read, bool(acceptors) and not queue.paused)
+            yield from _explain_turn(
+                state, queue, offset, now_ms, consumers.may_read, bool(acceptors) and not queue.paused
+            )
         return
 
     numbers = {number for selector in acceptors for number in kinds.numbers_of(selector) or kinds.numbers}
-    ahead, all_seen = jobs.ahead(offset, tuple(sorted(numbers)) or None)
+    ahead, all_seen = jobs.count_ahead(offset, tuple(sorted(numbers)) or None)
     if ahead:
         yield _reason("behind", f"{'' if all_seen else 'at least '}{ahead} other jobs come first")
     elif all_seen and not blockers and not queue.paused and (due_ms or 0) <= now_ms and acceptors:
         yield _reason("next", "it is the next job that a consumer gets")
 
 
-def _turn(
+def _explain_turn(
     state: State, queue: Queue, offset: int, now_ms: int, may_read: bool, may_run: bool
 ) -> Iterator[dict[str, Any]]:
     """Yield what comes before a ready job in a fair queue."""
@@ -216,12 +220,12 @@ def _turn(
 
     key = shares.key_at(offset)
     leased_max = queue.options.max_leased_per_tenant
-    earlier_tenants = shares.before(key, now_ms)
-    (ahead, all_seen) = shares.ahead(offset)
+    earlier_tenants = shares.find_tenants_before(key, now_ms)
+    (ahead, all_seen) = shares.count_jobs_ahead(offset)
     if is_limited := leased_max is not None and shares.tenants[key].leased >= leased_max:
         yield _reason("max_leased", f"its {tenant_noun} has reached max_leased_per_tenant, which is {leased_max}")
     if earlier_tenants:
-        names = _some_of(
+        names = _join_names(
             repr(name_of(state, tenant)) if tenant else f"jobs without a {tenant_noun}" for tenant in earlier_tenants
         )
         turn_text = f"it is the turn of {names}" if may_read else f"it is the turn of another {tenant_noun}"
@@ -234,13 +238,13 @@ def _turn(
         yield _reason("next", "it is the next job that a consumer gets")
 
 
-def _no_taker(name: str, kind: JobKinds, present: AbstractSet[Wanted]) -> str:
+def _explain_no_taker(name: str, kind: JobKinds, present: AbstractSet[JobFilter]) -> str:
     """Return the explanation for a job whose task no consumer accepts."""
     tasks = {task for selector in present for task in selector.tasks or ()}
     task_names = sorted("jobs without a task" if task is None else f"{task!r}" for task in tasks)
     job = "names no task"
     advice = "submit it again with the name of its task"
-    if (task := _kind_of(kind).task) is not None:
+    if (task := _parse_kind(kind).task) is not None:
         # A pool does not ask for tasks that need more ranks than it has, so a running pool may have the task after all.
         job = f"names the task {task!r}"
         advice = (
@@ -251,16 +255,16 @@ def _no_taker(name: str, kind: JobKinds, present: AbstractSet[Wanted]) -> str:
             advice = f"start a pool with `penstock pool start {option}`" + ", with MPI" * (without_suffix(task) != task)
         if task.startswith(f"{CALL}."):
             advice += f" on the Python of the submitter, {without_suffix(task).removeprefix(f'{CALL}.')}"
-    return f"it {job}, and the consumers of {name} take only {_some_of(iter(task_names))}: {advice}"
+    return f"it {job}, and the consumers of {name} take only {_join_names(iter(task_names))}: {advice}"
 
 
-def _no_room(name: str, kind: JobKinds, rooms: Sequence[Room]) -> str:
+def _explain_no_room(name: str, kind: JobKinds, rooms: Sequence[Room]) -> str:
     """Explain that a job fits no consumer. `rooms` gives the resources of the consumers that accept its task."""
-    _, needs, time_ms = _kind_of(kind)
+    _, needs, time_ms = _parse_kind(kind)
     needed = []
     missing = []
     for need, (format_amount, suffix), offers in zip(
-        (*needs, time_ms), IN_WORDS, zip(*rooms, strict=True), strict=True
+        (*needs, time_ms), RESOURCE_FORMATS, zip(*rooms, strict=True), strict=True
     ):
         if not need:
             continue
@@ -273,7 +277,7 @@ def _no_room(name: str, kind: JobKinds, rooms: Sequence[Room]) -> str:
     return "; ".join(missing) or f"it needs {' and '.join(needed)}, and no consumer of {name} has all of that"
 
 
-def _kind_of(kind: JobKinds) -> JobKind:
+def _parse_kind(kind: JobKinds) -> JobKind:
     """Parse a job's task and resource needs.
 
     `kind` is never UNKNOWN, because every consumer accepts such jobs, so there would be nothing to explain.
@@ -282,13 +286,15 @@ def _kind_of(kind: JobKinds) -> JobKind:
     return kind_of(kind)
 
 
-def _held_back(state: State, queue: Queue, offset: int, now_ms: int, consumers: Consumers) -> Iterator[dict[str, Any]]:
+def _explain_blockers(
+    state: State, queue: Queue, offset: int, now_ms: int, consumers: Consumers
+) -> Iterator[dict[str, Any]]:
     """Yield the reasons that block this job or its whole queue."""
     group = queue.groups[""]
     options = queue.options
     item = group.pending.at(offset)
     if item is not None and item.due_ms == AWAITING_PARENTS:
-        yield _reason("parents", f"it waits for {_some_of(_parents(state, queue, offset))}")
+        yield _reason("parents", f"it waits for {_join_names(_unfinished_parents(state, queue, offset))}")
 
     key = queue.extents.at(offset).key_of(offset) if options.ordered_by else None
     owner = group.keys.owner_of(key) if group.keys is not None and key is not None else None
@@ -318,7 +324,7 @@ def _held_back(state: State, queue: Queue, offset: int, now_ms: int, consumers: 
 
     if options.rate is not None and not queue.rate_limiter.allowance(options.rate, now_ms):
         messages, period_ms = options.rate
-        yield _reason("rate", f"the rate of {queue.name} is used up: {messages} in {_span(period_ms)}")
+        yield _reason("rate", f"the rate of {queue.name} is used up: {messages} in {_format_duration(period_ms)}")
 
     extent_span = queue.extents.at(offset), Span(offset, offset + 1, 0, 0)
     if is_isolated(queue, group, extent_span):
@@ -327,13 +333,13 @@ def _held_back(state: State, queue: Queue, offset: int, now_ms: int, consumers: 
         )
 
 
-def _some_of(names: Iterator[str]) -> str:
+def _join_names(names: Iterator[str]) -> str:
     """Join the first NAMED_MAX names, adding "and others" if there are more."""
     first = list(islice(names, NAMED_MAX))
     return (", ".join(first) + (" and others" if next(names, None) else "")) or "jobs that have just ended"
 
 
-def _parents(state: State, queue: Queue, offset: int) -> Iterator[str]:
+def _unfinished_parents(state: State, queue: Queue, offset: int) -> Iterator[str]:
     """Yield the ids of a job's unfinished parents."""
     for (name, incarnation), ranges in parents_in(queue.extents.at(offset).properties).items():
         state.work += len(ranges)
@@ -344,7 +350,7 @@ def _parents(state: State, queue: Queue, offset: int) -> Iterator[str]:
             yield f"{name}/{start}" if stop - start == 1 else f"{name}/{start}-{stop - 1}"
 
 
-def _span(ms: int) -> str:
+def _format_duration(ms: int) -> str:
     seconds = ms / 1000
     for name, size in (("d", 86_400), ("h", 3_600), ("min", 60)):
         if seconds >= size:
@@ -352,12 +358,15 @@ def _span(ms: int) -> str:
     return f"{seconds:.3g} s"
 
 
-def _several(unit: str) -> Callable[[int], str]:
+def _make_count_formatter(unit: str) -> Callable[[int], str]:
     return lambda number: f"{number} {unit}{'' if number == 1 else 's'}"
 
 
 # How to describe each resource in `Room`, as (function that formats the amount, words that follow the amount).
-IN_WORDS: Final[tuple[tuple[Callable[[int], str], str], ...]] = (
-    (_several("rank"), ""), (_several("core"), " for each rank"), (_several("GPU"), " for each rank"),
-    (size_text, " of memory for each rank"), (_span, " (its time limit)"),
-)  # fmt: skip
+RESOURCE_FORMATS: Final[tuple[tuple[Callable[[int], str], str], ...]] = (
+    (_make_count_formatter("rank"), ""),
+    (_make_count_formatter("core"), " for each rank"),
+    (_make_count_formatter("GPU"), " for each rank"),
+    (size_text, " of memory for each rank"),
+    (_format_duration, " (its time limit)"),
+)

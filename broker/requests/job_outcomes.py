@@ -20,10 +20,10 @@ from ..queues.ranges import RangeSet
 from ..state.access import Caller
 from ..state.job_status import Jobs, job_queue
 from ..state.state import State
-from .job_codes import declared_codes
+from .job_codes import group_by_code
 from .payload import Part, bounds_of, join_payload
 from .payload_reader import PayloadReader, ReadResult
-from .permissions import only_of
+from .permissions import only_visible_user
 from .proposals import Args
 
 # The most log entries without a matching outcome that one request scans, so that looking for rare jobs cannot stall the
@@ -57,14 +57,16 @@ def job_result(
     outcome = queue.outcomes.at(offset)
     raw = None
     if outcome is not None and outcome.start >= 0:
-        body_index = outcome.start + (offset - outcome.first if outcome.each else 0)
-        raw = one_body(payload, outcome.entry_index, payload.messages(outcome.entry_index, body_index, 1)[0][0], args)
+        body_index = outcome.start + (offset - outcome.first if outcome.is_per_job else 0)
+        raw = pack_single_body(
+            payload, outcome.entry_index, payload.messages(outcome.entry_index, body_index, 1)[0][0], args
+        )
     acked = {"acked": True} if "acked" in info else {}
-    codes = {} if outcome is None else declared_codes(queue, [(outcome.owner, offset, offset + 1)])
+    codes = {} if outcome is None else group_by_code(queue, [(outcome.owner, offset, offset + 1)])
     return ReadResult({"status": info["status"], "reason": info.get("reason", ""), **acked, **codes}, raw)
 
 
-def one_body(payloads: PayloadReader, entry_index: int, body: bytes, args: Args) -> bytes:
+def pack_single_body(payloads: PayloadReader, entry_index: int, body: bytes, args: Args) -> bytes:
     """Return a payload with a result or saved value. Raises TooLarge if an older client cannot get it inline."""
     if (inline_max := args.get("inline_max")) is None and (size := inline_size(body)) > max(
         payloads.max_message, len(body)
@@ -73,7 +75,7 @@ def one_body(payloads: PayloadReader, entry_index: int, body: bytes, args: Args)
             f"the value has {size} bytes, and a message may have {payloads.max_message}",
             "read it with Penstock 0.5.0 or later",
         )
-    return payloads.inlined(pack_payload([body]), [entry_index], inline_max)
+    return payloads.inline_values(pack_payload([body]), [entry_index], inline_max)
 
 
 def call(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult | None:
@@ -94,12 +96,12 @@ def outcomes(
     limit = args["limit"]
     size_max = min(args["bytes"], ANSWER_BYTES)
     if "jobs" in args:
-        requested = args["jobs"] = _ranges_in(args["jobs"])
+        requested = args["jobs"] = _to_range_set(args["jobs"])
         after = after or queue.outcomes.before(requested.start)
         # Stop once all requested jobs have been found, instead of scanning all later outcomes.
         limit = min(limit, max(1, requested.total))
 
-    user = only_of(caller, queue.name)
+    user = only_visible_user(caller, queue.name)
     work_max = state.work + READ_WORK
     skipped_steps = 0
     rows: list[list[Any]] = []
@@ -110,14 +112,14 @@ def outcomes(
         after = entry_index
         state.work += OUTCOME_WORK * len(step)
         if "jobs" in args:
-            step = list(_wanted_part(step, args["jobs"]))
+            step = list(_select_requested(step, args["jobs"]))
         if user is not None:
-            step = _own_part(step, queue, user)
+            step = _select_by_user(step, queue, user)
         skipped_steps += not step
 
         if step and args["bodies"]:
             sent += step
-            parts += (added := list(_bodies(step, payload)))
+            parts += (added := list(_body_parts(step, payload)))
             size_max -= sum([part.bounds.size(part.start, part.end) for part in added if part.bounds is not None])
             if state.values.count and added and MARK in added[0].payload:
                 size_max -= sum(map(inline_size, unpack_payload(join_payload(added))[0]))
@@ -137,14 +139,16 @@ def outcomes(
         return None if limit > 0 else ReadResult({"next": after, "outcomes": rows, "more": True})
 
     body = {"next": after, "outcomes": rows}
-    body |= declared_codes(queue, ((outcome.owner, outcome.first, outcome.first + outcome.count) for outcome in sent))
+    body |= group_by_code(queue, ((outcome.owner, outcome.first, outcome.first + outcome.count) for outcome in sent))
     if queue.job_records.rows and "jobs" not in args:
-        body |= _with_records(queue, rows)
+        body |= _list_jobs_with_records(queue, rows)
     entries = [outcome.entry_index for outcome in sent]
-    return ReadResult(body, payload.inlined(join_payload(parts), entries, args.get("inline_max")) if parts else None)
+    return ReadResult(
+        body, payload.inline_values(join_payload(parts), entries, args.get("inline_max")) if parts else None
+    )
 
 
-def _with_records(queue: Queue, rows: Iterable[list[Any]]) -> dict[str, list[int]]:
+def _list_jobs_with_records(queue: Queue, rows: Iterable[list[Any]]) -> dict[str, list[int]]:
     """Return the offsets of the jobs in `rows` that have log lines, and of those that have saved values."""
     offsets: dict[str, list[int]] = {}
     for first, count, *_ in rows:
@@ -156,7 +160,7 @@ def _with_records(queue: Queue, rows: Iterable[list[Any]]) -> dict[str, list[int
     return offsets
 
 
-def _ranges_in(jobs: RangeSet | Iterable[tuple[int, int]]) -> RangeSet:
+def _to_range_set(jobs: RangeSet | Iterable[tuple[int, int]]) -> RangeSet:
     """Convert (first, count) pairs, which may overlap, to a `RangeSet`."""
     if isinstance(jobs, RangeSet):
         return jobs
@@ -166,7 +170,7 @@ def _ranges_in(jobs: RangeSet | Iterable[tuple[int, int]]) -> RangeSet:
     return ranges
 
 
-def _wanted_part(step: list[Outcome], requested: RangeSet) -> Iterator[Outcome]:
+def _select_requested(step: list[Outcome], requested: RangeSet) -> Iterator[Outcome]:
     for outcome in step:
         end = outcome.first + outcome.count
         if (requested.end_at(outcome.first) or 0) >= end:
@@ -175,7 +179,7 @@ def _wanted_part(step: list[Outcome], requested: RangeSet) -> Iterator[Outcome]:
             yield from (outcome.part(first, stop) for first, stop in requested.within(outcome.first, end))
 
 
-def _own_part(step: list[Outcome], queue: Queue, user: int) -> list[Outcome]:
+def _select_by_user(step: list[Outcome], queue: Queue, user: int) -> list[Outcome]:
     """Return the outcomes in `step`, reduced to the jobs that this user submitted."""
     selected: list[Outcome] = []
     for outcome in step:
@@ -185,7 +189,7 @@ def _own_part(step: list[Outcome], queue: Queue, user: int) -> list[Outcome]:
     return selected
 
 
-def _bodies(step: list[Outcome], payload: PayloadReader) -> Iterator[Part]:
+def _body_parts(step: list[Outcome], payload: PayloadReader) -> Iterator[Part]:
     """Yield the payload parts that hold the result or error of each job in `step`, the outcomes of one log entry."""
     index = step[0].entry_index
     raw = payload(index) if any(outcome.start >= 0 for outcome in step) else b""
@@ -194,7 +198,7 @@ def _bodies(step: list[Outcome], payload: PayloadReader) -> Iterator[Part]:
 
     remaining_bytes = SHARED_MAX
     for outcome in step:
-        if outcome.start >= 0 and outcome.each:
+        if outcome.start >= 0 and outcome.is_per_job:
             yield Part(raw, outcome.start, outcome.start + outcome.count, False, bounds)
             continue
         error = payload.messages(index, outcome.start, 1)[0][0] if outcome.start >= 0 else b""

@@ -14,10 +14,10 @@ from ..state.access import Caller
 from ..state.job_status import Jobs, job_queue
 from ..state.state import State
 from ..state.status_runs import without_outcome
-from .job_details import dependents_of, describe_job, whole_message
-from .job_outcomes import one_body
+from .job_details import dependents_of, describe_job, read_whole_message
+from .job_outcomes import pack_single_body
 from .payload_reader import PayloadReader, ReadResult
-from .permissions import is_of, only_of
+from .permissions import is_submitted_by, only_visible_user
 from .proposals import Args
 from .reusable import find_reusable
 
@@ -34,7 +34,7 @@ def job_status(state: State, args: Args, now_ms: int, payload: PayloadReader, ca
     offsets = args["offsets"]
     state.work += 2 * len(offsets)
     unique_offsets = sorted({*offsets} - {-1}, key=queue.outcomes.step_of)  # -1 is never the offset of a job.
-    infos = {offset: _listed(jobs.describe(offset)) for offset in [*unique_offsets, -1]}
+    infos = {offset: _truncate_reason(jobs.describe(offset)) for offset in [*unique_offsets, -1]}
 
     if "term_ms" in args:
         for offset in unique_offsets:
@@ -52,7 +52,7 @@ def job_ranges(state: State, args: Args, now_ms: int, payload: PayloadReader, ca
     next_offset = args["offset"]
     ranges: list[list[Any]] = []
 
-    for first, stop, status, is_kept in _stretches(jobs, next_offset, end):
+    for first, stop, status, is_kept in _status_ranges(jobs, next_offset, end):
         state.work += 1
         next_offset = stop
         if ranges and ranges[-1][2:] == [status, is_kept]:
@@ -64,7 +64,7 @@ def job_ranges(state: State, args: Args, now_ms: int, payload: PayloadReader, ca
     return ReadResult({"ranges": ranges, "next": next_offset})
 
 
-def _stretches(jobs: Jobs, first: int, end: int) -> Iterator[Stretch]:
+def _status_ranges(jobs: Jobs, first: int, end: int) -> Iterator[Stretch]:
     """Yield the statuses of the jobs [first, end) as ranges in offset order.
 
     Adjacent ranges may have the same status.
@@ -75,15 +75,15 @@ def _stretches(jobs: Jobs, first: int, end: int) -> Iterator[Stretch]:
             start = max(first, start)
             stop = min(stop, existing_end)
             if start < stop:
-                yield from _ended(jobs, first, start)
+                yield from _finished_ranges(jobs, first, start)
                 yield start, stop, status, False
                 first = stop
-    yield from _ended(jobs, first, existing_end)
+    yield from _finished_ranges(jobs, first, existing_end)
     if (first := max(first, existing_end)) < end:
         yield first, end, JobStatus.UNKNOWN, False
 
 
-def _ended(jobs: Jobs, first: int, end: int) -> Iterator[Stretch]:
+def _finished_ranges(jobs: Jobs, first: int, end: int) -> Iterator[Stretch]:
     """Yield the statuses of the finished jobs [first, end) as ranges.
 
     If the counts show that all jobs in a block of BLOCK offsets have the same status, their outcomes are not read.
@@ -96,25 +96,25 @@ def _ended(jobs: Jobs, first: int, end: int) -> Iterator[Stretch]:
         stop = (block + 1) * BLOCK
         existing_end = min(stop, queue.next)
         status = queue.outcomes.common_status(
-            block, existing_end - start - group.unfinished_between(start, existing_end)
+            block, existing_end - start - group.count_unfinished_between(start, existing_end)
         )
         stop = min(stop, end)
         if status is not None:
             yield first, stop, status, True
         else:
             for outcome in queue.outcomes.between(first, stop):
-                yield from _without_outcome(jobs, first, outcome.first)
+                yield from _ranges_without_outcome(jobs, first, outcome.first)
                 first = outcome.first + outcome.count
                 yield outcome.first, first, outcome.status, True
-            yield from _without_outcome(jobs, first, stop)
+            yield from _ranges_without_outcome(jobs, first, stop)
         first = stop
 
 
-def _without_outcome(jobs: Jobs, first: int, end: int) -> Iterator[Stretch]:
+def _ranges_without_outcome(jobs: Jobs, first: int, end: int) -> Iterator[Stretch]:
     return ((*run[:3], False) for run in without_outcome(jobs, first, end))
 
 
-def _listed(info: dict[str, Any]) -> dict[str, Any]:
+def _truncate_reason(info: dict[str, Any]) -> dict[str, Any]:
     """Truncate a long `reason` in a job's description, because thousands of jobs in one reply may repeat it."""
     if len(info.get("reason", "")) > REASON_LISTED_MAX:
         info["reason"] = info["reason"][:REASON_LISTED_MAX]
@@ -127,11 +127,11 @@ def find_jobs(state: State, args: Args, now_ms: int, payload: PayloadReader, cal
         return ReadResult(find_reusable(state, queue, args["ids"], age_ms, now_ms, payload, caller))
 
     offsets = [holder_of(state, queue, id) for id in args["ids"]]
-    user = only_of(caller, queue.name)
+    user = only_visible_user(caller, queue.name)
     if user is not None:
         # Sort the offsets, because adjacent jobs are read from disk together.
         existing = sorted({offset for offset in offsets if offset is not None})
-        user_offsets = {offset for offset in existing if is_of(queue, user, offset)}
+        user_offsets = {offset for offset in existing if is_submitted_by(queue, user, offset)}
         offsets = [offset if offset in user_offsets else None for offset in offsets]
     return ReadResult({"offsets": offsets})
 
@@ -141,15 +141,17 @@ def job_info(state: State, args: Args, now_ms: int, payload: PayloadReader, call
     info = describe_job(state, queue, args["offset"], now_ms, payload)
     info["dependents"] = dependents_of(state, queue, args["offset"], caller)
     needs_message = args.get("message") and info["status"] != JobStatus.UNKNOWN
-    return ReadResult(info, whole_message(state, queue, info, payload) if needs_message else None)
+    return ReadResult(info, read_whole_message(state, queue, info, payload) if needs_message else None)
 
 
-def saved_value(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
+def read_saved_value(
+    state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None
+) -> ReadResult:
     queue = job_queue(state, args["queue"])
     offset = args["offset"]
     if offset >= queue.next:
         raise NotFound(f"job {queue.name}/{offset} does not exist", "look at the list of jobs for its id")
-    row = state.saved_row(queue, offset, args["name"])
+    row = state.get_saved_row(queue, offset, args["name"])
     return ReadResult(
-        {"found": row is not None}, None if row is None else one_body(payload, row.version, row.value, args)
+        {"found": row is not None}, None if row is None else pack_single_body(payload, row.version, row.value, args)
     )

@@ -43,7 +43,7 @@ def check_keys(state: State, caller: Caller, op: str, args: Args) -> None:
         raise PermissionDenied("a password is not enough to make a token", "log in first")
 
 
-def guessed_password(access: AccessTable, caller: Caller, args: Args) -> bytes | None:
+def find_guessed_password(access: AccessTable, caller: Caller, args: Args) -> bytes | None:
     """Return the key of another user's password if a refused request contains it, and otherwise None.
 
     That key can only be derived from the password. So the caller has guessed the password, and the refusal confirms it.
@@ -63,21 +63,21 @@ def _check_issuer(access: AccessTable, caller: Caller, op: str, args: Args) -> N
     if op == "key_add" and args["kind"] != TOKEN:
         raise PermissionDenied(f"a token cannot add a {args['kind']}, but only further tokens", "log in as the user")
     if op == "key_remove":
-        named_keys = access.named(caller.user, args.get("name"), args["logins"]) | (
+        named_keys = access.find_keys(caller.user, args.get("name"), args["logins"]) | (
             {args.get("public")} & access.keys.keys()
         )
-        if not named_keys <= may_see_keys(access, caller):
+        if not named_keys <= list_visible_keys(access, caller):
             raise PermissionDenied("this token may only revoke tokens that were made with it", "log in as the user")
 
 
-def may_see_keys(access: AccessTable, caller: Caller) -> set[bytes]:
+def list_visible_keys(access: AccessTable, caller: Caller) -> set[bytes]:
     """Return the keys that a caller who is not an admin may see and revoke."""
     if caller.scope is not None:
-        return access.issued_with([caller.public])
+        return access.find_issued([caller.public])
     return {public for public, key in access.keys.items() if key.user == caller.user}
 
 
-def issued(caller: Caller, args: Args) -> Args:
+def restrict_issued_token(caller: Caller, args: Args) -> Args:
     """Return the `key_add` arguments to override when a token issues another token. Raises PermissionDenied.
 
     The new token has no more rights than its issuer, expires no later, and is revoked with it. An omitted scope or

@@ -49,7 +49,7 @@ def cluster_info(
         elif peer is not None:
             # If a node has not replied in this term, its progress is unknown. Reporting 0 would be wrong.
             match = peer.match if peer.round else None
-            silent_ms = _since_ms(peer.heard_ms, now_ms)
+            silent_ms = _silence_ms(peer.last_received_ms, now_ms)
 
         rows.append(
             {
@@ -90,7 +90,7 @@ def explain_ignored_peers(raft: Raft, state: State, listed: Mapping[int, Address
     )
 
 
-def _since_ms(received_ms: int, now_ms: int) -> int | None:
+def _silence_ms(received_ms: int, now_ms: int) -> int | None:
     """Return the time since a node was last heard from, or None if it has been silent since its connection broke."""
     return None if received_ms < 0 else max(0, now_ms - received_ms)
 
@@ -98,19 +98,19 @@ def _since_ms(received_ms: int, now_ms: int) -> int | None:
 def add(raft: Raft, state: State, disks: Disks, args: Args, now_ms: int) -> Proposal:
     """Build the command that adds a node as a learner, which copies the log but cannot vote yet."""
     node = args["node"]
-    key = _key(args, any(address.key for address in state.addresses.values()))
+    key = _check_key(args, any(address.key for address in state.addresses.values()))
     client, listen, publish = (to_connect(args[name], name) for name in ("client", "listen", "publish"))
     address = Address(client, listen, publish, key)
 
     if node in raft.members.everyone:
-        raise InvalidArgument(f"node {node} belongs to the cluster already", _other_id(raft, state))
+        raise InvalidArgument(f"node {node} belongs to the cluster already", _free_id_hint(raft, state))
     member_keys = [
         member_address.key for member, member_address in state.addresses.items() if member in raft.members.everyone
     ]
     if address.key and address.key in member_keys:
         raise InvalidArgument(f"public_key of node {node} belongs to another node", "every node has a key of its own")
     if node in state.addresses:
-        raise InvalidArgument(f"node {node} used to belong to the cluster", _other_id(raft, state))
+        raise InvalidArgument(f"node {node} used to belong to the cluster", _free_id_hint(raft, state))
     for member, member_address in state.addresses.items():
         if member in raft.members.everyone and (duplicates := {*address[:3]} & {*member_address[:3]}):
             raise InvalidArgument(
@@ -123,7 +123,7 @@ def add(raft: Raft, state: State, disks: Disks, args: Args, now_ms: int) -> Prop
         )
 
     members = Members(raft.members.voters, (*raft.members.learners, node))
-    return _change(raft, state, disks, members, {node: address}, now_ms)
+    return _propose_members(raft, state, disks, members, {node: address}, now_ms)
 
 
 def _free_id(raft: Raft, state: State) -> int:
@@ -131,7 +131,7 @@ def _free_id(raft: Raft, state: State) -> int:
     return max([*state.addresses, *raft.members.everyone]) + 1
 
 
-def _other_id(raft: Raft, state: State) -> str:
+def _free_id_hint(raft: Raft, state: State) -> str:
     """Return a hint that suggests a free id. An offline `penstock init --join` may have chosen a used one."""
     free_id = _free_id(raft, state)
     return (
@@ -149,10 +149,12 @@ def remove(raft: Raft, state: State, disks: Disks, args: Args, now_ms: int) -> P
     learners = tuple(learner for learner in raft.members.learners if learner != node)
     if not voters:
         raise InvalidArgument(f"node {node} is the only voter", "to shut the cluster down, stop its broker")
-    return _change(raft, state, disks, Members(voters, learners), {}, now_ms)
+    return _propose_members(raft, state, disks, Members(voters, learners), {}, now_ms)
 
 
-def promotion(raft: Raft, state: State, disks: Disks, connected: set[int], now_ms: int) -> cmd.SetMembers | None:
+def propose_promotion(
+    raft: Raft, state: State, disks: Disks, connected: set[int], now_ms: int
+) -> cmd.SetMembers | None:
     """Return the command that gives a vote to a non-voting member that has caught up with the log, or None.
 
     The result is also None if a majority of the resulting voters would not be alive.
@@ -171,7 +173,7 @@ def promotion(raft: Raft, state: State, disks: Disks, connected: set[int], now_m
         voters = tuple(sorted((*raft.members.voters, learner)))
         members = Members(voters, tuple(node for node in raft.members.learners if node != learner))
         if not raft.member_change_error(members) and not raft.missing_voters(members, now_ms):
-            return _set(state, disks, members, {})
+            return _build_set_members(state, disks, members, {})
     return None
 
 
@@ -185,7 +187,7 @@ def check_transfer(raft: Raft, args: Args) -> int:
     return target
 
 
-def _key(args: Args, is_encrypted: bool) -> str:
+def _check_key(args: Args, is_encrypted: bool) -> str:
     """Check and return the public key of a new node. `is_encrypted` says whether the existing nodes have keys."""
     if is_encrypted != ("public_key" in args):
         raise InvalidArgument(
@@ -204,7 +206,7 @@ def _key(args: Args, is_encrypted: bool) -> str:
     return key
 
 
-def _change(
+def _propose_members(
     raft: Raft, state: State, disks: Disks, members: Members, new_addresses: dict[int, Address], now_ms: int
 ) -> Proposal:
     reason = raft.member_change_error(members)
@@ -217,10 +219,12 @@ def _change(
             f"{nodes} did not answer lately: fewer than a majority of the voters {voters} would be alive",
             f"bring {nodes} back, or remove the dead first; if a majority is gone for good, `cluster force-new`",
         )
-    return Proposal(_set(state, disks, members, new_addresses), b"")
+    return Proposal(_build_set_members(state, disks, members, new_addresses), b"")
 
 
-def _set(state: State, disks: Disks, members: Members, new_addresses: dict[int, Address]) -> cmd.SetMembers:
+def _build_set_members(
+    state: State, disks: Disks, members: Members, new_addresses: dict[int, Address]
+) -> cmd.SetMembers:
     # Record each member's data directory id in the membership entry, so that every node that counts votes knows them.
     all_disks = {**disks, **state.disks}
     addresses = tuple((node, *address) for node, address in sorted({**state.addresses, **new_addresses}.items()))

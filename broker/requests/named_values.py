@@ -22,11 +22,11 @@ from ...protocol.large_values import (
     Ref,
     inline_size,
     is_stub,
-    missing,
+    make_missing_error,
+    make_too_large_error,
     pieces_of,
     refs_in,
     size_of,
-    too_large,
 )
 from ...protocol.version import RESULTS_PROTOCOL
 from ...protocol.wire import Headers, pack_payload, unpack_payload
@@ -34,10 +34,10 @@ from ..state.access import Caller
 from ..state.job_status import job_queue
 from ..state.state import State
 from .permissions import check_owner
-from .proposals import NO_PAYLOAD, Args, Bounds, Proposal, bodies, check_protocol
+from .proposals import NO_PAYLOAD, Args, Bounds, Proposal, check_payload, check_protocol
 
 # The operations whose payloads have bodies, results or saved values.
-NAMING: Final = frozenset(
+OPS_WITH_VALUES: Final = frozenset(
     {"append", "call", "complete", "transact", "schedule_add", "job_save", "job_rerun", "restore"}
 )
 NAMED_MAX: Final = 100_000  # The most values that one request names.
@@ -60,18 +60,18 @@ def put(args: Args, payload: bytes | None, bounds: Bounds, room_bytes: int, has_
     if existing is None and len(state.values.unheld) >= UNHELD_MAX:
         raise LimitReached(f"{UNHELD_MAX} large values belong to no job", "submit or release some", retryable=True)
     if size > bounds.max_value and not is_file:
-        raise too_large("a value", size, bounds.max_value)
+        raise make_too_large_error("a value", size, bounds.max_value)
     if size - stored_bytes > room_bytes and not is_file and existing is None:
         raise StorageFull(
             f"a value needs {size_text(size)}, but the storage has room for only {size_text(max(0, room_bytes))}",
             "delete results with `penstock job forget`, free some of its disk, or give a larger [storage] map_size",
         )
 
-    claim = args["queue"] if args["shared"] or args["code"] else "", args["code"], _job_of(state, args)
+    claim = args["queue"] if args["shared"] or args["code"] else "", args["code"], _check_job_claim(state, args)
     if payload is None or is_file:
         return Proposal(cmd.PutValue(id, size, 0, size if is_file else 0, *claim), NO_PAYLOAD)
 
-    raw, (part,), _ = bodies(payload, 1, bounds)
+    raw, (part,), _ = check_payload(payload, 1, bounds)
     end = start + len(part)
     if len(part) > PART_BYTES or end > size:
         raise InvalidArgument(
@@ -83,7 +83,7 @@ def put(args: Args, payload: bytes | None, bounds: Bounds, room_bytes: int, has_
     return Proposal(cmd.PutValue(id, size, start, end, *claim), raw)
 
 
-def _job_of(state: State, args: Args) -> tuple[int, int, int] | None:
+def _check_job_claim(state: State, args: Args) -> tuple[int, int, int] | None:
     """Return the claim of the job that writes a value, or None if the session claims it."""
     if "job" not in args:
         return None
@@ -108,7 +108,7 @@ def with_values(op: str, proposal: Proposal, bounds: Bounds, caller: Caller | No
     """
     state = bounds.state
     (all_bodies, headers) = unpack_payload(proposal.payload)
-    refs = [ref for body in filter(is_stub, all_bodies) for ref in _checked_refs(body, bounds, op == "restore")]
+    refs = [ref for body in filter(is_stub, all_bodies) for ref in _check_refs(body, bounds, op == "restore")]
     id_lists = {header[VALUES]: None for header in headers or () if header and type(header.get(VALUES)) is str}
     sizes: dict[str, int | None] = {id: None for text in id_lists for id in text.split()}
 
@@ -127,27 +127,33 @@ def with_values(op: str, proposal: Proposal, bounds: Bounds, caller: Caller | No
             # Jobs share a listed value, so only its first job counts its size.
             new_bytes += value.size if size is None and not value.holders and not value.is_code else 0
         elif op != "restore":  # An import keeps a job whose value was already lost.
-            raise missing(id)
+            raise make_missing_error(id)
 
     command = (
-        _weighed(proposal.command, all_bodies, headers, bounds, new_bytes) if refs or new_bytes else proposal.command
+        _add_value_sizes(proposal.command, all_bodies, headers, bounds, new_bytes)
+        if refs or new_bytes
+        else proposal.command
     )
     return Proposal(command, proposal.payload), value_ids
 
 
-def _checked_refs(stub: bytes, bounds: Bounds, is_import: bool) -> list[Ref]:
+def _check_refs(stub: bytes, bounds: Bounds, is_import: bool) -> list[Ref]:
     pieces = pieces_of(stub)
     refs = refs_in(pieces)
     if (size := size_of(pieces)) > bounds.max_body and not is_import and not refs[0].id.startswith(f"{FILES}/"):
-        raise too_large("a body", size, bounds.max_body)
+        raise make_too_large_error("a body", size, bounds.max_body)
     return refs
 
 
-def _weighed(command: Any, all_bodies: Sequence[bytes], headers: Headers, bounds: Bounds, extra_bytes: int) -> Command:
+def _add_value_sizes(
+    command: Any, all_bodies: Sequence[bytes], headers: Headers, bounds: Bounds, extra_bytes: int
+) -> Command:
     """Return a command whose sizes include the values that its bodies name, and `extra_bytes` bytes."""
     if isinstance(command, cmd.Call | cmd.Replace | cmd.Rerun):
         return command._replace(
-            append=tuple(_weighed(cmd.AppendMessages(*command.append), all_bodies, headers, bounds, extra_bytes))
+            append=tuple(
+                _add_value_sizes(cmd.AppendMessages(*command.append), all_bodies, headers, bounds, extra_bytes)
+            )
         )
 
     if isinstance(command, cmd.AppendMessages | cmd.AddSchedule):
@@ -159,11 +165,14 @@ def _weighed(command: Any, all_bodies: Sequence[bytes], headers: Headers, bounds
                 "send smaller ones, or raise max_message of the queue",
             )
         return command._replace(
-            size=command.size + _added(all_bodies) + extra_bytes, kinds=_kinds(command.kinds, all_bodies, bounds)
+            size=command.size + _value_bytes(all_bodies) + extra_bytes,
+            kinds=_mark_large_kinds(command.kinds, all_bodies, bounds),
         )
 
     if isinstance(command, cmd.Complete):
-        return command._replace(size=command.size + _added(all_bodies[: sum([count for _, count in command.ranges])]))
+        return command._replace(
+            size=command.size + _value_bytes(all_bodies[: sum([count for _, count in command.ranges])])
+        )
 
     if isinstance(command, cmd.Restore):
         messages = []
@@ -172,7 +181,10 @@ def _weighed(command: Any, all_bodies: Sequence[bytes], headers: Headers, bounds
             batch_bodies = all_bodies[position : position + batch.count]
             position = position + batch.count
             messages.append(
-                batch._replace(size=batch.size + _added(batch_bodies), kinds=_kinds(batch.kinds, batch_bodies, bounds))
+                batch._replace(
+                    size=batch.size + _value_bytes(batch_bodies),
+                    kinds=_mark_large_kinds(batch.kinds, batch_bodies, bounds),
+                )
             )
         return command._replace(messages=tuple(messages))
 
@@ -180,11 +192,11 @@ def _weighed(command: Any, all_bodies: Sequence[bytes], headers: Headers, bounds
     return unchanged
 
 
-def _added(stub_bodies: Sequence[bytes]) -> int:
+def _value_bytes(stub_bodies: Sequence[bytes]) -> int:
     return sum([inline_size(body) - len(body) for body in stub_bodies])
 
 
-def _kinds(kinds: JobKinds, job_bodies: Sequence[bytes], bounds: Bounds) -> JobKinds:
+def _mark_large_kinds(kinds: JobKinds, job_bodies: Sequence[bytes], bounds: Bounds) -> JobKinds:
     """Mark the kinds of the jobs that have no inline form, so that older pools leave them alone."""
     are_large = [inline_size(body) > bounds.max_message for body in job_bodies]
     if not any(are_large) or kinds == ():

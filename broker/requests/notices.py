@@ -18,7 +18,7 @@ from ...protocol.wire import pack_payload
 from ..state.access import Caller
 from ..state.job_status import job_queue
 from ..state.state import State
-from .permissions import only_of
+from .permissions import only_visible_user
 from .proposals import NO_PAYLOAD, Args, Proposal, check_protocol
 
 USER_WATCHES_MAX: Final = 1_000
@@ -38,7 +38,7 @@ def watch(state: State, args: Args, user: int, destinations: Collection[str]) ->
     table = state.tables.get(NOTICES)
 
     if args["off"]:
-        if table is None or table.stored(key) is None:
+        if table is None or table.get_stored(key) is None:
             raise NotFound(
                 f"{destination} is not waiting for notices about {'these jobs' if jobs else queue.name}",
                 "give the same names as before; once the jobs have ended, their notice can no longer be stopped",
@@ -50,7 +50,7 @@ def watch(state: State, args: Args, user: int, destinations: Collection[str]) ->
         raise TooLarge(f"jobs has {len(jobs)} ranges", f"give at most {RANGES_MAX}")
     if jobs and (end := max(map(sum, jobs))) > queue.next:
         raise NotFound(f"job {queue.name}/{end - 1} does not exist", "submit the jobs first")
-    if table is not None and table.stored(key) is None:
+    if table is not None and table.get_stored(key) is None:
         watch_count = sum(1 for _ in islice(table.scan(prefix, ""), USER_WATCHES_MAX))
         if watch_count >= USER_WATCHES_MAX or table.rows >= ROWS_MAX:
             raise LimitReached(
@@ -68,7 +68,7 @@ def watch(state: State, args: Args, user: int, destinations: Collection[str]) ->
     return Proposal(cmd.SetWatch(key, True), pack_payload([packb(value)]))
 
 
-def listed(
+def list_notices(
     state: State, after: str, now_ms: int, caller: Caller | None, destinations: Collection[str]
 ) -> dict[str, Any]:
     """Return a page of the unsent notices and the watches that the caller may see, each with its problem, if any.
@@ -84,9 +84,9 @@ def listed(
         state.work += 8 + len(row.value) // 32
         item = None
         if key.startswith(WATCHES):
-            item = _watch_item(state, key, unpackb(row.value), None if may_see_all else caller)
+            item = _describe_watch(state, key, unpackb(row.value), None if may_see_all else caller)
         elif key.startswith(OUTBOX) and may_see_all:
-            item = _notice_item(state, unpackb(row.value), now_ms)
+            item = _describe_notice(state, unpackb(row.value), now_ms)
         if item is not None:
             if item["to"] not in destinations:
                 item["problem"] = f"the node's configuration has no [notify.{item['to']}]"
@@ -96,18 +96,18 @@ def listed(
     return {"items": items, "next": None}
 
 
-def _watch_item(state: State, key: str, value: Args, caller: Caller | None) -> dict[str, Any] | None:
+def _describe_watch(state: State, key: str, value: Args, caller: Caller | None) -> dict[str, Any] | None:
     owner = key.split("/")[1]
-    if caller is not None and only_of(caller, value["queue"]) is not None and owner != str(caller.user):
+    if caller is not None and only_visible_user(caller, value["queue"]) is not None and owner != str(caller.user):
         return None
     user = state.access.users.get(int(owner)) if owner.isdecimal() else None
     fields = {name: value.get(name) for name in ("to", "queue", "jobs")}
     return fields | {"user": user and user.name, "since_ms": value["asked_ms"], "problem": None}
 
 
-def _notice_item(state: State, value: list[Any], now_ms: int) -> dict[str, Any]:
+def _describe_notice(state: State, value: list[Any], now_ms: int) -> dict[str, Any]:
     id, destination, subject, _, written_s = value
-    attempts_row = state.tables[NOTICES].stored(TRIED + id)
+    attempts_row = state.tables[NOTICES].get_stored(TRIED + id)
     since_ms = round(1000 * written_s)
     errors = {} if attempts_row is None else unpackb(attempts_row.value)
     problem = "; ".join(f"{recipient}: {error}" if recipient else error for recipient, error in errors.items() if error)

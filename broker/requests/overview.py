@@ -22,7 +22,7 @@ from typing import Any, Final, NamedTuple
 from ...common.errors import InvalidArgument, shown
 from ...protocol.access import SEE
 from ..state.access import Caller
-from ..state.queue_info import Figures, figures_of, stored_figures
+from ..state.queue_info import Figures, figures_of, read_stored_figures
 from ..state.state import State
 from .proposals import Args
 
@@ -30,12 +30,12 @@ from .proposals import Args
 # minute.
 FORGET_MS: Final = 150_000
 # The most work that one `overview` request may do, in the units of `State.work`. This is about 2 ms.
-LOOK_WORK: Final = 1_024
+REFRESH_WORK: Final = 1_024
 QUEUE_WORK: Final = 2
 # The estimated cost of reading the statistics of a queue that is not loaded, in the units of `State.work`.
 STORED_WORK: Final = 8
 # The most deleted queues that are remembered so that polling clients can be told about the deletion.
-GONE_MAX: Final = 1_000
+DELETED_MAX: Final = 1_000
 
 
 class _Row(NamedTuple):
@@ -58,22 +58,22 @@ class Overview:
     def __init__(self, state: State, random: Random) -> None:
         self._state = state
         self._random = random
-        self._asked_ms = 0
-        self._forget()
+        self._last_request_ms = 0
+        self._reset()
 
-    def _forget(self) -> None:
+    def _reset(self) -> None:
         self._state.unseen_queues = None
-        self._history = ""
+        self._cache_id = ""
         # The cached statistics, keyed by queue id and ordered by when they last changed.
         self._rows: dict[int, _Row] = {}
         self._version = 0
-        self._gone = 0  # The number of rows for deleted queues.
+        self._deleted_count = 0  # The number of rows for deleted queues.
         # The version up to which deleted queues have been forgotten. A client with an older cursor must start from
         # scratch.
         self._floor = 0
-        self._to_look: deque[int] = deque()  # The ids of the queues that may have changed.
-        self._listed: set[int] = set()  # The contents of `_to_look`, as a set.
-        self._looked = 0  # The number of ids taken from `_to_look` so far.
+        self._to_examine: deque[int] = deque()  # The ids of the queues that may have changed.
+        self._listed: set[int] = set()  # The contents of `_to_examine`, as a set.
+        self._examined_count = 0  # The number of ids taken from `_to_examine` so far.
         # For each queue id, when its next delayed message becomes due, which changes its statistics without any
         # command.
         self._due_ms: dict[int, int] = {}
@@ -81,36 +81,36 @@ class Overview:
 
     def forget_old(self, now_ms: int) -> None:
         """Drop the cached statistics if no client has asked for them for FORGET_MS."""
-        if self._state.unseen_queues is not None and now_ms - self._asked_ms > FORGET_MS:
-            self._forget()
+        if self._state.unseen_queues is not None and now_ms - self._last_request_ms > FORGET_MS:
+            self._reset()
 
-    def answer(self, args: Args, now_ms: int, caller: Caller | None) -> dict[str, Any]:
+    def build_reply(self, args: Args, now_ms: int, caller: Caller | None) -> dict[str, Any]:
         """Return the statistics of the queues that have changed since the cursor `after`, oldest change first.
 
         `caller` is None if there are no users.
         """
         state = self._state
         if state.unseen_queues is None:  # This is the first request, or the state has been reloaded.
-            self._forget()
-            self._history = f"{self._random.getrandbits(64):x}"
+            self._reset()
+            self._cache_id = f"{self._random.getrandbits(64):x}"
             state.unseen_queues = set(state.queues.ids())
-        self._asked_ms = now_ms
+        self._last_request_ms = now_ms
 
-        cache_id = self._history if caller is None else f"{self._history}-{caller.fingerprint()}"
+        cache_id = self._cache_id if caller is None else f"{self._cache_id}-{caller.fingerprint()}"
         client_version = self._version_of(args["after"], cache_id)
         until = args["until"] if client_version else 0
-        if not 0 < until <= self._looked + len(self._to_look):
+        if not 0 < until <= self._examined_count + len(self._to_examine):
             until = self._begin_refresh(now_ms)
-        self._look(until, now_ms)
+        self._examine_until(until, now_ms)
 
-        changed = self._changed_after(client_version)
+        changed = self._list_changes_after(client_version)
         page = changed[: args["limit"]]
         is_last_page = len(page) == len(changed)
         return {
             "items": [row.figures for row in page if caller is None or SEE in caller.on(row.figures[0])],
             "next": f"{cache_id}.{self._version if is_last_page else page[-1].version}",
             "until": until,
-            "more": not is_last_page or self._looked < until,
+            "more": not is_last_page or self._examined_count < until,
             "reset": not client_version,
             "now_ms": state.clock.at(now_ms),
         }
@@ -122,7 +122,7 @@ class Overview:
             raise InvalidArgument(f"after is {shown(after)}", "give `next` of the answer before, or leave it out")
         return int(version) if cursor_cache_id == cache_id and self._floor <= int(version) <= self._version else 0
 
-    def _changed_after(self, version: int) -> list[_Row]:
+    def _list_changes_after(self, version: int) -> list[_Row]:
         rows = []
         for row in reversed(self._rows.values()):
             if row.version <= version:
@@ -137,55 +137,55 @@ class Overview:
     def _begin_refresh(self, now_ms: int) -> int:
         """Schedule the queues that may have changed for examination.
 
-        Returns the value that the counter `_looked` will have once all of them have been examined.
+        Returns the value that the counter `_examined_count` will have once all of them have been examined.
         """
         state = self._state
-        state.sort_touched()
+        state.distribute_touched()
         touched = state.unseen_queues
         state.unseen_queues = set()
-        self._list(touched or ())
-        self._list([id for id, due_ms in self._due_ms.items() if due_ms <= now_ms])
+        self._schedule(touched or ())
+        self._schedule([id for id, due_ms in self._due_ms.items() if due_ms <= now_ms])
 
         # A clock change affects messages that wait for a wall-clock time.
         if state.clock.offset_ms != self._clock_offset_ms:
             self._clock_offset_ms = state.clock.offset_ms
-            self._list(self._rows)
+            self._schedule(self._rows)
         state.work += len(self._due_ms) >> 5
-        return self._looked + len(self._to_look)
+        return self._examined_count + len(self._to_examine)
 
-    def _list(self, ids: Iterable[int]) -> None:
+    def _schedule(self, ids: Iterable[int]) -> None:
         new_ids = [id for id in ids if id not in self._listed]
-        self._to_look += new_ids
+        self._to_examine += new_ids
         self._listed.update(new_ids)
 
-    def _look(self, until: int, now_ms: int) -> None:
+    def _examine_until(self, until: int, now_ms: int) -> None:
         work = 0
-        while self._looked < until and work < LOOK_WORK:
-            queue_id = self._to_look.popleft()
+        while self._examined_count < until and work < REFRESH_WORK:
+            queue_id = self._to_examine.popleft()
             self._listed.remove(queue_id)
-            self._looked += 1
-            work += self._look_at(queue_id, now_ms)
+            self._examined_count += 1
+            work += self._examine_queue(queue_id, now_ms)
         self._state.work += work
 
-    def _look_at(self, queue_id: int, now_ms: int) -> int:
+    def _examine_queue(self, queue_id: int, now_ms: int) -> int:
         """Update the cached statistics of one queue, and return the cost in the units of `State.work`."""
         self._due_ms.pop(queue_id, None)
         queues = self._state.queues
         if queue_id in queues.idle:
-            self._renew(queue_id, stored_figures(self._state, queue_id))
+            self._update_row(queue_id, read_stored_figures(self._state, queue_id))
             return STORED_WORK
 
         queue = queues.loaded.get(queue_id)
         if queue is None or queue.deleted:
             return self._remove(queue_id, now_ms)
 
-        self._renew(queue_id, figures_of(queue, now_ms))
+        self._update_row(queue_id, figures_of(queue, now_ms))
         for pending in [group.pending for group in queue.groups.values() if group.pending.total]:
             if pending.delayed and (due_ms := pending.next_due_ms(now_ms)) is not None:
                 self._due_ms[queue_id] = min(due_ms, self._due_ms.get(queue_id, due_ms))
         return QUEUE_WORK + len(queue.groups) - 1
 
-    def _renew(self, queue_id: int, figures: Figures) -> None:
+    def _update_row(self, queue_id: int, figures: Figures) -> None:
         if queue_id not in self._rows or self._rows[queue_id].figures != figures:
             self._rows.pop(queue_id, None)  # Reinserting moves the row to the end.
             self._version += 1
@@ -198,20 +198,20 @@ class Overview:
             return 1
 
         name = row.figures[0]
-        self._renew(queue_id, (name,))
-        self._gone += 1
-        if self._gone > GONE_MAX:
-            self._forget_gone()
+        self._update_row(queue_id, (name,))
+        self._deleted_count += 1
+        if self._deleted_count > DELETED_MAX:
+            self._forget_deleted()
         successor = self._state.queues.named.get(name)
         # A new queue has the same name. Report it after the deletion, or clients would remove the new queue from their
         # copy.
         if successor is not None:
             self._rows.pop(successor.id, None)
-            return self._look_at(successor.id, now_ms)
+            return self._examine_queue(successor.id, now_ms)
         return 1
 
-    def _forget_gone(self) -> None:
+    def _forget_deleted(self) -> None:
         deleted_ids = [queue_id for queue_id, row in self._rows.items() if len(row.figures) == 1]
         for queue_id in deleted_ids[: len(deleted_ids) // 2]:
             self._floor = self._rows.pop(queue_id).version
-        self._gone -= len(deleted_ids) // 2
+        self._deleted_count -= len(deleted_ids) // 2

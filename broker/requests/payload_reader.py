@@ -15,7 +15,17 @@ from ...peers.entry import Entry
 from ...peers.raft.core import Raft
 from ...protocol.headers import DUE, PARENT_QUEUES, SCHEDULE, TENANT, ZONE
 from ...protocol.incarnations import INCARNATIONS
-from ...protocol.large_values import FILES, MARK, Ref, inline_size, is_stub, missing, name_of, pieces_of, refs_in
+from ...protocol.large_values import (
+    FILES,
+    MARK,
+    Ref,
+    inline_size,
+    is_stub,
+    make_missing_error,
+    name_of,
+    pieces_of,
+    refs_in,
+)
 from ...protocol.limits import ANSWER_BYTES
 from ...protocol.scheduled import Scheduled
 from ...protocol.wire import Headers, pack_payload, unpack_payload
@@ -34,7 +44,7 @@ DELIVERY_BYTES: Final = 2 * ANSWER_BYTES
 # The most log data read for one delivery. A few messages may be spread over many large batches.
 READ_BYTES: Final = 64 << 20
 # The size of the cache of payloads recently read from disk.
-KEPT_BYTES: Final = 24 << 20
+CACHE_BYTES: Final = 24 << 20
 # A payload above half of that size is kept apart while it is being delivered, so that other reads do not displace it.
 LARGE_BYTES: Final = 128 << 20  # The most bytes of such payloads, unless there is only one.
 LARGE_MS: Final = 5_000  # Such a payload is dropped when it has not been read for this long.
@@ -51,7 +61,7 @@ class PayloadReader:
         read_file: FileReader | None = None,
     ) -> None:  # fmt: skip
         self._raft = raft
-        self._stored = stored
+        self._read_stored = stored
         self.state = state
         self.max_message = max_message
         self.read_file = read_file
@@ -59,8 +69,8 @@ class PayloadReader:
         self._weight = 0
         self._entry: Entry | None = None
         # Cached payloads by log index, newest last. A batch's messages may be requested one at a time.
-        self._kept: dict[int, bytes] = {}
-        self._kept_bytes = 0
+        self._cache: dict[int, bytes] = {}
+        self._cache_bytes = 0
         # The large payloads by log index, each with the time at which `expire` first saw it after its last use.
         self.large: dict[int, tuple[bytes, int | None]] = {}
 
@@ -68,17 +78,17 @@ class PayloadReader:
         entry = self._raft.log.recent(index)
         if entry is not None:
             return entry.payload
-        cached = self._kept.get(index)
+        cached = self._cache.get(index)
         if cached is not None:
             return cached
 
         if index in self.large:
             payload, _ = self.large.pop(index)
         else:
-            payload = self._stored(index)
+            payload = self._read_stored(index)
             self.state.work += 1 + len(payload) // BYTES_OF_WORK
 
-        if len(payload) > KEPT_BYTES // 2:
+        if len(payload) > CACHE_BYTES // 2:
             while (
                 self.large
                 and len(payload) + sum([len(other_payload) for other_payload, _ in self.large.values()]) > LARGE_BYTES
@@ -86,10 +96,10 @@ class PayloadReader:
                 del self.large[next(iter(self.large))]
             self.large[index] = payload, None
         else:
-            self._kept[index] = payload
-            self._kept_bytes += len(payload)
-            while self._kept_bytes > KEPT_BYTES:
-                self._kept_bytes -= len(self._kept.pop(next(iter(self._kept))))
+            self._cache[index] = payload
+            self._cache_bytes += len(payload)
+            while self._cache_bytes > CACHE_BYTES:
+                self._cache_bytes -= len(self._cache.pop(next(iter(self._cache))))
         return payload
 
     def read_entry(self, index: int) -> Entry:
@@ -137,13 +147,13 @@ class PayloadReader:
             self.state.work += bounds.weight // 16
         return bounds
 
-    def known_bounds(self, index: int) -> Bounds | None:
+    def get_cached_bounds(self, index: int) -> Bounds | None:
         """Return the message boundaries in an entry's payload if they are cached."""
         return self._bounds.get(index)
 
     def forget(self, index: int) -> None:
         """Remove an entry from the caches, because a thinned copy replaces it."""
-        self._kept_bytes -= len(self._kept.pop(index, b""))
+        self._cache_bytes -= len(self._cache.pop(index, b""))
         self.large.pop(index, None)
         if (bounds := self._bounds.pop(index, None)) is not None:
             self._weight -= bounds.weight + ENTRY_WEIGHT
@@ -164,13 +174,13 @@ class PayloadReader:
         """Return the size of a large value, and up to `count` of its bytes from `start` on. Raises NotFound."""
         value = self.state.values.get(id)
         if value is None or value.stored < value.size:
-            raise missing(id)
+            raise make_missing_error(id)
 
         chunks = list[bytes]()
         end = min(start + count, value.size)
         for stop, index in self.state.values.parts_after(id, start):
             entry = self._raft.log.recent(index)  # A part is read once, so it must not displace the cached payloads.
-            (part,), _ = unpack_payload(self._stored(index) if entry is None else entry.payload)
+            (part,), _ = unpack_payload(self._read_stored(index) if entry is None else entry.payload)
             first = stop - len(part)
             chunks.append(part[max(0, start - first) : end - first])
             if stop >= end:
@@ -179,11 +189,11 @@ class PayloadReader:
         if not chunks and start < end and self.read_file is not None and id.startswith(f"{FILES}/"):
             chunks.append(self.read_file(name_of(id), start, end - start))
         if len(data := b"".join(chunks)) < end - start:
-            raise missing(id)
+            raise make_missing_error(id)
         self.state.work += 4 * len(data) // BYTES_OF_WORK
         return value.size, data
 
-    def inlined(self, payload: bytes, entry_indexes: Collection[int], inline_max: int | None = None) -> bytes:
+    def inline_values(self, payload: bytes, entry_indexes: Collection[int], inline_max: int | None = None) -> bytes:
         """Replace the stubs in a reply's payload, which comes from these log entries, by their inline forms.
 
         A stub stays if its inline form is larger than `inline_max` or `max_message`, or if one of its values is lost.
@@ -193,7 +203,7 @@ class PayloadReader:
 
         size_max = min(self.max_message, inline_max or self.max_message)
         # Only the values of an entry were checked. Anybody can put a stub into an error, for example.
-        checked_ids = {id for index in entry_indexes for id in self.state.values.held_by(index).ids}
+        checked_ids = {id for index in entry_indexes for id in self.state.values.get_held(index).ids}
         (bodies, headers) = unpack_payload(payload)
         remaining_bytes = size_max + DELIVERY_BYTES
 
@@ -218,13 +228,13 @@ class ReadResult(NamedTuple):
     payload: bytes | None = None
 
 
-def delivery(
+def build_delivery(
     pieces: list[Piece], payloads: PayloadReader, inline_max: int | None = None, is_leased: bool = False
 ) -> tuple[list[list[int]], bytes | None]:
     """Build the list of offset ranges and the payload that deliver the messages in `pieces` to a client.
 
     The messages were chosen by their batch's average size. If they turn out to be larger, the delivery is cut short,
-    but it always includes the first message. See `PayloadReader.inlined` for `inline_max`.
+    but it always includes the first message. See `PayloadReader.inline_values` for `inline_max`.
     """
     ranges: list[list[int]] = []
     parts: list[Part] = []
@@ -258,7 +268,7 @@ def delivery(
         bounds = payloads.bounds(entry_index, raw) if must_cut else None
         count = end - start
         # The size of the messages includes their large values. Without any, the payload is smaller if it was thinned.
-        if extent.size > len(raw) and payloads.state.values.held_by(entry_index).ids:
+        if extent.size > len(raw) and payloads.state.values.get_held(entry_index).ids:
             if ranges and extent.size * count > remaining_bytes * extent.count:
                 break
             remaining_bytes -= extent.size * count // extent.count
@@ -266,7 +276,7 @@ def delivery(
         if bounds is not None:
             # The size of the headers that the broker adds to each message, in bytes.
             added_bytes = 0 if extra is None else len(packb(extra))
-            count = _fitting(bounds, body_index, count, remaining_bytes, added_bytes) or (0 if ranges else 1)
+            count = _count_fitting(bounds, body_index, count, remaining_bytes, added_bytes) or (0 if ranges else 1)
             if not count:
                 break
             remaining_bytes -= bounds.size(body_index, body_index + count) + added_bytes * count
@@ -282,10 +292,10 @@ def delivery(
                 parts.append(Part(raw, body_index + index, body_index + index + 1, extent.plain, bounds, headers))
         if count < end - start:
             break
-    return ranges, payloads.inlined(join_payload(parts), raws, inline_max) if parts else None
+    return ranges, payloads.inline_values(join_payload(parts), raws, inline_max) if parts else None
 
 
-def _fitting(bounds: Bounds, start: int, count: int, size_max: int, added_bytes: int) -> int:
+def _count_fitting(bounds: Bounds, start: int, count: int, size_max: int, added_bytes: int) -> int:
     """Return how many of the `count` messages from index `start` on fit into `size_max` bytes.
 
     Each message counts with `added_bytes` extra bytes.
@@ -297,8 +307,11 @@ def _fitting(bounds: Bounds, start: int, count: int, size_max: int, added_bytes:
     )
 
 
-def left_out(pieces: list[Piece], ranges: list[list[int]]) -> list[tuple[int, int]]:
-    """Return the messages that `delivery` omitted, as (first, count). `ranges` is what `delivery` returned."""
+def list_omitted(pieces: list[Piece], ranges: list[list[int]]) -> list[tuple[int, int]]:
+    """Return the messages that `build_delivery` omitted, as (first, count).
+
+    `ranges` is what `build_delivery` returned.
+    """
     first, count, *_ = ranges[-1]
     end = pieces[len(ranges) - 1][1].end
     remainder = [(first + count, end - first - count)] if first + count < end else []

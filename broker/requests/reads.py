@@ -23,7 +23,7 @@ from ..queues.consumer_group import Piece
 from ..queues.message_ranges import Span
 from ..queues.outcomes import BLOCK
 from ..state.access import NODE_USER, Caller
-from ..state.job_errors import errors_of
+from ..state.job_errors import count_errors
 from ..state.job_status import Jobs, job_queue
 from ..state.queue_info import queue_info, table_info
 from ..state.state import EVERY_ROW, State
@@ -32,8 +32,8 @@ from ..state.tenants import tenants_info
 from . import access_reads, job_outcomes, job_reads, job_search, study_reads, table_reads, value_reads
 from .demand import demand
 from .job_codes import job_codes, pool_code
-from .payload_reader import PayloadReader, ReadResult, delivery, left_out
-from .permissions import only_of
+from .payload_reader import PayloadReader, ReadResult, build_delivery, list_omitted
+from .permissions import only_visible_user
 from .proposals import Args, start_of
 from .scheduled_jobs import find_former_queue, may_have_acked_jobs
 
@@ -75,7 +75,7 @@ def describe(state: State, args: Args, now_ms: int, payload: PayloadReader, call
     queue = state.queue(args["name"])
     group = state.group(queue, args["group"]).name if "group" in args else None
     info = queue_info(state, queue, now_ms, group) | {"id": queue.id}
-    if only_of(caller, queue.name) is None:  # Keys and tenants belong to other users' jobs.
+    if only_visible_user(caller, queue.name) is None:  # Keys and tenants belong to other users' jobs.
         if queue.options.fair_by is not None:
             info |= tenants_info(state, queue, now_ms)
         if queue.options.ordered_by:
@@ -101,7 +101,7 @@ def describe_schedule(
 ) -> ReadResult:
     """Describe a schedule. The reply's payload is the job that the schedule creates."""
     schedule = schedule_of(state, args["name"])
-    job = payload.inlined(payload(schedule.entry_index), [schedule.entry_index])
+    job = payload.inline_values(payload(schedule.entry_index), [schedule.entry_index])
 
     is_owner = schedule.user == (NODE_USER if caller is None else caller.user)
     gap_fields: dict[str, Any] = {"now_ms": state.clock.at(now_ms), "is_owner": is_owner}
@@ -121,8 +121,8 @@ def peek(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: 
     peeked = group.peek(queue.extents, queue.next, now_ms, skip + limit)
     state.work += RANGE_WORK * len(peeked)
     pieces = _without_first(peeked, skip)
-    ranges, raw = delivery(pieces, payload)
-    return ReadResult({"lease": None, "ranges": ranges, "more": bool(pieces and left_out(pieces, ranges))}, raw)
+    ranges, raw = build_delivery(pieces, payload)
+    return ReadResult({"lease": None, "ranges": ranges, "more": bool(pieces and list_omitted(pieces, ranges))}, raw)
 
 
 def _without_first(pieces: list[Piece], count: int) -> list[Piece]:
@@ -169,7 +169,7 @@ def read(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: 
 
     if not pieces:
         return None
-    ranges, raw = delivery(pieces, payload)
+    ranges, raw = build_delivery(pieces, payload)
     # The offset after the last message returned. It is less than `offset` if the messages were larger than estimated.
     end = ranges[-1][0] + ranges[-1][1]
     return ReadResult({"lease": None, "ranges": ranges, "first": first, "next": end, "end": topic.next}, raw)
@@ -220,7 +220,9 @@ def job_parts(state: State, args: Args, now_ms: int, payload: PayloadReader, cal
 
 def job_errors(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
     queue = job_queue(state, args["queue"])
-    errors, after = errors_of(state, queue, args["after"], only_of(caller, queue.name), job_search.SEARCH_WORK)
+    errors, after = count_errors(
+        state, queue, args["after"], only_visible_user(caller, queue.name), job_search.SEARCH_WORK
+    )
     return ReadResult({"errors": [*errors.items()], "next": after})
 
 
@@ -234,9 +236,9 @@ READS: Mapping[str, Read] = {
     "job_matches": job_search.count_matches, "job_courses": job_status_runs, "job_parts": job_parts,
     "job_errors": job_errors, "job_codes": job_codes, "pool_code": pool_code, "job_runs": study_reads.job_runs,
     "job_arrays": study_reads.job_arrays, "pool_history": study_reads.pool_history,
-    "job_info": job_reads.job_info, "job_saved": job_reads.saved_value, "whoami": access_reads.whoami,
+    "job_info": job_reads.job_info, "job_saved": job_reads.read_saved_value, "whoami": access_reads.whoami,
     "users": access_reads.list_users, "roles": access_reads.list_roles, "keys": access_reads.list_keys,
-    "rows_get": table_reads.get_rows, "rows_scan": value_reads.scan_rows, "answered": table_reads.answered,
+    "rows_get": table_reads.get_rows, "rows_scan": value_reads.scan_rows, "answered": table_reads.get_stored_answer,
     "audit": access_reads.audit, "value_read": value_reads.read_value,
 }  # fmt: skip
 WAITING_READS: Mapping[str, WaitingRead] = {
@@ -253,7 +255,7 @@ def wait_keys(op: str, args: Args) -> tuple[tuple[str], ...]:
     return ((f"{name}/key/{args['key']}" if "key" in args else f"{name}/any",), (f"{name}/gone",))
 
 
-def told_keys(name: str, key: str) -> tuple[tuple[str], ...]:
+def wake_keys(name: str, key: str) -> tuple[tuple[str], ...]:
     """Return the `WaitQueues` keys of the read requests that must be woken when row `key` of table `name` changes."""
     return ((f"{name}/gone",),) if key == EVERY_ROW else ((f"{name}/key/{key}",), (f"{name}/any",))
 

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from ...peers import commands as cmd
 from ...protocol.access import SEE
-from ...protocol.incarnations import INCARNATION, INCARNATIONS, deleted, read_creation_ms
+from ...protocol.incarnations import INCARNATION, INCARNATIONS, make_deleted_error, read_creation_ms
 from ...protocol.operations import INCARNATIONS_KIND
 from ...protocol.queue_options import QUEUE, TOPIC
 from ...protocol.wire import Request
@@ -16,7 +16,7 @@ from ..state.sessions import Answer
 from ..state.state import State
 from .proposals import Args
 
-NOTHING: Final[Args] = {}
+NO_FIELDS: Final[Args] = {}
 PARENT_READS: Final = ("job_result", "job_ranges")  # A worker starts to read its parents with one of these requests.
 
 
@@ -26,7 +26,7 @@ def take_incarnations(state: State, request: Request, caller: Caller | None) -> 
     Returns the fields to add to the reply to a read, which tell a client the incarnation that it has left open.
     """
     pairs = request.args.pop(INCARNATIONS)
-    reply_fields = NOTHING
+    reply_fields = NO_FIELDS
     if not INCARNATIONS_KIND.fits(pairs):
         raise INCARNATIONS_KIND.wrong(pairs, INCARNATIONS)
     for name, incarnation in pairs:
@@ -42,7 +42,7 @@ def take_incarnations(state: State, request: Request, caller: Caller | None) -> 
 def check_incarnation(state: State, op: str, name: str, incarnation: str) -> None:
     """Raise NotFound if the queue or topic with this incarnation was deleted."""
     if state.queues.find(name, incarnation) is None:
-        raise deleted(name, name in state.queues, TOPIC if op == "read" else QUEUE)
+        raise make_deleted_error(name, name in state.queues, TOPIC if op == "read" else QUEUE)
 
 
 def mark_deleted(state: State, command: cmd.Command, answer: Answer, first_ms: int) -> Answer:

@@ -22,7 +22,7 @@ class RefusedResults:
     def __init__(self) -> None:
         self._codes: OrderedDict[tuple[int, int, int], str] = OrderedDict()  # The keys are (lease, first, end).
 
-    def note(self, state: State, session: int, lease_id: int, ranges: Ranges, code: str) -> None:
+    def record(self, state: State, session: int, lease_id: int, ranges: Ranges, code: str) -> None:
         """Record that the outcomes of these jobs were refused with the error `code`."""
         if (lease := state.leases.get(lease_id)) is None or lease.session != session:
             return
@@ -33,7 +33,7 @@ class RefusedResults:
             if len(self._codes) > RANGES_KEPT:
                 self._codes.popitem(last=False)
 
-    def note_value(self, state: State, session: int, offset: int, lease_id: int, is_refused: bool) -> bool:
+    def record_value(self, state: State, session: int, offset: int, lease_id: int, is_refused: bool) -> bool:
         """Record whether a job's large result or saved value was refused. Return whether the job now waits for room."""
         lease = state.leases.get(lease_id)
         ranges = ((offset, 1),)
@@ -41,7 +41,7 @@ class RefusedResults:
         if lease is None or state.user_in(lease.session) != state.user_in(session):
             return False
         if is_refused and lease.split(ranges) is not None:
-            self.note(state, lease.session, lease_id, ranges, VALUE_WAITS)
+            self.record(state, lease.session, lease_id, ranges, VALUE_WAITS)
             return True
         self._codes.pop((lease_id, offset, offset + 1), None)
         return False

@@ -15,14 +15,14 @@ from ...protocol.job_status import PARENT_FAILED, JobStatus
 from ...protocol.version import TASKS_PROTOCOL
 from ...protocol.wire import pack_payload
 from ..commands.rerun import check_rerun
-from ..queues.message_ranges import Outcome, shared_properties
+from ..queues.message_ranges import Outcome, select_lasting_properties
 from ..queues.queue import Queue
 from ..state.job_status import job_queue
 from ..state.sessions import Answer
 from ..state.state import State
 from .due_times import list_due_bodies
-from .job_details import place_of
-from .kept_messages import Message, add_scheduled, kept_messages, stored_messages
+from .job_details import locate_message
+from .kept_messages import Message, add_scheduled, read_kept_messages, read_messages
 from .latest_parents import find_retried, list_latest_parents
 from .payload_reader import PayloadReader
 from .proposals import Args, Bounds, Proposal, append, check_protocol
@@ -45,8 +45,8 @@ def rerun(args: Args, bounds: Bounds, payloads: PayloadReader) -> Proposal:
     headers: list[dict[str, Any] | None] = []
     shared_options: tuple[Any, Any] = None, None
     size = 0
-    for message in _messages(state, queue, first, min(args["count"], bounds.max_batch), payloads):
-        header = _changed(unpackb(message.headers, strict_map_key=False) or {}, args) if message else {}
+    for message in _read_rerun_messages(state, queue, first, min(args["count"], bounds.max_batch), payloads):
+        header = _apply_overrides(unpackb(message.headers, strict_map_key=False) or {}, args) if message else {}
         options = message and message.properties, client_header(header, AFTER)
         size += len(message.body) + len(message.headers) if message else 0
         if message is None or (
@@ -66,7 +66,7 @@ def rerun(args: Args, bounds: Bounds, payloads: PayloadReader) -> Proposal:
 
     append_args = {"queue": queue.name, "count": len(bodies), **(shared_options[0] or {})}
     if shared_options[1]:
-        for name in state.queues.deleted_parents(*shared_options) or _younger_queues(
+        for name in state.queues.find_deleted_parents(*shared_options) or _find_replacing_queues(
             state, queue, first, shared_options[1]
         ):
             raise NotFound(
@@ -83,7 +83,7 @@ def rerun(args: Args, bounds: Bounds, payloads: PayloadReader) -> Proposal:
     return Proposal(cmd.Rerun(tuple(command), first, args["fresh"]), raw)
 
 
-def _younger_queues(state: State, queue: Queue, offset: int, parents: Any) -> list[str]:
+def _find_replacing_queues(state: State, queue: Queue, offset: int, parents: Any) -> list[str]:
     """Return the queues that have replaced those of a finished job's parents before protocol 6."""
     outcome = queue.outcomes.at(offset)
     if outcome is None or outcome.submitted_ms < queue.created_ms:  # An imported job is older than all queues.
@@ -96,12 +96,14 @@ def _younger_queues(state: State, queue: Queue, offset: int, parents: Any) -> li
     ]
 
 
-def _messages(state: State, queue: Queue, first: int, count: int, payloads: PayloadReader) -> Iterator[Message | None]:
+def _read_rerun_messages(
+    state: State, queue: Queue, first: int, count: int, payloads: PayloadReader
+) -> Iterator[Message | None]:
     """Yield the messages of the jobs from `first` on, as long as the jobs can be in one `Rerun` command."""
     if (letter := check_rerun(state, queue, first, 1)) is not None:
         extent = letter.queue.extents.at(letter.first)
         start = extent.start + letter.first - extent.first
-        yield from stored_messages(payloads, extent.entry_index, start, 1, shared_properties(extent))
+        yield from read_messages(payloads, extent.entry_index, start, 1, select_lasting_properties(extent))
         return
 
     end = min(first + count, queue.submitters.run_at(first)[1] or queue.next)
@@ -115,7 +117,9 @@ def _messages(state: State, queue: Queue, first: int, count: int, payloads: Payl
         state.work += outcome.count
         due_property = _find_due_time(state, outcome, payloads)
         messages = (
-            _read_scheduled_messages(queue, outcome, payloads) if has_schedule else kept_messages(outcome, payloads)
+            _read_scheduled_messages(queue, outcome, payloads)
+            if has_schedule
+            else read_kept_messages(outcome, payloads)
         )
         for message in messages:
             yield (
@@ -129,15 +133,15 @@ def _messages(state: State, queue: Queue, first: int, count: int, payloads: Payl
 def _read_scheduled_messages(queue: Queue, outcome: Outcome, payloads: PayloadReader) -> Iterator[Message | None]:
     """Yield the kept messages of scheduled jobs, with the header that tells their retries the due time."""
     jobs = ScheduledJobs(queue, payloads)
-    for offset, message in enumerate(kept_messages(outcome, payloads), outcome.first):
-        scheduled = jobs.find(offset, place_of(payloads, queue, offset, None), outcome)
+    for offset, message in enumerate(read_kept_messages(outcome, payloads), outcome.first):
+        scheduled = jobs.find(offset, locate_message(payloads, queue, offset, None), outcome)
         if message is None or scheduled is None:
             yield message
         else:
             yield message._replace(headers=add_scheduled(message.headers, scheduled))
 
 
-def _changed(header: dict[str, Any], args: Args) -> dict[str, Any]:
+def _apply_overrides(header: dict[str, Any], args: Args) -> dict[str, Any]:
     """Return a job's headers with the needs and the time limit that the request asks for."""
     if changes := {name: args[name] for name in ("cores", "memory_bytes") if name in args}:
         header[NEEDS] = [*Needs(*(client_header(header, NEEDS) or ()))._replace(**changes)]
@@ -146,13 +150,13 @@ def _changed(header: dict[str, Any], args: Args) -> dict[str, Any]:
     return header
 
 
-def note_older_parent(state: State, command: cmd.Rerun, answer: Answer) -> Answer:
+def report_older_parent(state: State, command: cmd.Rerun, answer: Answer) -> Answer:
     """Add to the reply a parent that the new jobs take although it was retried, since its retry was cancelled."""
     older = find_retried(state, (cmd.AppendMessages(*command.append).properties or {}).get("after", ()))
     return answer if older is None else Answer(answer.status, answer.body | {"older": older})
 
 
-def note_lost_due_time(payloads: PayloadReader, command: cmd.Rerun, answer: Answer) -> Answer:
+def report_lost_due_time(payloads: PayloadReader, command: cmd.Rerun, answer: Answer) -> Answer:
     """Add to the reply the name of the new jobs' schedule, if the due time of one of these jobs is no longer known."""
     queue = payloads.state.queues.get(cmd.AppendMessages(*command.append).queue)
     first = answer.body["offset"]
@@ -161,7 +165,7 @@ def note_lost_due_time(payloads: PayloadReader, command: cmd.Rerun, answer: Answ
         return answer
     jobs = ScheduledJobs(queue, payloads)
     for offset in range(first, first + answer.body["count"]):
-        scheduled = jobs.find(offset, place_of(payloads, queue, offset, None), None)
+        scheduled = jobs.find(offset, locate_message(payloads, queue, offset, None), None)
         if scheduled is not None and scheduled.due_ms is None:
             return Answer(answer.status, answer.body | {"undated": scheduled.name})
     return answer

@@ -54,7 +54,7 @@ def _put_parents_first(state: State, queue: Queue, letters: list[DeadLetters]) -
             properties = extent.properties or {}
             origin = letter_range.origin + first - letter_range.first
             parents = tuple(map(tuple, properties.get("after", ())))
-            is_stale = not state.queues.deleted_parents(properties) and any(
+            is_stale = not state.queues.find_deleted_parents(properties) and any(
                 has_changed(*parent_range) for parent_range in parents
             )
             stale |= dict.fromkeys(range(origin, origin + end - first), parents if is_stale else None)

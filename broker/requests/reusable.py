@@ -10,8 +10,8 @@ from ...protocol.bundles import code_of_owner
 from ...protocol.headers import NEEDS, TIME_LIMIT, client_header
 from ...protocol.job_needs import kind_of
 from ...protocol.job_status import JobStatus
-from ...protocol.reuse import FOUND_MAX, INPUTS, OTHER_CODE, TESTING_WORKER, Stored
-from ..commands.continued_calls import left_by
+from ...protocol.reuse import INPUTS, LOOKUPS_MAX, OTHER_CODE, TESTING_WORKER, Stored
+from ..commands.continued_calls import find_leftover_values
 from ..commands.publish import holder_of
 from ..queues.message_ranges import Outcome
 from ..queues.queue import Queue
@@ -19,7 +19,7 @@ from ..state.access import Caller
 from ..state.state import State
 from .job_codes import WORK_MAX
 from .payload_reader import PayloadReader
-from .permissions import is_of
+from .permissions import is_submitted_by
 
 
 def find_reusable(
@@ -39,8 +39,8 @@ def find_reusable(
 
     Jobs of other users count as missing, even for an admin. Otherwise anyone who may push could plant a result.
     """
-    if len(ids) > FOUND_MAX:
-        raise InvalidArgument(f"ids has {len(ids)} items", f"with reuse_ms, give at most {FOUND_MAX}")
+    if len(ids) > LOOKUPS_MAX:
+        raise InvalidArgument(f"ids has {len(ids)} items", f"with reuse_ms, give at most {LOOKUPS_MAX}")
     state.work += len(ids)
     offsets = [holder_of(state, queue, id) for id in ids]
 
@@ -57,7 +57,7 @@ def find_reusable(
     for offset in sorted(
         {holder for holder in offsets if holder is not None}
     ):  # Adjacent jobs usually share one outcome.
-        if caller is not None and not is_of(queue, caller.user, offset):
+        if caller is not None and not is_submitted_by(queue, caller.user, offset):
             continue
         if not group.has_ended(offset):
             states[offset] = Stored.UNFINISHED
@@ -67,12 +67,16 @@ def find_reusable(
         if outcome is None or offset >= outcome.first + outcome.count:
             outcome = queue.outcomes.at(offset)
             outcome_state = _state_of(outcome, since_ms)
-        if queue.outcomes.held.total and queue.outcomes.held.end_at(offset) is not None:
+        if queue.outcomes.retained.total and queue.outcomes.retained.end_at(offset) is not None:
             states[offset] = Stored.GONE
             continue
         states[offset] = outcome_state
 
-        if outcome_state == Stored.FAILED and (saved := left_by(queue, offset)) and saved.stamp_ms >= since_ms:
+        if (
+            outcome_state == Stored.FAILED
+            and (saved := find_leftover_values(queue, offset))
+            and saved.stamp_ms >= since_ms
+        ):
             with_values.append(offset)
             with_inputs += [offset] * (INPUTS in saved.names)
         if outcome_state == Stored.DONE and (record := queue.job_records.at(offset)) is not None:

@@ -12,14 +12,14 @@ from ...common.errors import InvalidArgument, shown
 from ...peers import commands as cmd
 from ...peers.commands import Command
 from ...protocol.message_options import PROPERTIES
-from ..commands.schedules import check, lost_right, may_run
+from ..commands.schedules import check, format_lost_right, may_run
 from ..queues.queue import RateLimiter
 from ..state.schedules import NEVER_MS, Schedule, Timing
 from ..state.state import State
 from .cron import Calendar
 from .proposals import Args, Bounds, Proposal, append
 
-SINGLE = tuple(option.name for option in PROPERTIES.values() if not option.repeats)
+SINGLE_JOB_PROPERTIES = tuple(option.name for option in PROPERTIES.values() if not option.repeats)
 FIRES_MAX = 200  # The most due schedules that one loop iteration handles. The next iteration continues with the rest.
 ARREARS_MAX = 1_000  # With missed="all", the most missed due times in a row that get a job. The rest are skipped.
 LATE_MS = 60_000  # With missed="skip", due times older than this are skipped. So a short failover skips nothing.
@@ -47,8 +47,8 @@ class ScheduleRunner:
     def add(self, args: Args, payload: bytes | None, bounds: Bounds, now_ms: int) -> Proposal:
         """Build the command for a `schedule_add` request. Raises InvalidArgument."""
         name = args["name"]
-        timing = self._timing(args, now_ms)
-        for property_name in SINGLE:
+        timing = self._parse_timing(args, now_ms)
+        for property_name in SINGLE_JOB_PROPERTIES:
             if property_name in args:
                 raise InvalidArgument(
                     f"{property_name} is for single jobs", "leave it out: the schedule says when its jobs run"
@@ -67,7 +67,7 @@ class ScheduleRunner:
         )  # fmt: skip
         return Proposal(command, raw)
 
-    def kept(self, proposal: Proposal, user: int, stored: Callable[[int], bytes]) -> Proposal:
+    def keep_if_unchanged(self, proposal: Proposal, user: int, stored: Callable[[int], bytes]) -> Proposal:
         """Return a command that keeps a schedule if `proposal` would replace it with an identical one.
 
         Otherwise return `proposal`. An application may add its schedules every time it starts. An unchanged schedule
@@ -85,7 +85,7 @@ class ScheduleRunner:
         # If the broker itself paused the schedule, resume it. The cause, such as a missing queue, may be gone.
         return Proposal(cmd.PauseSchedule(schedule.name, schedule.paused and not schedule.reason, ""), b"")
 
-    def _timing(self, args: Args, now_ms: int) -> Timing:
+    def _parse_timing(self, args: Args, now_ms: int) -> Timing:
         cron = args.get("cron")
         every_ms = args.get("every_ms")
         if (cron is None) == (every_ms is None):
@@ -106,7 +106,7 @@ class ScheduleRunner:
             return NEVER_MS
         return max(first.next_ms - self.state.clock.offset_ms, self._limiter.next_ms((self.rate, 1_000)))
 
-    def due(self, now_ms: int) -> Iterator[Command]:
+    def iter_due_commands(self, now_ms: int) -> Iterator[Command]:
         """Yield the commands for schedules that are due. The caller must apply each one before taking the next."""
         wall_ms = self.state.clock.at(now_ms)
         rate = (self.rate, 1_000)
@@ -118,15 +118,15 @@ class ScheduleRunner:
                 yield cmd.PauseSchedule(schedule.name, True, self.broken.pop(schedule.name))
                 continue
             if not may_run(self.state.access, schedule):
-                yield cmd.PauseSchedule(schedule.name, True, lost_right(schedule))
+                yield cmd.PauseSchedule(schedule.name, True, format_lost_right(schedule))
                 continue
             self._limiter.take(rate, now_ms, 1)
             try:
-                yield self._fire(schedule, wall_ms)
+                yield self._build_fire_command(schedule, wall_ms)
             except InvalidArgument as error:  # This node does not know the time zone.
                 yield cmd.PauseSchedule(schedule.name, True, error.message)
 
-    def _fire(self, schedule: Schedule, wall_ms: int) -> cmd.FireSchedule:
+    def _build_fire_command(self, schedule: Schedule, wall_ms: int) -> cmd.FireSchedule:
         timing = schedule.timing
         due_ms = schedule.next_ms
         if timing.cron is None:
@@ -161,10 +161,10 @@ class ScheduleRunner:
         for schedule in self.state.schedules.by_name.values():
             if schedule.timing.cron is None:
                 moved_ms = schedule.next_ms - back_ms
-                if (next_ms := _unused_ms(schedule, moved_ms)) != moved_ms:
+                if (next_ms := _find_unused_ms(schedule, moved_ms)) != moved_ms:
                     next_times.append((schedule.name, next_ms))
             elif back_ms > REPEAT_MS:
-                # This node does not know the time zone, so `due` will pause the schedule.
+                # This node does not know the time zone, so `iter_due_commands` will pause the schedule.
                 with suppress(InvalidArgument):
                     next_ms = self._next_ms(schedule.timing, now_ms + offset_ms)
                     if next_ms < schedule.next_ms:
@@ -176,23 +176,23 @@ class ScheduleRunner:
         return NEVER_MS if next_ms is None else next_ms
 
 
-def _unused_ms(schedule: Schedule, from_ms: int) -> int:
+def _find_unused_ms(schedule: Schedule, from_ms: int) -> int:
     """Return the first time from `from_ms` on at which an interval schedule repeats no earlier due time."""
     every_ms = schedule.timing.every_ms
-    used = {due_ms % every_ms for due_ms in schedule.due_times_left() if due_ms >= from_ms}
+    used = {due_ms % every_ms for due_ms in schedule.list_past_due_times() if due_ms >= from_ms}
     return next((at_ms for at_ms in range(from_ms, from_ms + every_ms) if at_ms % every_ms not in used), from_ms)
 
 
 def _definition(schedule: Schedule) -> Any:
     """Return a comparable form of a schedule's definition, excluding its payload and its owner."""
     timing = schedule.timing
-    return _plain(timing.cron, timing.tz, timing.every_ms, schedule.missed, schedule.overlap, schedule.job)
+    return _normalize(timing.cron, timing.tz, timing.every_ms, schedule.missed, schedule.overlap, schedule.job)
 
 
 def _definition_of(command: cmd.AddSchedule) -> Any:
-    return _plain(command.cron, command.tz, command.every_ms, command.missed, command.overlap, command.job)
+    return _normalize(command.cron, command.tz, command.every_ms, command.missed, command.overlap, command.job)
 
 
-def _plain(*fields: Any) -> Any:
+def _normalize(*fields: Any) -> Any:
     """Round-trip values through msgpack, so that tuples and lists compare equal, as they must after a restart."""
     return unpackb(packb(fields))

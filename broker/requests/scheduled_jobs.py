@@ -114,7 +114,7 @@ class ScheduledJobs:
     def __init__(self, queue: Queue, payloads: PayloadReader) -> None:
         self._queue = queue
         self._payloads = payloads
-        self._kept = KeptOptions(payloads)
+        self._kept_options = KeptOptions(payloads)
 
     def find(self, offset: int, location: tuple[Extent, int] | None, outcome: Outcome | None) -> Scheduled | None:
         """Return what is known about a job's schedule, or None if the job is not scheduled."""
@@ -148,7 +148,7 @@ class ScheduledJobs:
             return scheduled
         if outcome is not None and (scheduled := self._read_cancelled(offset, outcome)):
             return scheduled
-        return parse_header(self._kept.find_header(SCHEDULED, offset, location, outcome))
+        return parse_header(self._kept_options.find_header(SCHEDULED, offset, location, outcome))
 
     def _read_cancelled(self, offset: int, outcome: Outcome) -> Scheduled | None:
         if outcome.status != JobStatus.CANCELLED:

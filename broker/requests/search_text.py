@@ -15,7 +15,7 @@ NUMBER: Final = re.compile(r"[-+]?(\d{1,19}|\d{1,30}\.\d{0,30}|\.\d{1,30})([eE][
 DECODED_MAX: Final = 64 << 10  # Larger bodies are not decoded, so the numbers in them are not found.
 
 
-def lowered(text: str) -> bytes:
+def encode_lowercase(text: str) -> bytes:
     """Encode a string and lowercase its ASCII letters, for case-insensitive search."""
     return text.encode(errors="replace").lower()
 
@@ -24,7 +24,7 @@ class SearchText:
     """What a user searches for. It matches a part of a string, or a number with the same value."""
 
     def __init__(self, text: str) -> None:
-        self._text = lowered(text)
+        self._text = encode_lowercase(text)
         self._number: float | None = None
         self._packed: list[bytes] = []  # The ways in which msgpack encodes the number.
         if NUMBER.fullmatch(text := text.strip()):
@@ -33,7 +33,7 @@ class SearchText:
             self._packed = [packb(float(number)), *([packb(int(number))] if is_integer else [])]
 
     def is_in_text(self, text: str) -> bool:
-        return self._text in lowered(text)
+        return self._text in encode_lowercase(text)
 
     def may_be_in(self, data: bytes) -> bool:
         """Return whether any body within `data` could match. This is much faster than `is_in_body` for each body."""
@@ -45,7 +45,7 @@ class SearchText:
         if not self.may_be_in(body):
             return False
         try:
-            return self._is_in_value(received.unpack(body, "a body", levels=NESTING_MAX))
+            return self._is_in_value(received.unpack(body, "a body", max_depth=NESTING_MAX))
         except ProtocolError:  # A body may be any bytes.
             return self._text in body.lower()
 

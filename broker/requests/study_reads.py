@@ -12,12 +12,12 @@ from ..queues.message_ranges import JobRecord, Outcome
 from ..queues.outcomes import BLOCK
 from ..queues.submitters import user_of
 from ..state.access import Caller
-from ..state.job_runs import Attempt, attempts_of, estimated
+from ..state.job_runs import Attempt, attempts_of, estimate_run
 from ..state.job_status import Jobs, job_queue
 from ..state.state import State
 from ..state.status_runs import stretches
 from .payload_reader import PayloadReader, ReadResult
-from .permissions import only_of
+from .permissions import only_visible_user
 from .proposals import Args
 
 WORK_MAX: Final = 8_000  # The most work that one request may do, in the units of `State.work`. This is about 16 ms.
@@ -35,8 +35,8 @@ def job_runs(state: State, args: Args, now_ms: int, payload: PayloadReader, call
     work_max = state.work + WORK_MAX
     rows = []
     saved = list[tuple[int, int, int]]()
-    for first, end, status, outcome, record in _parts(jobs, end, end + args["count"]):  # noqa: B020  # `end` is the end
-        rows.append(_described(jobs, first, end, status, outcome, record))
+    for first, end, status, outcome, record in _split_by_record(jobs, end, end + args["count"]):  # noqa: B020  # `end` is the end
+        rows.append(_build_runs_row(jobs, first, end, status, outcome, record))
         saved += [(first, run.attempt, run.saved_us) for run in (record.runs if record else ()) if run.saved_us]
         state.work += PART_WORK * (1 + len(rows[-1][-1]))
         if state.work >= work_max:
@@ -44,7 +44,9 @@ def job_runs(state: State, args: Args, now_ms: int, payload: PayloadReader, call
     return ReadResult({"jobs": rows, "saved": saved, "next": end, "now_ms": state.clock.at(now_ms)})
 
 
-def _parts(jobs: Jobs, first: int, end: int) -> Iterator[tuple[int, int, str, Outcome | None, JobRecord | None]]:
+def _split_by_record(
+    jobs: Jobs, first: int, end: int
+) -> Iterator[tuple[int, int, str, Outcome | None, JobRecord | None]]:
     existing_end = min(end, jobs.queue.next)
     while first < existing_end:
         stop = min(existing_end, first + BLOCK)
@@ -56,7 +58,7 @@ def _parts(jobs: Jobs, first: int, end: int) -> Iterator[tuple[int, int, str, Ou
         yield first, end, JobStatus.UNKNOWN, None, None
 
 
-def _described(
+def _build_runs_row(
     jobs: Jobs, first: int, end: int, status: str, outcome: Outcome | None, record: JobRecord | None
 ) -> list[Any]:
     """Return the row of a `job_runs` reply for jobs that have the same status, outcome and record."""
@@ -72,7 +74,7 @@ def _described(
         ended_ms = outcome.stamp_ms
         reason = outcome.reason
         is_unmeasured = status != JobStatus.CANCELLED and not (attempts and attempts[-1].attempt == outcome.attempt)
-        if is_unmeasured and (run := estimated(jobs, first, end, outcome, record)) is not None:
+        if is_unmeasured and (run := estimate_run(jobs, first, end, outcome, record)) is not None:
             attempts.append(Attempt(outcome.attempt, outcome.owner, "failed" if status == "dead" else status, run))
     elif first < queue.next and not jobs.group.has_ended(first):
         submitted_ms = queue.extents.at(first).stamp_ms
@@ -112,7 +114,7 @@ def pool_history(state: State, args: Args, now_ms: int, payload: PayloadReader, 
 def job_arrays(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
     """List the newest ranges of consecutive jobs that one client has submitted, among the jobs that are still known."""
     jobs = Jobs(state, job_queue(state, args["queue"]), now_ms)
-    user = only_of(caller, args["queue"])
+    user = only_visible_user(caller, args["queue"])
     queue = jobs.queue
     work_max = state.work + WORK_MAX // 4
     lowest = queue.first_known()
@@ -134,7 +136,7 @@ def job_arrays(state: State, args: Args, now_ms: int, payload: PayloadReader, ca
                 arrays.append({
                     "first": first, "count": end - first, "submitter": jobs.submitter(first),
                     "task": queue.submitters.run_at(first)[0].task, "submitted_ms": state.clock.at(stamp_ms),
-                    "unfinished": jobs.group.unfinished_between(first, end),
+                    "unfinished": jobs.group.count_unfinished_between(first, end),
                 })  # fmt: skip
         end = first
     return ReadResult({"arrays": arrays})

@@ -8,7 +8,7 @@ from ...common.errors import TooLarge
 from ...protocol.limits import ANSWER_BYTES
 from ...protocol.wire import pack_payload
 from ..state.access import Caller
-from ..state.once import known_answer
+from ..state.once import find_answer_body
 from ..state.state import State
 from ..tables.table import Row
 from .payload_reader import PayloadReader, ReadResult
@@ -24,7 +24,7 @@ def get_rows(state: State, args: Args, now_ms: int, payload: PayloadReader, call
     size = 0
     for name, key in args["rows"]:
         row = state.table(name).find(key, now_ms)
-        infos.append(None if row is None else _info(state, row))
+        infos.append(None if row is None else _describe_row(state, row))
         if row is not None:
             values.append(row.value)
             size += len(row.value)
@@ -33,7 +33,7 @@ def get_rows(state: State, args: Args, now_ms: int, payload: PayloadReader, call
     return ReadResult({"rows": infos, "at": state.applied}, pack_payload(values))
 
 
-def _info(state: State, row: Row) -> list[Any]:
+def _describe_row(state: State, row: Row) -> list[Any]:
     """Return a row's [version, created, expires_ms]. The last item is None if the row does not expire."""
     return [row.version, row.created, state.clock.at(row.expires_ms) if row.expires_ms else None]
 
@@ -49,7 +49,7 @@ def scan_rows(state: State, args: Args, now_ms: int, payload: PayloadReader, cal
     has_more = False
     expired_count = 0
     for key, row in rows:
-        if row.is_over(now_ms):
+        if row.is_expired(now_ms):
             expired_count += 1
             if has_more := expired_count == EXPIRED_MAX:
                 break
@@ -57,7 +57,7 @@ def scan_rows(state: State, args: Args, now_ms: int, payload: PayloadReader, cal
         size += len(row.value)
         if has_more := len(items) == limit or (bool(items) and size > ANSWER_BYTES):
             break
-        items.append([key, *_info(state, row)])
+        items.append([key, *_describe_row(state, row)])
         values.append(row.value)
 
     body = {"items": items, "more": has_more, "at": state.applied}
@@ -91,7 +91,7 @@ def row_changes(
             has_more = True
             break
         row = table.find(key, now_ms)
-        items.append([key, index, None if row is None else _info(state, row)])
+        items.append([key, index, None if row is None else _describe_row(state, row)])
         if row is not None:
             values.append(row.value)
             size += len(row.value)
@@ -102,6 +102,8 @@ def row_changes(
     return ReadResult({"changes": items, "next": next_index, "more": has_more, "reset": False}, pack_payload(values))
 
 
-def answered(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
+def get_stored_answer(
+    state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None
+) -> ReadResult:
     """Return the stored reply to the caller's request with this idempotency key (`once`), or None if there is none."""
-    return ReadResult({"answer": known_answer(state, 0 if caller is None else caller.user, args["once"])})
+    return ReadResult({"answer": find_answer_body(state, 0 if caller is None else caller.user, args["once"])})

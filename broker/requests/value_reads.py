@@ -9,15 +9,15 @@ from msgpack import packb, unpackb
 
 from ...common.errors import NotFound
 from ...protocol.access import PULL, PUSH, READ, TABLE_SUFFIX
-from ...protocol.large_values import PART_BYTES, ids_in, listed_in
+from ...protocol.large_values import PART_BYTES, ids_in, read_header_ids
 from ...protocol.wire import pack_payload
 from ..queues.queue import Queue
 from ..state.access import Caller
 from ..state.job_status import job_queue
 from ..state.state import State
 from . import table_reads
-from .job_details import place_of
-from .kept_messages import Message, kept_messages, stored_messages
+from .job_details import locate_message
+from .kept_messages import Message, read_kept_messages, read_messages
 from .payload_reader import PayloadReader, ReadResult
 from .permissions import owns_saved
 from .proposals import Args
@@ -28,8 +28,8 @@ def read_value(state: State, args: Args, now_ms: int, payload: PayloadReader, ca
     queue = job_queue(state, args["queue"])
     offset = args["offset"]
     id = args["id"]
-    holders = _holders(state, queue, offset, payload, caller) if offset < queue.next else ()
-    if not any(id in ids and id in state.values.held_by(entry_index).ids for entry_index, ids in holders):
+    holders = _iter_holders(state, queue, offset, payload, caller) if offset < queue.next else ()
+    if not any(id in ids and id in state.values.get_held(entry_index).ids for entry_index, ids in holders):
         raise NotFound(
             f"job {queue.name}/{offset} does not have the large value {id}",
             "the job has finished or was forgotten, or it has saved another value",
@@ -38,22 +38,22 @@ def read_value(state: State, args: Args, now_ms: int, payload: PayloadReader, ca
     return ReadResult({"size": size}, pack_payload([data]))
 
 
-def _holders(
+def _iter_holders(
     state: State, queue: Queue, offset: int, payloads: PayloadReader, caller: Caller | None
 ) -> Iterator[tuple[int, list[str]]]:
     """Yield the log index of a job's result, of its message and of each saved value, with the ids that each names."""
     outcome = queue.outcomes.at(offset)
     outcome = outcome and outcome.part(offset, offset + 1)
-    if outcome is not None and outcome.start >= 0 and outcome.each:
+    if outcome is not None and outcome.start >= 0 and outcome.is_per_job:
         yield outcome.entry_index, ids_in(payloads.messages(outcome.entry_index, outcome.start, 1)[0][0])
 
     dead_offset = outcome.dead_offset if outcome is not None and outcome.dead_offset >= 0 else None
-    if (location := place_of(payloads, queue, offset, dead_offset)) is not None:
+    if (location := locate_message(payloads, queue, offset, dead_offset)) is not None:
         entry_index = location[0].entry_index
-        yield entry_index, _in_message(next(stored_messages(payloads, entry_index, location[1], 1, None)))
+        yield entry_index, _value_ids_in(next(read_messages(payloads, entry_index, location[1], 1, None)))
     elif outcome is not None:
         entry_index = outcome.entry_index if outcome.message is None else outcome.message[0]
-        yield entry_index, _in_message(next(kept_messages(outcome, payloads)))
+        yield entry_index, _value_ids_in(next(read_kept_messages(outcome, payloads)))
 
     record = queue.job_records.at(offset)
     if record is None or record.saved is None:
@@ -61,12 +61,12 @@ def _holders(
     rights = (READ, PULL, PUSH) if caller is not None and owns_saved(queue, caller.user, offset) else (READ, PULL)
     if caller is None or not caller.on(queue.name).isdisjoint(rights):
         for name in record.saved.names:
-            if (row := state.saved_row(queue, offset, name)) is not None:
+            if (row := state.get_saved_row(queue, offset, name)) is not None:
                 yield row.version, ids_in(row.value)
 
 
-def _in_message(message: Message | None) -> list[str]:
-    return [*ids_in(message.body), *listed_in(unpackb(message.headers, strict_map_key=False))] if message else []
+def _value_ids_in(message: Message | None) -> list[str]:
+    return [*ids_in(message.body), *read_header_ids(unpackb(message.headers, strict_map_key=False))] if message else []
 
 
 def scan_rows(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:

@@ -84,24 +84,24 @@ class PersistentMap(Generic[Value]):
 
     def put(self, key: Key, value: Value) -> None:
         self.values[key] = value
-        self._note(key)
+        self._mark_changed(key)
 
     def pop(self, key: Key) -> Value | None:
         """Remove and return a value, or return None if the key is missing."""
         value = self.values.pop(key, None)
         if value is not None:
-            self._note(key)
+            self._mark_changed(key)
         return value
 
     def clear(self) -> None:
         for key in self.values:
-            self._note(key)
+            self._mark_changed(key)
         self.values.clear()
 
-    def _note(self, key: Key) -> None:
+    def _mark_changed(self, key: Key) -> None:
         if key not in self._changed:
             self._changed.add(key)
-            self._store.note(self)
+            self._store.mark_changed(self)
 
     def save(self, changes: Changes) -> None:
         """Add the changed values to a checkpoint's `changes`."""

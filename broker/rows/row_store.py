@@ -50,7 +50,7 @@ def fields_of(raw: bytes) -> Any:
     return msgpack.unpackb(raw, use_list=False)
 
 
-def _never(row: Any) -> int | None:
+def _no_due_time(row: Any) -> int | None:
     return None
 
 
@@ -83,7 +83,7 @@ class RowKind(NamedTuple, Generic[Value]):
     unpack: Callable[[bytes], Value]
     pack: Callable[[Value], bytes] = msgpack.packb
     due_prefix: bytes = b""
-    due_ms: Callable[[Value], int | None] = _never
+    due_ms: Callable[[Value], int | None] = _no_due_time
     cached_bytes: int = 0
     weight: int = 1
     read_ahead: int = 0
@@ -131,28 +131,39 @@ class Rows(Generic[Value]):
     the last checkpoint.
     """
 
-    __slots__ = ("_cache", "_gone", "_keys", "_kind", "_owner", "_prefix", "_store", "_swept", "_weight", "recent")
+    __slots__ = (
+        "_cache",
+        "_keys",
+        "_kind",
+        "_owner",
+        "_prefix",
+        "_store",
+        "_superseded",
+        "_swept_key",
+        "_weight",
+        "recent",
+    )
 
     def __init__(self, store: RowStore, kind: RowKind[Value], owner: int | None = None) -> None:
         self.recent: dict[bytes, Value] = {}
         # The sorted keys of `recent`. The list is built on first use, and is empty until then.
         self._keys: list[bytes] = []
         # Maps the key of each row on disk that has been replaced or removed to that row's due time.
-        self._gone: dict[bytes, int | None] = {}
+        self._superseded: dict[bytes, int | None] = {}
         self._kind = kind
         self._owner = b"" if owner is None else owner.to_bytes(4, "big")
         self._prefix = kind.prefix + self._owner
         self._store = store
         self._cache = store.cache_of(kind)
         self._weight = kind.weight
-        self._swept = b""  # `sweep` has already removed the rows on disk below this key.
+        self._swept_key = b""  # `sweep` has already removed the rows on disk below this key.
 
     # -- reading ------------------------------------------------------------------------------------------------------
 
     def get(self, key: bytes) -> Value | None:
         self._store.meter.work += READ_WORK
         recent_row = self.recent.get(key)
-        if recent_row is not None or key in self._gone:
+        if recent_row is not None or key in self._superseded:
             return recent_row
         if self._cache is not None:
             cached = self._cache.at_or_below(self._prefix, key)
@@ -160,9 +171,9 @@ class Rows(Generic[Value]):
                 row: Value = cached[1]
                 return row
         raw = self._store.disk.row(self._kind.table, self._prefix + key)
-        return None if raw is None else self._unpacked(key, raw)
+        return None if raw is None else self._unpack_and_cache(key, raw)
 
-    def _unpacked(self, key: bytes, raw: bytes) -> Value:
+    def _unpack_and_cache(self, key: bytes, raw: bytes) -> Value:
         row = self._kind.unpack(raw)
         if self._cache is not None:
             self._cache.keep(self._prefix, key, row, len(raw))
@@ -185,19 +196,19 @@ class Rows(Generic[Value]):
         table = self._kind.table
         for full_key, raw in self._store.read(table, prefix + start, prefix + end, is_reverse, limit):
             key = full_key[len(prefix) :]
-            if key not in self._gone:
+            if key not in self._superseded:
                 self._store.meter.work += READ_WORK
                 yield key, self._kind.unpack(raw)
 
     def _scan_recent(self, start: bytes, end: bytes, is_reverse: bool) -> Iterator[tuple[bytes, Value]]:
-        keys = self._sorted_keys()
+        keys = self._get_sorted_keys()
         selected = keys[bisect_left(keys, start) : bisect_left(keys, end)]
         for key in reversed(selected) if is_reverse else selected:
             if (row := self.recent.get(key)) is not None:
                 self._store.meter.work += READ_WORK
                 yield key, row
 
-    def _sorted_keys(self) -> list[bytes]:
+    def _get_sorted_keys(self) -> list[bytes]:
         if not self._keys:
             self._keys = sorted(self.recent)
         return self._keys
@@ -208,9 +219,9 @@ class Rows(Generic[Value]):
         disk_keys = [
             full_key[len(prefix) :] for full_key, _ in self._store.disk.rows(self._kind.table, prefix, prefix + END, 1)
         ]
-        return min(disk_keys + self._sorted_keys()[:1], default=None)
+        return min(disk_keys + self._get_sorted_keys()[:1], default=None)
 
-    def overdue(self, now_ms: int, limit: int) -> tuple[list[bytes], int]:
+    def find_overdue(self, now_ms: int, limit: int) -> tuple[list[bytes], int]:
         """Return the keys of up to `limit` rows whose due time (such as an expiry) has passed, and the next due time.
 
         The next due time is NEVER_MS if there is none, and is accurate only if no keys are returned.
@@ -228,7 +239,7 @@ class Rows(Generic[Value]):
         for full_key, _ in self._store.read(self._kind.table, prefix, prefix + END):
             due_ms = int.from_bytes(full_key[len(prefix) :][:8], "big")
             key = full_key[len(prefix) + 8 :]
-            if key in self._gone:
+            if key in self._superseded:
                 continue
             if due_ms > now_ms or len(keys) >= limit:
                 next_ms = min(next_ms, due_ms)
@@ -242,14 +253,14 @@ class Rows(Generic[Value]):
         """Write a row. `old_row` must be what `get` currently returns for this key."""
         self._store.meter.work += WRITE_WORK * self._weight
         if key not in self.recent:
-            if key not in self._gone:
+            if key not in self._superseded:
                 # Register with the store only for the first changed row. Skipping the call matters, because this runs
                 # for every publish.
                 if not self.recent:
-                    self._store.note(self, 0)
+                    self._store.mark_changed(self, 0)
                 self._store.count += self._weight
                 if old_row is not None:
-                    self._gone[key] = self._kind.due_ms(old_row)
+                    self._superseded[key] = self._kind.due_ms(old_row)
             if self._keys:
                 insort(self._keys, key)
         self.recent[key] = row
@@ -259,13 +270,13 @@ class Rows(Generic[Value]):
         # Charge a removal as little as a read, because most rows are removed before they reach the disk.
         self._store.meter.work += READ_WORK
         if self.recent.pop(key, None) is None:
-            self._store.note(self, self._weight)
-            self._gone[key] = self._kind.due_ms(old_row)
+            self._store.mark_changed(self, self._weight)
+            self._superseded[key] = self._kind.due_ms(old_row)
             return
 
         if self._keys:
             del self._keys[bisect_left(self._keys, key)]
-        if key not in self._gone:  # The row was never on disk, so the checkpoint has nothing to write.
+        if key not in self._superseded:  # The row was never on disk, so the checkpoint has nothing to write.
             self._store.count -= self._weight
 
     def sweep(self, count: int) -> None:
@@ -278,12 +289,12 @@ class Rows(Generic[Value]):
             count -= 1
 
         prefix = self._prefix
-        for full_key, raw in self._store.read(self._kind.table, prefix + self._swept, prefix + END, limit=count):
+        for full_key, raw in self._store.read(self._kind.table, prefix + self._swept_key, prefix + END, limit=count):
             if not count:
                 return
             key = full_key[len(prefix) :]
-            self._swept = key + b"\0"
-            if key not in self._gone:
+            self._swept_key = key + b"\0"
+            if key not in self._superseded:
                 self.remove(key, self._kind.unpack(raw))
                 count -= 1
 
@@ -298,10 +309,10 @@ class Rows(Generic[Value]):
         prefix = self._prefix
         rows = changes[self._kind.table]
         due_prefix = kind.due_prefix + self._owner
-        if self._cache is not None and not self._gone.keys().isdisjoint(self.recent):
+        if self._cache is not None and not self._superseded.keys().isdisjoint(self.recent):
             self._cache.forget(prefix)
 
-        for key, due_ms in self._gone.items():
+        for key, due_ms in self._superseded.items():
             rows[prefix + key] = None
             if due_ms is not None:
                 rows[due_prefix + number(due_ms) + key] = None
@@ -312,7 +323,7 @@ class Rows(Generic[Value]):
 
         self.recent = {}
         self._keys = []
-        self._gone = {}
+        self._superseded = {}
 
 
 class Ranged(Protocol):
@@ -338,12 +349,12 @@ class Ranges(Rows[Range]):
         if row is not None:
             return row
         if self.recent:
-            keys = self._keys or self._sorted_keys()
+            keys = self._keys or self._get_sorted_keys()
             if (index := bisect_right(keys, key)) and offset < (row := self.recent[keys[index - 1]]).end:
                 return row
-        return self._over_on_disk(key, offset)
+        return self._find_on_disk(key, offset)
 
-    def _over_on_disk(self, key: bytes, offset: int) -> Range | None:
+    def _find_on_disk(self, key: bytes, offset: int) -> Range | None:
         prefix = self._prefix
         cached = None if self._cache is None else self._cache.at_or_below(prefix, key)
         if cached is not None and offset == cached[1].end and self._kind.read_ahead:
@@ -361,7 +372,7 @@ class Ranges(Rows[Range]):
                 self._cache.keep(prefix, *cached, len(raw))
 
         first, row = cached
-        return None if first in self._gone else row
+        return None if first in self._superseded else row
 
     def _read_ahead(self, key: bytes) -> tuple[bytes, Range] | None:
         """Cache the rows from `key` on, and return the row that has this key, if there is one."""
@@ -371,7 +382,7 @@ class Ranges(Rows[Range]):
         for full_key, raw in self._store.disk.rows(self._kind.table, prefix + key, prefix + END, self._kind.read_ahead):
             if (match is None and full_key != prefix + key) or size > AHEAD_BYTES:
                 break
-            row = self._unpacked(full_key[len(prefix) :], raw)
+            row = self._unpack_and_cache(full_key[len(prefix) :], raw)
             size = size + len(raw)
             match = match or (key, row)
         return match
@@ -384,7 +395,7 @@ class Ranges(Rows[Range]):
         return next((row for _, row in self.scan(number(offset), number(end), limit=1)), None)
 
 
-class Saved(Protocol):
+class Checkpointed(Protocol):
     """An object that has changes for the next checkpoint to write."""
 
     def save(self, changes: Changes) -> None:
@@ -414,7 +425,7 @@ class RowStore:
         self.meter = meter or Meter()
         self.count = 0
         # The objects that have changes for the next checkpoint. The dictionary is used as an ordered set.
-        self._changed: dict[Saved, None] = {}
+        self._changed: dict[Checkpointed, None] = {}
         self._written: Changes = defaultdict(dict)
         self._caches: dict[str, RowCache] = {}
 
@@ -438,7 +449,7 @@ class RowStore:
                 start = rows[-1][0] + b"\0"
             limit *= 4
 
-    def note(self, owner: Saved, weight: int = 1) -> None:
+    def mark_changed(self, owner: Checkpointed, weight: int = 1) -> None:
         """Register an object that has changes for the next checkpoint.
 
         `weight` is their cost, counted in small rows.

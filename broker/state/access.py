@@ -27,7 +27,7 @@ from ...protocol.access import (
     rights_on,
 )
 
-REMEMBERED_MAX = 1_000  # The most queue names for which a caller's rights are cached. Clients can ask about any name.
+CACHED_NAMES_MAX = 1_000  # The most queue names for which a caller's rights are cached. Clients can ask about any name.
 FORMER_KEYS_MAX = 20_000  # The most removed keys, of all users together, whose owners are remembered.
 NODE_USER = 0  # The user id for anything created with a node's key, or before there were users.
 
@@ -60,7 +60,7 @@ class Caller:
     `grants` combines all of the user's roles, and `public` is the public key.
     """
 
-    __slots__ = ("_on", "expires_ms", "grants", "kind", "name", "public", "scope", "user")
+    __slots__ = ("_rights_cache", "expires_ms", "grants", "kind", "name", "public", "scope", "user")
 
     def __init__(
         self,
@@ -79,18 +79,18 @@ class Caller:
         self.scope = scope
         self.expires_ms = expires_ms
         self.public = public
-        self._on: dict[str, frozenset[str]] = {}
+        self._rights_cache: dict[str, frozenset[str]] = {}
 
     def on(self, name: str) -> frozenset[str]:
         """Return the caller's rights on a queue or topic. Pass `*` for the rights that apply to all names."""
-        rights = self._on.get(name)
+        rights = self._rights_cache.get(name)
         if rights is None:
-            if len(self._on) >= REMEMBERED_MAX:
-                self._on.clear()
+            if len(self._rights_cache) >= CACHED_NAMES_MAX:
+                self._rights_cache.clear()
             rights = rights_on(name, self.grants)
             if self.scope is not None:
                 rights &= rights_on(name, self.scope)
-            self._on[name] = rights
+            self._rights_cache[name] = rights
         return rights
 
     def explain_denial(self, rights: Iterable[str], name: str, remedy: str) -> str:
@@ -171,11 +171,11 @@ class AccessTable:
     def without_keys(self, removed: set[bytes]) -> AccessTable:
         return replace(self, keys={public: key for public, key in self.keys.items() if public not in removed})
 
-    def was_of_another(self, public: bytes, user: int) -> bool:
+    def was_other_users_key(self, public: bytes, user: int) -> bool:
         """Return whether a user other than `user` is remembered to have had this key."""
         return any(public in keys for owner, keys in self.former_keys.items() if owner != user)
 
-    def remembering(self, old_table: AccessTable) -> AccessTable:
+    def with_former_keys(self, old_table: AccessTable) -> AccessTable:
         """Return a table that also remembers the owners of the logins and tokens that only `old_table` has.
 
         Passwords are left out, because refusing such a key would confirm a guess of a former password.
@@ -194,14 +194,14 @@ class AccessTable:
         former = {**self.former_keys}
         for user, keys in removed.items():
             former[user] = tuple(dict.fromkeys((*former.get(user, ()), *keys)))
-        return replace(self, former_keys=_trimmed(former))
+        return replace(self, former_keys=_trim_former_keys(former))
 
-    def named(self, user: int, name: str | None, logins: bool) -> set[bytes]:
+    def find_keys(self, user: int, name: str | None, logins: bool) -> set[bytes]:
         """Return a user's keys that have this name, plus all of the user's login keys if `logins` is true."""
         user_keys = [(public, key) for public, key in self.keys.items() if key.user == user]
         return {public for public, key in user_keys if key.name == name or (logins and key.kind == LOGIN)}
 
-    def issued_with(self, tokens: Iterable[bytes]) -> set[bytes]:
+    def find_issued(self, tokens: Iterable[bytes]) -> set[bytes]:
         """Return all tokens that these tokens have issued, directly or indirectly."""
         issued: dict[bytes, list[bytes]] = {}
         for public, key in self.keys.items():
@@ -232,9 +232,9 @@ class AccessTable:
             realm,
             next_user,
             {id: User(id, name, tuple(user_roles), *other_fields) for id, name, user_roles, *other_fields in users},
-            {name: _grants(grants) for name, grants in roles},
+            {name: _unpack_grants(grants) for name, grants in roles},
             {
-                public: Key(user, kind, None if scope is None else _grants(scope), *other_fields)
+                public: Key(user, kind, None if scope is None else _unpack_grants(scope), *other_fields)
                 for public, (user, kind, scope, *other_fields) in keys
             },
             optional_fields[0] if optional_fields else True,
@@ -242,7 +242,7 @@ class AccessTable:
         )
 
 
-def _trimmed(former: dict[int, tuple[bytes, ...]]) -> dict[int, tuple[bytes, ...]]:
+def _trim_former_keys(former: dict[int, tuple[bytes, ...]]) -> dict[int, tuple[bytes, ...]]:
     """Return at most FORMER_KEYS_MAX of these keys, by dropping the oldest keys of the users who have the most.
 
     So a user who revokes many keys does not make the broker forget the few keys of another user.
@@ -258,5 +258,5 @@ def _trimmed(former: dict[int, tuple[bytes, ...]]) -> dict[int, tuple[bytes, ...
     return {user: former[user][negative_count:] for negative_count, user in largest if negative_count}
 
 
-def _grants(rows: list[Any]) -> Grants:
+def _unpack_grants(rows: list[Any]) -> Grants:
     return tuple(Grant(*row) for row in rows)

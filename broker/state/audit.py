@@ -10,12 +10,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
-from ...protocol.users.audit import CONNECT, NONE_BEFORE, Act, hash_of, line_of
+from ...protocol.users.audit import CONNECT, INITIAL_HASH, Act, format_line, hash_of
 from ..rows.cells import AUDIT
 from ..rows.row_store import RowKind, Rows, RowStore, fields_of, number
 
-KEPT_MS = 90 * 86_400_000
-KEPT_BYTES = 1 << 30
+RETENTION_MS = 90 * 86_400_000
+RETENTION_BYTES = 1 << 30
 DROPPED_MAX = 4  # The most old records deleted per new record. Later records delete any that remain.
 # The most combinations of key and client address that are remembered, so that only the first connection of each is
 # audited.
@@ -42,7 +42,7 @@ class AuditLog:
     def __init__(self, store: RowStore) -> None:
         self.first = self.next = 1
         self.bytes = 0
-        self.newest = NONE_BEFORE
+        self.newest = INITIAL_HASH
         self.index = 0
         self._records = Rows(store, RECORDS)
         # The (key, address) combinations that have connected, oldest first.
@@ -52,7 +52,7 @@ class AuditLog:
 
     def add(self, act: Act, index: int, stamp_ms: int, time_ms: int) -> None:
         """Append a record for log entry `index`. `stamp_ms` is the log time, and `time_ms` is the wall-clock time."""
-        line = line_of(self.next, time_ms, act, index, self.newest)
+        line = format_line(self.next, time_ms, act, index, self.newest)
         self._records.put(number(self.next), Record(stamp_ms, line))
         self.next += 1
         self.bytes += len(line)
@@ -65,8 +65,8 @@ class AuditLog:
                 del self._origins[next(iter(self._origins))]
 
         for _ in range(DROPPED_MAX):
-            oldest = self._at(self.first)
-            if self.bytes <= KEPT_BYTES and stamp_ms - oldest.stamp_ms < KEPT_MS:
+            oldest = self._get_record(self.first)
+            if self.bytes <= RETENTION_BYTES and stamp_ms - oldest.stamp_ms < RETENTION_MS:
                 return
             self.bytes -= len(oldest.line)
             self._records.remove(number(self.first), oldest)
@@ -81,7 +81,7 @@ class AuditLog:
     def lines(self, first: int) -> Iterator[str]:
         """Yield the records from number `first` on."""
         for record_number in range(max(first, self.first), self.next):
-            yield self._at(record_number).line
+            yield self._get_record(record_number).line
 
     def first_since(self, stamp_ms: int) -> int:
         """Return the number of the first record made at or after this log time, or `next` if there is none."""
@@ -89,13 +89,13 @@ class AuditLog:
         high = self.next
         while low < high:
             middle = (low + high) // 2
-            if self._at(middle).stamp_ms < stamp_ms:
+            if self._get_record(middle).stamp_ms < stamp_ms:
                 low = middle + 1
             else:
                 high = middle
         return low
 
-    def _at(self, record_number: int) -> Record:
+    def _get_record(self, record_number: int) -> Record:
         record = self._records.get(number(record_number))
         assert record is not None, record_number
         return record

@@ -20,7 +20,7 @@ from ..queues.queues import Queues
 from ..queues.range_index import Range, RangeIndex
 from ..queues.ranges import RangeSet
 
-LOOKED_MAX: Final = 500  # The most queues and batches in one step of a search. This takes about 4 ms.
+SEARCH_STEP_MAX: Final = 500  # The most queues and batches in one step of a search. This takes about 4 ms.
 
 
 class _Family:
@@ -35,9 +35,9 @@ class _Family:
 class Children:
     """The unfinished children, by the name and the incarnation of their parents' queues.
 
-    The index is empty until `look` is first called, and may lack older batches until `is_complete`. It leaves two kinds
-    of work to `broker/node/child_care.py`. `released` has the forgotten jobs, by queue id, that have lost a child.
-    `orphans` has the batches that have lost the queue of a parent, or may have lost it before protocol 6.
+    The index is empty until `continue_indexing` is first called, and may lack older batches until `is_complete`. It
+    leaves two kinds of work to `broker/node/child_care.py`. `released` has the forgotten jobs, by queue id, that have
+    lost a child. `orphans` has the batches that have lost the queue of a parent, or may have lost it before protocol 6.
     """
 
     def __init__(self, queues: Queues) -> None:
@@ -48,19 +48,19 @@ class Children:
         self._families: dict[str, dict[str, _Family]] = {}
         self._search: Iterator[None] | None = None
 
-    def look(self) -> bool:
+    def continue_indexing(self) -> bool:
         """Index the next few batches that are older than the index, and return whether it is complete."""
         if not self.is_complete:
-            self._search = self._search or self._find_all()
-            self.is_complete = sum(1 for _ in islice(self._search, LOOKED_MAX)) < LOOKED_MAX
+            self._search = self._search or self._index_all()
+            self.is_complete = sum(1 for _ in islice(self._search, SEARCH_STEP_MAX)) < SEARCH_STEP_MAX
         return self.is_complete
 
-    def _find_all(self) -> Iterator[None]:
+    def _index_all(self) -> Iterator[None]:
         queues = self._queues
         for queue_id in [*queues.loaded, *(id for id, idle in queues.idle.items() if idle.may_have_children)]:
             if (queue := queues.with_id(queue_id)) is None or queue.kind == TOPIC:
                 continue
-            if queue.outcomes.held:
+            if queue.outcomes.retained:
                 self.released[queue.id].include(0, queue.next)
 
             offset = 0
@@ -110,7 +110,7 @@ class Children:
                     if not family.counts[jobs]:
                         del family.counts[jobs]
                         family.index.remove(jobs)
-                        if parent is not None and any(parent.outcomes.held.within(*jobs)):
+                        if parent is not None and any(parent.outcomes.retained.within(*jobs)):
                             self.released[parent.id].include(*jobs)
 
                 if not family.batches:
@@ -118,12 +118,12 @@ class Children:
                     if not self._families[name]:
                         del self._families[name]
 
-    def note_deleted(self, queue: Queue) -> None:
+    def on_queue_deleted(self, queue: Queue) -> None:
         """Record that the children of a queue's jobs have become orphans."""
         if (family := self._families.get(queue.name, {}).get(queue.incarnation)) is not None:
             self.orphans |= family.batches
 
-    def needed(self, queue: Queue, first: int, end: int) -> RangeSet:
+    def find_needed(self, queue: Queue, first: int, end: int) -> RangeSet:
         """Return the jobs in [first, end) that have an unfinished child. While that is unknown, return all of them."""
         if not self.is_complete:
             self.released[queue.id].include(first, end)

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 from ...common.errors import InvalidArgument, shown
 
-KEPT = 50_000  # The minimum number of recent events that are kept.
+KEPT_EVENTS = 50_000  # The minimum number of recent events that are kept.
 # The event buffer may grow this far beyond KEPT_EVENTS before it is trimmed, because dropping events one at a time is
 # slow.
 SLACK = 5_000
@@ -44,8 +44,8 @@ EventFields = tuple[EventPosition, str, int, str | None, int, int, dict[str, Any
 # a queue.
 MaySee = Callable[[str | None], bool]
 # Event fields that are hidden from some watchers: strings written by tasks and users, and the identity of a client.
-TEXTS = frozenset(("reason", "text"))
-CLIENTS = frozenset(("client",))
+TEXT_FIELDS = frozenset(("reason", "text"))
+CLIENT_FIELDS = frozenset(("client",))
 
 
 class Subject(NamedTuple):
@@ -142,9 +142,9 @@ class EventBuffer:
         self.last = events[-1][0]
         self._events += events
         events.clear()
-        if len(self._events) > KEPT + SLACK:
-            self.floor = self._events[-KEPT - 1][0]
-            del self._events[:-KEPT]
+        if len(self._events) > KEPT_EVENTS + SLACK:
+            self.floor = self._events[-KEPT_EVENTS - 1][0]
+            del self._events[:-KEPT_EVENTS]
 
     def reset(self, last: EventPosition) -> None:
         """Adjust the buffer after the node has reloaded its state, whose last event is at position `last`.

@@ -10,7 +10,7 @@ from typing import Any
 
 from ...protocol.headers import DUE, FIRST_JOB, JOB, ORIGIN_OFFSET, ORIGIN_QUEUE, SCHEDULE
 
-LASTING = (SCHEDULE, DUE, FIRST_JOB)
+LASTING_HEADERS = (SCHEDULE, DUE, FIRST_JOB)
 
 
 def lasting_headers(headers: dict[str, Any] | None, index: int) -> dict[str, Any]:
@@ -21,7 +21,7 @@ def lasting_headers(headers: dict[str, Any] | None, index: int) -> dict[str, Any
     return (
         {}
         if headers is None
-        else {name: value for name, value in headers_at(headers, index).items() if name in LASTING}
+        else {name: value for name, value in headers_at(headers, index).items() if name in LASTING_HEADERS}
     )
 
 

@@ -13,7 +13,7 @@ from .queue_info import dead_letter_name
 from .state import State
 
 
-def errors_of(
+def count_errors(
     state: State, queue: Queue, after: int, user: int | None, work_max: int
 ) -> tuple[Counter[str], int | None]:
     """Count a queue's dead jobs by error message, starting at offset `after` in its dead-letter queue.
@@ -24,7 +24,7 @@ def errors_of(
     counts: Counter[str] = Counter()
     letters = state.queues.get(dead_letter_name(state, queue))
     work_max += state.work
-    for first, end, headers in () if letters is None else _waiting(letters, after):
+    for first, end, headers in () if letters is None else _iter_unfinished_letters(letters, after):
         if state.work >= work_max:
             return counts, first
         count = end - first
@@ -37,7 +37,7 @@ def errors_of(
     return counts, None
 
 
-def _waiting(letters: Queue, after: int) -> Iterator[tuple[int, int, Mapping[str, Any]]]:
+def _iter_unfinished_letters(letters: Queue, after: int) -> Iterator[tuple[int, int, Mapping[str, Any]]]:
     """Yield (first, end, headers) for the unfinished dead letters from offset `after` on."""
     group = letters.groups[""]
     for first, end in group.ended.gaps(max(after, group.floor), letters.next):

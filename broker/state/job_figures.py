@@ -20,24 +20,24 @@ from ..queues.kind_index import KINDS_MAX
 from ..queues.queue import Queue
 
 # The mean run time of a task covers about this many recent jobs. Older jobs get less and less weight.
-LATELY: Final = 100
+RECENT_JOBS: Final = 100
 # The histogram bucket bounds, in seconds, that every reply includes, because alert rules refer to them.
 MAIN_BOUNDS_S: Final = (0.001, 0.004, 0.016, 0.06, 0.25, 1, 4, 15, 60, 240, 900, 3600, 14_400, 86_400, 604_800)
 # The largest ratio between adjacent histogram bounds. After rounding, each bound is less than 10% above the previous
 # one.
-STEP: Final = 1.09
+BOUND_RATIO: Final = 1.09
 
 
-def _between(low: float, high: float) -> Iterator[float]:
+def _bounds_between(low: float, high: float) -> Iterator[float]:
     """Yield geometrically spaced histogram bounds above `low`, up to and including `high`."""
-    steps = ceil(log(high / low) / log(STEP))
+    steps = ceil(log(high / low) / log(BOUND_RATIO))
     yield from (float(f"{low * (high / low) ** (step / steps):.3g}") for step in range(1, steps))
     yield high
 
 
-BOUNDS_S: Final = (MAIN_BOUNDS_S[0], *(bound for pair in pairwise(MAIN_BOUNDS_S) for bound in _between(*pair)))
+BOUNDS_S: Final = (MAIN_BOUNDS_S[0], *(bound for pair in pairwise(MAIN_BOUNDS_S) for bound in _bounds_between(*pair)))
 BOUNDS_MS: Final = (*(round(1000 * bound, 2) for bound in BOUNDS_S), inf)
-MAIN: Final = frozenset(map(BOUNDS_S.index, MAIN_BOUNDS_S))
+MAIN_BOUND_INDEXES: Final = frozenset(map(BOUNDS_S.index, MAIN_BOUNDS_S))
 
 
 class Histogram:
@@ -70,7 +70,7 @@ class Histogram:
         bucket.
         """
         used = self.counts.keys() - {len(BOUNDS_S)}
-        buckets = sorted(MAIN | used | {bucket - 1 for bucket in self.counts if bucket})
+        buckets = sorted(MAIN_BOUND_INDEXES | used | {bucket - 1 for bucket in self.counts if bucket})
         counts = [self.counts.get(bucket, 0) for bucket in (*buckets, len(BOUNDS_S))]
         return {"bounds": [BOUNDS_S[bucket] for bucket in buckets], "counts": counts, "sum": self.sum_ms / 1000}
 
@@ -81,12 +81,12 @@ class Figures:
     `wait` measures the time from when a job became ready until it was leased, and `run` the time from then until its
     consumer reported success or failure. `outcomes` counts finished jobs by status.
 
-    `settled` and `_lately` are filled only for a single queue, and are keyed by kind of job (task and resource needs).
-    `settled` counts the attempts that consumers have reported on, and `_lately` holds the number and total run time of
+    `settled` and `_recent` are filled only for a single queue, and are keyed by kind of job (task and resource needs).
+    `settled` counts the attempts that consumers have reported on, and `_recent` holds the number and total run time of
     the recent ones.
     """
 
-    __slots__ = ("_lately", "outcomes", "run", "settled", "total", "wait")
+    __slots__ = ("_recent", "outcomes", "run", "settled", "total", "wait")
 
     def __init__(self, total: Figures | None = None) -> None:
         self.total = total
@@ -94,26 +94,26 @@ class Figures:
         self.run: Histogram = Histogram(None if total is None else total.run)
         self.outcomes: Counter[str] = Counter()
         self.settled: Counter[JobKinds] = Counter()
-        self._lately: dict[JobKinds, tuple[float, float]] = {}
+        self._recent: dict[JobKinds, tuple[float, float]] = {}
 
     def count_run(self, kind: JobKinds, ms: int, count: int) -> None:
         """Record that `count` jobs with this task and resource needs ended `ms` ms after they were leased."""
         self.run.add(ms, count)
-        recent = self._lately.get(kind)
+        recent = self._recent.get(kind)
         if recent is None:
             # Forget the oldest kind of job (task and resource needs), because the kinds in a queue change over time.
-            if len(self._lately) >= KINDS_MAX:
-                oldest = next(iter(self._lately))
-                del self._lately[oldest], self.settled[oldest]
+            if len(self._recent) >= KINDS_MAX:
+                oldest = next(iter(self._recent))
+                del self._recent[oldest], self.settled[oldest]
             recent = 0.0, 0.0
 
         self.settled[kind] += count
-        weight = 1.0 if recent[0] < LATELY else 0.5
-        self._lately[kind] = recent[0] * weight + count, recent[1] * weight + ms * count
+        weight = 1.0 if recent[0] < RECENT_JOBS else 0.5
+        self._recent[kind] = recent[0] * weight + count, recent[1] * weight + ms * count
 
     def mean_ms(self, kind: JobKinds) -> float | None:
         """Return the recent mean run time of jobs with this task and resource needs, or None if it is unknown."""
-        count, sum_ms = self._lately.get(kind, (0.0, 0.0))
+        count, sum_ms = self._recent.get(kind, (0.0, 0.0))
         return sum_ms / count if count else None
 
     def count_end(self, outcome: str, count: int) -> None:
@@ -137,7 +137,7 @@ class JobFigures:
         self.after = 0
         self._by_queue: dict[int, Figures] = {}
 
-    def counting(self, queue: Queue, applied: int) -> Figures | None:
+    def get_for_update(self, queue: Queue, applied: int) -> Figures | None:
         """Return the statistics to update for log entry `applied` in this queue, or None if it should not be counted.
 
         Dead-letter queues are not counted, because their messages just wait for someone to inspect them.

@@ -11,7 +11,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from ...protocol.job_status import JobStatus, began_ms
-from ...protocol.runs import ESTIMATED, Run, within
+from ...protocol.runs import ESTIMATED, Run, slice_runs
 from ..queues.job_records import EXPIRED, INTERRUPTED, NACKED, REJECTED
 from ..queues.message_ranges import JobRecord, Outcome, StoredRun
 from .job_status import Jobs
@@ -33,32 +33,34 @@ class Attempt(NamedTuple):
 def attempts_of(jobs: Jobs, first: int, end: int, outcome: Outcome | None, record: JobRecord | None) -> list[Attempt]:
     """Return the recorded runs of the jobs [first, end), oldest first. The jobs share `outcome` and `record`."""
     attempts: list[Attempt] = []
-    final_runs = () if outcome is None else within(outcome.runs, first, end)
+    final_runs = () if outcome is None else slice_runs(outcome.runs, first, end)
     for stored in () if record is None else record.runs:
         assert record is not None
         if final_runs and outcome is not None and stored.attempt == outcome.attempt:
             continue
 
-        status, end_ms = _end_of(jobs, first, stored, outcome, record)
-        for run in map(Run._make, within([stored.run], first, end)):
+        status, end_ms = _find_attempt_end(jobs, first, stored, outcome, record)
+        for run in map(Run._make, slice_runs([stored.run], first, end)):
             extra_us = 1000 * max(0, end_ms - stored.open_ms) if stored.open_ms else 0
             if stored.open_ms and not end_ms:
-                extra_us = max(0, max(stored.saved_us, _until_stop(jobs, stored, outcome, record)) - run.took_us)
-            elif extra_us and status != JobStatus.RUNNING and (lost_us := _until_loss(jobs, stored)) is not None:
+                extra_us = max(
+                    0, max(stored.saved_us, _duration_at_stop_us(jobs, stored, outcome, record)) - run.took_us
+                )
+            elif extra_us and status != JobStatus.RUNNING and (lost_us := _time_to_loss_us(jobs, stored)) is not None:
                 extra_us = min(extra_us, lost_us)
-            attempts.append(Attempt(stored.attempt, stored.owner, status, _extended(run, extra_us)))
+            attempts.append(Attempt(stored.attempt, stored.owner, status, _extend_run(run, extra_us)))
     if outcome is not None:
         attempts += [Attempt(outcome.attempt, outcome.owner, outcome.status, Run._make(run)) for run in final_runs]
     return attempts
 
 
-def _extended(run: Run, extra_us: int) -> Run:
+def _extend_run(run: Run, extra_us: int) -> Run:
     took_us = run.took_us + extra_us
     busy_us = None if run.busy_us is None else run.busy_us * took_us // max(1, run.took_us)
     return run._replace(took_us=took_us, busy_us=busy_us) if extra_us else run
 
 
-def _until_stop(jobs: Jobs, stored: StoredRun, outcome: Outcome | None, record: JobRecord) -> int:
+def _duration_at_stop_us(jobs: Jobs, stored: StoredRun, outcome: Outcome | None, record: JobRecord) -> int:
     """Return how many microseconds a run had lasted when its pool stopped, or 0 if the pool has not stopped."""
     run = Run._make(stored.run)
     open_ms = jobs.clock.at(stored.open_ms)
@@ -79,7 +81,7 @@ def _until_stop(jobs: Jobs, stored: StoredRun, outcome: Outcome | None, record: 
     return run.took_us + 1000 * (min([period.ended_ms, *later_starts_ms]) - open_ms)
 
 
-def _until_loss(jobs: Jobs, stored: StoredRun) -> int | None:
+def _time_to_loss_us(jobs: Jobs, stored: StoredRun) -> int | None:
     """Return the microseconds from the report of a run to the loss of its pool, or None if the pool is not lost."""
     open_ms = jobs.clock.at(stored.open_ms)
     periods = jobs.state.pools.periods.values
@@ -88,7 +90,9 @@ def _until_loss(jobs: Jobs, stored: StoredRun) -> int | None:
     return 1000 * max(0, last.ended_ms - open_ms) if last is not None and last.how == LOST else None
 
 
-def _end_of(jobs: Jobs, offset: int, stored: StoredRun, outcome: Outcome | None, record: JobRecord) -> tuple[str, int]:
+def _find_attempt_end(
+    jobs: Jobs, offset: int, stored: StoredRun, outcome: Outcome | None, record: JobRecord
+) -> tuple[str, int]:
     """Return how an attempt ended, and the log time at which it did, or 0 if that is unknown."""
     for failure in record.failures:
         if failure.attempt == stored.attempt:
@@ -101,7 +105,7 @@ def _end_of(jobs: Jobs, offset: int, stored: StoredRun, outcome: Outcome | None,
     return RETURNED, 0
 
 
-def estimated(jobs: Jobs, first: int, end: int, outcome: Outcome | None, record: JobRecord | None) -> Run | None:
+def estimate_run(jobs: Jobs, first: int, end: int, outcome: Outcome | None, record: JobRecord | None) -> Run | None:
     """Derive the latest run of jobs from their lease, for consumers that report no runs. Return None without one."""
     if outcome is not None:
         leased_ms = outcome.leased_ms

@@ -76,14 +76,14 @@ class Jobs:
         if self.group.has_ended(offset):
             outcome = self.queue.outcomes.at(offset)
             if outcome is not None:
-                return info | self.ended(outcome, offset)
+                return info | self.describe_ended(outcome, offset)
             # A finished job without a stored outcome is reported as expired. If it was acked, `status_in` turns that
             # into done.
             info["status"] = JobStatus.EXPIRED
             return info if self.queue.outcomes.acked.end_at(offset) is None else info | {"acked": True}
 
         info["submitter"] = self.submitter(offset)
-        index = self._leased_span_index(offset)
+        index = self._find_leased_span(offset)
         if index is not None:
             span = self._leased[index]
             ((_, _, status),) = self._split_by_running(offset, offset + 1)
@@ -112,14 +112,14 @@ class Jobs:
 
     def lease_at(self, offset: int) -> Lease | None:
         """Return the lease that holds a message, or None if the message is not leased."""
-        index = self._leased_span_index(offset)
+        index = self._find_leased_span(offset)
         return None if index is None else self._holders[index]
 
-    def _leased_span_index(self, offset: int) -> int | None:
+    def _find_leased_span(self, offset: int) -> int | None:
         index = bisect_right(self._leased, offset, key=itemgetter(0)) - 1
         return index if index >= 0 and offset < self._leased[index].end else None
 
-    def ended(self, outcome: Outcome, offset: int) -> dict[str, Any]:
+    def describe_ended(self, outcome: Outcome, offset: int) -> dict[str, Any]:
         """Return the status and counters of a job that finished with this outcome."""
         info: dict[str, Any] = {
             "status": outcome.status, "attempt": outcome.attempt, "failures": outcome.failures,
@@ -156,10 +156,10 @@ class Jobs:
         pending = self.group.pending
         running = len(self._running)
         live: dict[str, int] = {
-            JobStatus.DELAYED: pending.delayed_at_first(self.now_ms), JobStatus.WAITING: pending.awaiting_parents,
+            JobStatus.DELAYED: pending.count_delayed_unfailed(self.now_ms), JobStatus.WAITING: pending.awaiting_parents,
             JobStatus.LEASED: group.leased - running, JobStatus.RUNNING: running, JobStatus.FAILED: pending.failed,
         }  # fmt: skip
-        queued = group.unfinished_count(self.queue.next) - sum(live.values())
+        queued = group.count_unfinished(self.queue.next) - sum(live.values())
 
         outcome_totals = self.queue.outcomes.counts.totals
         retried = self.queue.job_records.retried
@@ -184,7 +184,7 @@ class Jobs:
         item = self.group.pending.at(offset)
         return self.clock.stamp_ms(item.due_ms) if item is not None and item.due_ms > 0 else None
 
-    def ahead(self, offset: int, numbers: Numbers | None) -> tuple[int, bool]:
+    def count_ahead(self, offset: int, numbers: Numbers | None) -> tuple[int, bool]:
         """Return how many ready jobs will be delivered before this job, and whether that count is complete.
 
         `numbers` restricts the count to certain kinds of job (task and resource needs).

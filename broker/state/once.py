@@ -23,10 +23,10 @@ from ..tables.table import ONCE, Row, Table
 from .sessions import Answer, Body
 from .state import State
 
-KEPT_MS: Final = 86_400_000
+ANSWER_TTL_MS: Final = 86_400_000
 
 
-def repeated_answer(state: State, entry: Entry) -> Answer | None:
+def find_repeated_answer(state: State, entry: Entry) -> Answer | None:
     """Return the stored reply for the request's idempotency key (`entry.once`), or None if the key is new.
 
     Raises InvalidArgument if the key was used for another type of request.
@@ -36,7 +36,7 @@ def repeated_answer(state: State, entry: Entry) -> Answer | None:
             f"the {state.queues[ONCE].kind} {ONCE} has the name of a table of the broker", "delete it"
         )
 
-    stored = _stored(state, state.user_in(entry.session), entry.once)
+    stored = _read_stored(state, state.user_in(entry.session), entry.once)
     if stored is None:
         return None
 
@@ -51,19 +51,19 @@ def _checksum(entry: Entry) -> int:
     return crc32(entry.payload, crc32(msgpack.packb(entry.command)))
 
 
-def known_answer(state: State, user: int, once: str, now_ms: int = 0) -> Body | None:
+def find_answer_body(state: State, user: int, once: str, now_ms: int = 0) -> Body | None:
     """Return the body of the stored reply to a user's request with the idempotency key `once`, or None."""
-    stored = _stored(state, user, once, now_ms)
+    stored = _read_stored(state, user, once, now_ms)
     return None if stored is None else stored[1]
 
 
 def find_first_ms(state: State, user: int, once: str) -> int:
     """Return the log time of the request whose reply is stored for a user's idempotency key, or 0."""
     row = state.tables[ONCE].find(f"{user}/{once}", state.stamp_ms)
-    return 0 if row is None or row.expires_ms is None else row.expires_ms - KEPT_MS
+    return 0 if row is None or row.expires_ms is None else row.expires_ms - ANSWER_TTL_MS
 
 
-def _stored(state: State, user: int, once: str, now_ms: int = 0) -> Fields | None:
+def _read_stored(state: State, user: int, once: str, now_ms: int = 0) -> Fields | None:
     """Return the stored (command code, reply body, checksum) for a user's idempotency key, or None."""
     table = state.tables.get(ONCE)
     row = None if table is None else table.find(f"{user}/{once}", max(now_ms, state.stamp_ms))
@@ -83,22 +83,22 @@ def check_answer(value: bytes) -> None:
 
 def restore_answer(state: State, key: str, value: bytes, expires_ms: int) -> bool:
     """Store an imported reply to an idempotent request, unless `key` already has one. Return whether it was stored."""
-    table = _table(state)
-    old_row = table.stored(key)
-    if old_row is not None and not old_row.is_over(state.stamp_ms):
+    table = _ensure_table(state)
+    old_row = table.get_stored(key)
+    if old_row is not None and not old_row.is_expired(state.stamp_ms):
         return False
     state.replace_row(table, key, old_row, Row(value, state.applied, state.applied, expires_ms))
     return True
 
 
-def _table(state: State) -> Table:
-    return state.tables.get(ONCE) or state.new_table(ONCE, Options(ttl_ms=KEPT_MS))
+def _ensure_table(state: State) -> Table:
+    return state.tables.get(ONCE) or state.new_table(ONCE, Options(ttl_ms=ANSWER_TTL_MS))
 
 
 def keep_answer(state: State, entry: Entry, body: Body) -> None:
     """Store the reply to an idempotent request that has just been executed, so that a repeat gets the same reply."""
-    table = _table(state)
+    table = _ensure_table(state)
     value = msgpack.packb((CODES[type(entry.command)], body, _checksum(entry)))
-    row = Row(value, entry.index, entry.index, entry.stamp_ms + KEPT_MS)
+    row = Row(value, entry.index, entry.index, entry.stamp_ms + ANSWER_TTL_MS)
     key = f"{state.user_in(entry.session)}/{entry.once}"
-    state.replace_row(table, key, table.stored(key), row)
+    state.replace_row(table, key, table.get_stored(key), row)

@@ -15,10 +15,12 @@ from ..queues.message_ranges import Extent, Outcome
 from ..queues.outcomes import BLOCK
 from ..queues.queue import Queue
 from ..queues.ranges import RangeSet
-from .children import LOOKED_MAX
+from .children import SEARCH_STEP_MAX
 from .state import State
 
-REST: Final = 20  # The pause after a search for job dependencies, as a multiple of the time that the search took.
+PAUSE_FACTOR: Final = (
+    20  # The pause after a search for job dependencies, as a multiple of the time that the search took.
+)
 
 NO_MESSAGE: Final = 0, 0, None
 Range = tuple[str, int, int]  # A range of jobs: (queue name, first offset, count).
@@ -42,12 +44,12 @@ class Parents:
         # When the last complete search began. Jobs that were submitted later may depend on jobs that are not in
         # `ranges`.
         self.since_ms = -1
-        self._found: defaultdict[str, RangeSet] = defaultdict(RangeSet)
+        self._collected: defaultdict[str, RangeSet] = defaultdict(RangeSet)
         self._stalled: defaultdict[str, RangeSet] = defaultdict(RangeSet)
-        self._began_ms = self._next_ms = now_ms
+        self._started_ms = self._next_ms = now_ms
         self._search: Iterator[None] | None = None
 
-    def look(self, now_ms: int) -> bool:
+    def continue_search(self, now_ms: int) -> bool:
         """Continue the search for job dependencies, or start a new one if it is due.
 
         Return False while one is in progress.
@@ -55,19 +57,19 @@ class Parents:
         if self._search is None:
             if now_ms < self._next_ms:
                 return True
-            self._found, self._stalled = defaultdict(RangeSet), defaultdict(RangeSet)
-            self._began_ms, self._search = now_ms, self._ask_all()
+            self._collected, self._stalled = defaultdict(RangeSet), defaultdict(RangeSet)
+            self._started_ms, self._search = now_ms, self._search_queues()
 
-        if sum(1 for _ in islice(self._search, LOOKED_MAX)) == LOOKED_MAX:
+        if sum(1 for _ in islice(self._search, SEARCH_STEP_MAX)) == SEARCH_STEP_MAX:
             return False
 
-        self.ranges = self._found
-        self.since_ms = self._began_ms
+        self.ranges = self._collected
+        self.since_ms = self._started_ms
         self._search = None
-        self._next_ms = now_ms + REST * (now_ms - self._began_ms)
+        self._next_ms = now_ms + PAUSE_FACTOR * (now_ms - self._started_ms)
         return True
 
-    def _ask_all(self) -> Iterator[None]:
+    def _search_queues(self) -> Iterator[None]:
         """Collect the jobs that other jobs depend on, yielding after each queue or batch to allow a pause."""
         queues = self._state.queues
         cancelled = list[tuple[str, Outcome]]()
@@ -91,7 +93,7 @@ class Parents:
                 offset = extent.end
                 yield
 
-            for outcome in _outcomes(queue, [JobStatus.CANCELLED], 0, queue.next):
+            for outcome in _iter_outcomes(queue, [JobStatus.CANCELLED], 0, queue.next):
                 if outcome.message is not None and outcome.reason.startswith(PARENT_FAILED):
                     cancelled.append((queue.name, outcome))
                 yield
@@ -100,7 +102,7 @@ class Parents:
 
     def _keep(self, parents: Iterable[Range]) -> None:
         for name, first, count in parents:
-            self._found[name].include(first, first + count)
+            self._collected[name].include(first, first + count)
 
     def _keep_retries(self, parents: Iterable[Range], followed: set[Range]) -> Iterator[None]:
         """Keep these jobs and their retries. A dead job's retry takes their results, or is found through their ids."""
@@ -126,7 +128,7 @@ class Parents:
                 parents = [(*parent,) for parent in ((outcome.message or NO_MESSAGE)[2] or {}).get("after", ())]
                 for jobs in parents:
                     if jobs not in retries:
-                        retries[jobs] = yield from self._retries_if_open(jobs)
+                        retries[jobs] = yield from self._find_stalling_retries(jobs)
                 if all(retries[jobs] is None for jobs in parents):
                     remaining.append((name, outcome))
                     continue
@@ -135,13 +137,17 @@ class Parents:
                 self._keep([(name, outcome.first, outcome.count), *parents])
                 for jobs in parents:
                     retry_ranges = (
-                        retries[jobs] if retries[jobs] is not None else (yield from self._retries_if_open(jobs, True))
+                        retries[jobs]
+                        if retries[jobs] is not None
+                        else (yield from self._find_stalling_retries(jobs, True))
                     )
                     self._keep(retry_ranges or ())
                 yield
             cancelled = remaining
 
-    def _retries_if_open(self, jobs: Range, is_stalling: bool = False) -> Generator[None, None, list[Range] | None]:
+    def _find_stalling_retries(
+        self, jobs: Range, is_stalling: bool = False
+    ) -> Generator[None, None, list[Range] | None]:
         """Return the retries of the failed jobs in a range if one of them stalls its children, and otherwise None."""
         (name, first, count), retries = jobs, list[Range]()
         queue = self._state.queues.get(name)
@@ -149,7 +155,7 @@ class Parents:
             [status for status in queue.outcomes.counts.totals if status != JobStatus.DONE] if queue is not None else []
         )
         if queue is not None:
-            for outcome in _outcomes(queue, failed, first, first + count):
+            for outcome in _iter_outcomes(queue, failed, first, first + count):
                 assert queue is not None
                 stack = [(outcome.first, outcome.first + outcome.count, False)]
                 while stack and not queue.deleted:
@@ -159,19 +165,19 @@ class Parents:
                             retries.append((name, low + record.again[1], high - low))
                             stack.append((low + record.again[1], high + record.again[1], True))
                         else:
-                            is_stalling = is_stalling or self._stalls(queue, low, high, is_retry)
+                            is_stalling = is_stalling or self._stalls_children(queue, low, high, is_retry)
                     yield
         return retries if is_stalling else None
 
-    def _stalls(self, queue: Queue, first: int, end: int, is_retry: bool) -> bool:
+    def _stalls_children(self, queue: Queue, first: int, end: int, is_retry: bool) -> bool:
         """Return whether one of these jobs, which have no later retries, keeps its cancelled children."""
-        if queue.groups[""].unfinished_between(first, end) or [*self._stalled[queue.name].gaps(first, end)] != [
+        if queue.groups[""].count_unfinished_between(first, end) or [*self._stalled[queue.name].gaps(first, end)] != [
             (first, end)
         ]:
             return True
 
         for outcome in queue.outcomes.between(first, end):
-            if is_retry and outcome.stamp_ms + queue.options.result_ttl_ms > self._began_ms:
+            if is_retry and outcome.stamp_ms + queue.options.result_ttl_ms > self._started_ms:
                 return True
             indexes = range(outcome.count if outcome.status == JobStatus.DEAD and outcome.dead_offset >= 0 else 0)
             if any(
@@ -188,7 +194,7 @@ def _list_first_jobs(letters: Extent) -> list[Range]:
     return [(name, int(offset), letters.count)] if name else []
 
 
-def _outcomes(queue: Queue, statuses: list[str], first: int, end: int) -> Iterator[Outcome]:
+def _iter_outcomes(queue: Queue, statuses: list[str], first: int, end: int) -> Iterator[Outcome]:
     """Yield the outcomes with these statuses in a range. The queue may change between two of them."""
     counts = queue.outcomes.counts.blocks
     numbers = range(first // BLOCK, (end - 1) // BLOCK + 1)

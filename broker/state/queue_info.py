@@ -10,7 +10,7 @@ from ...protocol.version import LONG_LIFE_PROTOCOL
 from ..queues.consumer_group import Group
 from ..queues.extents import Extents
 from ..queues.queue import Queue
-from ..queues.queue_row import GroupRow, stored_row
+from ..queues.queue_row import GroupRow, read_row
 from ..queues.ranges import RangeSet
 from ..queues.wall_clock import WallClock
 from ..tables.table import Table
@@ -19,11 +19,11 @@ from .state import State
 Figures = tuple[Any, ...]  # A queue's statistics for the `overview` request, as `figures_of` returns them.
 
 
-def unfinished_by_state(group: Group, next_offset: int, now_ms: int) -> tuple[int, int, int, int]:
+def count_unfinished(group: Group, next_offset: int, now_ms: int) -> tuple[int, int, int, int]:
     """Return the numbers of ready, delayed, waiting (for parents) and leased messages."""
     pending = group.pending
     leased = group.leased
-    unfinished = group.unfinished_count(next_offset)
+    unfinished = group.count_unfinished(next_offset)
     if not pending.total:
         return unfinished - leased, 0, 0, leased
     ready = group.ready_count(next_offset, now_ms)
@@ -33,7 +33,7 @@ def unfinished_by_state(group: Group, next_offset: int, now_ms: int) -> tuple[in
 
 def group_info(group: Group, queue: Queue, now_ms: int) -> dict[str, Any]:
     """Return a group's message counts and its lag."""
-    ready, delayed, waiting, leased = unfinished_by_state(group, queue.next, now_ms)
+    ready, delayed, waiting, leased = count_unfinished(group, queue.next, now_ms)
     lag = ready + delayed + waiting + leased
     oldest_ms = max(0, now_ms - queue.extents.at(group.floor).stamp_ms) if lag else None
     return {
@@ -69,7 +69,7 @@ def queue_info(state: State, queue: Queue, now_ms: int, group_name: str | None =
         "next": queue.next,
         "first": queue.first_needed,
         "groups": groups,
-        "dead_letters": _dead_letters(state, queue),
+        "dead_letters": _count_dead_letters(state, queue),
     }
 
     for field in ("ready", "delayed", "waiting", "leased", "done", "dead"):
@@ -79,10 +79,10 @@ def queue_info(state: State, queue: Queue, now_ms: int, group_name: str | None =
     return info
 
 
-def _dead_letters(state: State, queue: Queue) -> int:
+def _count_dead_letters(state: State, queue: Queue) -> int:
     """Return the number of messages in the separate dead-letter queue of a queue or topic."""
     letters = state.queues.get(dead_letter_name(state, queue))
-    return 0 if letters is None or letters is queue else letters.groups[""].unfinished_count(letters.next)
+    return 0 if letters is None or letters is queue else letters.groups[""].count_unfinished(letters.next)
 
 
 def dead_letter_name(state: State, queue: Queue) -> str:
@@ -104,7 +104,7 @@ def figures_of(queue: Queue, now_ms: int) -> Figures:
     ready = delayed = waiting = leased = done = dead = 0
     oldest = next_offset = queue.next
     for group in queue.groups.values():
-        counts = unfinished_by_state(group, next_offset, now_ms)
+        counts = count_unfinished(group, next_offset, now_ms)
         ready += counts[0]
         delayed += counts[1]
         waiting += counts[2]
@@ -121,9 +121,9 @@ def figures_of(queue: Queue, now_ms: int) -> Figures:
     )  # fmt: skip
 
 
-def stored_figures(state: State, queue_id: int) -> Figures:
+def read_stored_figures(state: State, queue_id: int) -> Figures:
     """Return a queue's statistics for `overview` from its checkpoint row, without loading the queue."""
-    row = stored_row(state.rows, queue_id)
+    row = read_row(state.rows, queue_id)
     groups = [GroupRow(*fields) for fields in row.groups]
     ready = sum([row.next - group.floor - RangeSet.unpack(group.ended).total for group in groups])
     oldest = Extents(queue_id, state.rows).at(min([group.floor for group in groups])) if ready else None

@@ -58,11 +58,11 @@ class Schedule:
         "former",
         "job",
         "last",
-        "left_ms",
         "missed",
         "name",
         "next_ms",
         "overlap",
+        "past_due_ms",
         "paused",
         "reason",
         "skipped",
@@ -88,7 +88,7 @@ class Schedule:
         self.skipped = 0
         self.last: Run | None = None
         self.former: Run | None = None
-        self.left_ms: list[int] = []
+        self.past_due_ms: list[int] = []
         # The id of the user who owns the schedule and its jobs. This user must have the right to push to the queue.
         self.user = 0
 
@@ -97,18 +97,18 @@ class Schedule:
         """The name of the queue that the schedule's jobs go to."""
         return self.job.queue
 
-    def due_times_left(self) -> list[int]:
+    def list_past_due_times(self) -> list[int]:
         """Return this interval schedule's last due time before each change of the wall clock, including one now.
 
         The result becomes `left_ms`. Each time in it also stands for all earlier due times at intervals of `every_ms`.
         """
         every_ms = self.timing.every_ms
-        latest = {due_ms % every_ms: due_ms for due_ms in sorted([*self.left_ms, self.next_ms - every_ms])}
+        latest = {due_ms % every_ms: due_ms for due_ms in sorted([*self.past_due_ms, self.next_ms - every_ms])}
         return [*latest.values()][-STEPS_MAX:]
 
     def pack(self) -> list[Any]:
         """Return all fields, for a checkpoint or a digest."""
-        optional_fields = [self.user, self.left_ms, self.former]
+        optional_fields = [self.user, self.past_due_ms, self.former]
         while (
             optional_fields and not optional_fields[-1]
         ):  # Omit unused trailing fields, so that earlier releases can read the row.
@@ -144,7 +144,7 @@ class Schedule:
         schedule.created_ms, schedule.next_ms, schedule.paused, schedule.reason, *other_fields = other_fields
         schedule.arrears, schedule.fired, schedule.skipped, last, *optional_fields = other_fields
         schedule.user = optional_fields[0] if optional_fields else 0
-        schedule.left_ms = [*optional_fields[1]] if optional_fields[1:] else []
+        schedule.past_due_ms = [*optional_fields[1]] if optional_fields[1:] else []
         schedule.former = Run(*optional_fields[2]) if optional_fields[2:] else None
         schedule.last = None if last is None else Run(*last)
         return schedule
@@ -213,7 +213,7 @@ class Schedules:
         for schedule in self.by_name.values():
             if schedule.timing.cron is None:
                 if remembers:
-                    schedule.left_ms = schedule.due_times_left()
+                    schedule.past_due_ms = schedule.list_past_due_times()
                 schedule.timing = schedule.timing._replace(first_ms=schedule.timing.first_ms + shift_ms)
                 schedule.next_ms += shift_ms
                 self.arm(schedule)

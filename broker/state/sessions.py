@@ -17,7 +17,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from ...common.errors import PenstockError, ProtocolError, to_body
-from ...protocol.refusal_texts import GAP
+from ...protocol.refusal_texts import SEQUENCE_GAP_HINT
 from ..queues.submitters import submitter_of
 from ..rows.row_store import number
 
@@ -92,16 +92,16 @@ class Session:
             return refusal(
                 ProtocolError(
                     f"sequence {sequence} leaves a gap: the next one of this session is {self.last + 1}",
-                    GAP,
+                    SEQUENCE_GAP_HINT,
                 )
             )
 
         for stored_sequence, answer, crc in self.answers:
             if stored_sequence == sequence:
-                return _same_or_refusal(sequence, answer, crc, request_crc)
+                return _answer_if_same_request(sequence, answer, crc, request_crc)
         if sequence in self.calls:
             answer, _, crc = self.calls[sequence]
-            return _same_or_refusal(sequence, answer, crc, request_crc)
+            return _answer_if_same_request(sequence, answer, crc, request_crc)
         return refusal(
             ProtocolError(
                 f"sequence {sequence} was used long ago, its answer is no longer remembered (the last is {self.last})",
@@ -153,7 +153,7 @@ def key_of(session_id: int) -> bytes:
     return b"s" + number(session_id)
 
 
-def _same_or_refusal(sequence: int, answer: Answer, crc: int, request_crc: int) -> Answer:
+def _answer_if_same_request(sequence: int, answer: Answer, crc: int, request_crc: int) -> Answer:
     """Return the stored reply if the checksums show that the request is the same, and an error otherwise."""
     if crc == request_crc or not crc or not request_crc:
         return answer

@@ -55,18 +55,20 @@ from .schedules import Schedules
 from .sessions import Session
 from .values import Values
 
-SAVED = "penstock.saved"  # The name of the table that holds the values saved by jobs.
+SAVED_TABLE = "penstock.saved"  # The name of the table that holds the values saved by jobs.
 # The rows and queues that are bound to one lease, as an ordered set of (table or queue id, row key).
 BoundItems = dict[tuple[int, str], None]
-EVERY_ROW = ""  # As a key in `State.rows_to_tell`, this means that the table was deleted or cleared.
-SWEPT_MAX = 1_000  # The most rows of a deleted table that one command removes; see `State.step`.
-STEP_MIN = 16  # The fewest items that `State.step` lets one command process. Fewer would not be worth a log entry.
+EVERY_ROW = ""  # As a key in `State.rows_to_wake`, this means that the table was deleted or cleared.
+SWEPT_MAX = 1_000  # The most rows of a deleted table that one command removes; see `State.step_limit`.
+STEP_MIN = (
+    16  # The fewest items that `State.step_limit` lets one command process. Fewer would not be worth a log entry.
+)
 FORGET_MAX = 256  # One command forgets the job outcomes of at most this many log entries.
 GROUP_TIMER = 0  # The `lease` value of a timer that fires when a delayed message is due or a TTL passes.
 RATE_TIMER = -1  # The `lease` value of a timer that fires when the queue's rate limit allows another message.
 
 
-def _saved_key(queue: Queue, saved: SavedValues, name: str) -> str:
+def _make_saved_key(queue: Queue, saved: SavedValues, name: str) -> str:
     return f"{queue.id}/{saved.first}/{name}"  # Use the queue's id, because its name may be reused later.
 
 
@@ -139,12 +141,12 @@ class State(Meter):
         # They are not replicated either. Imported messages do not count, because they keep their times.
         self.term_ms: float = math.inf
         self.firsts_of_term: dict[int, int] = {}
-        self.weighed: tuple[int, Sequence[tuple[int, int, int]]] = (0, ())  # The cache of `measure.sizes_in`.
+        self.sizes_cache: tuple[int, Sequence[tuple[int, int, int]]] = (0, ())  # The cache of `measure.sizes_in`.
 
         # The attributes from `changes` to `unseen_queues` track what has changed, mainly for the next checkpoint.
         self.changes = 0  # A count of appended messages, finished ranges and changed rows since the last checkpoint.
         self.stopping: list[tuple[Queue, int]] = []  # The arrays that stop at the end of the current command.
-        self.touched_queues: set[int] = set()  # The queues changed since the last call of `sort_touched`.
+        self.touched_queues: set[int] = set()  # The queues changed since the last call of `distribute_touched`.
         self.unsaved_queues: set[int] = set()
         self.touched_tables: set[int] = set()
         self.touched_sessions: set[int] = set()
@@ -159,7 +161,7 @@ class State(Meter):
         self.groups_to_wake: dict[tuple[str, str | None], None] = {}
         self.queues_with_ended_jobs: dict[str, None] = {}
         # The (table name, key) of each changed row, so that the requests that wait for it can be woken.
-        self.rows_to_tell: dict[tuple[str, str], None] = {}
+        self.rows_to_wake: dict[tuple[str, str], None] = {}
         self.unmeasured: dict[int, None] = {}  # The ids of the queues with `max_bytes` that have messages to measure.
         self.timers: list[Timer] = []
 
@@ -231,12 +233,12 @@ class State(Meter):
         """Hide a table from clients. Later `Sweep` commands remove its rows."""
         del self.tables[table.name]
         table.deleted = True
-        self.rows_to_tell[table.name, EVERY_ROW] = None
+        self.rows_to_wake[table.name, EVERY_ROW] = None
         self.row_changes.drop(table.id)
         self.unswept_tables[table.id] = table
         self.touched_tables.add(table.id)
 
-    def step(self, count: int) -> int:
+    def step_limit(self, count: int) -> int:
         """Return how many items one command may process when long work, such as deleting a table's rows, is split up.
 
         `count` is the limit in older protocol versions. Newer versions use a quarter of it, so that a command blocks
@@ -246,7 +248,7 @@ class State(Meter):
 
     def sweep_table(self, table: Table) -> None:
         """Remove a batch of a deleted table's rows, and the table itself once it is empty."""
-        has_more = table.sweep(self.step(SWEPT_MAX))
+        has_more = table.sweep(self.step_limit(SWEPT_MAX))
         self.changes += SWEPT_MAX
         if not has_more:
             self.rows.write("cells", TABLE + table.id.to_bytes(4, "big"), None)
@@ -254,7 +256,10 @@ class State(Meter):
         self.touched_tables.add(table.id)
 
     def replace_row(self, table: Table, key: str, old_row: Row | None, row: Row | None) -> None:
-        """Write a row, or delete it if `row` is None. `old_row` must be what `Table.stored` returns for this key."""
+        """Write a row, or delete it if `row` is None.
+
+        `old_row` must be what `Table.get_stored` returns for this key.
+        """
         if old_row is None and row is None:
             return
 
@@ -267,7 +272,7 @@ class State(Meter):
         self.changes += 1
         self.touched_tables.add(table.id)
         self.row_changes.add(table.id, key, self.applied)
-        self.rows_to_tell[table.name, key] = None
+        self.rows_to_wake[table.name, key] = None
 
     def lease_holder(self, lease_id: int) -> int | None:
         """Return the id of the session that owns a lease (with or without messages), or None if it is unknown."""
@@ -328,7 +333,7 @@ class State(Meter):
             if table is None or table.deleted:
                 self._unbind(lease_id, table_id, key)
             else:
-                self.replace_row(table, key, table.stored(key), None)
+                self.replace_row(table, key, table.get_stored(key), None)
 
     def restore_bound(self) -> None:
         """Load the bindings of rows and queues to leases from the last checkpoint."""
@@ -344,38 +349,38 @@ class State(Meter):
 
     def save_value(self, queue: Queue, saved: SavedValues, name: str, value: bytes) -> None:
         """Store a value that a job has saved under `name`."""
-        table = self.tables.get(SAVED) or self.new_table(SAVED, Options())
-        key = _saved_key(queue, saved, name)
-        old_row = table.stored(key)
+        table = self.tables.get(SAVED_TABLE) or self.new_table(SAVED_TABLE, Options())
+        key = _make_saved_key(queue, saved, name)
+        old_row = table.get_stored(key)
         row = Row(value, self.applied, self.applied if old_row is None else old_row.created)
         if is_stub(value) and self.protocol >= RESULTS_PROTOCOL:
             self.references.add(self.applied, self.applied)  # The entry holds the large values of the row.
         self._replace_saved(table, key, old_row, row)
 
     def _replace_saved(self, table: Table, key: str, old_row: Row | None, row: Row | None) -> None:
-        if old_row is not None and is_stub(old_row.value) and self.values.held_by(old_row.version).ids:
+        if old_row is not None and is_stub(old_row.value) and self.values.get_held(old_row.version).ids:
             self.references.drop(old_row.version)
         self.replace_row(table, key, old_row, row)
 
-    def saved_value(self, queue: Queue, offset: int, name: str) -> bytes | None:
+    def get_saved_value(self, queue: Queue, offset: int, name: str) -> bytes | None:
         """Return the value that a job has saved under `name`, or None."""
-        row = self.saved_row(queue, offset, name)
+        row = self.get_saved_row(queue, offset, name)
         return None if row is None else row.value
 
-    def saved_row(self, queue: Queue, offset: int, name: str) -> Row | None:
+    def get_saved_row(self, queue: Queue, offset: int, name: str) -> Row | None:
         """Return the row of a saved value. Its version is the index of the log entry that has saved it."""
         record = queue.job_records.at(offset)
-        table = self.tables.get(SAVED)
+        table = self.tables.get(SAVED_TABLE)
         if record is None or record.saved is None or table is None:
             return None
-        return table.stored(_saved_key(queue, record.saved, name))
+        return table.get_stored(_make_saved_key(queue, record.saved, name))
 
     def delete_values(self, queue: Queue, saved: SavedValues) -> None:
         """Delete the values that a job has saved."""
-        if (table := self.tables.get(SAVED)) is not None:
+        if (table := self.tables.get(SAVED_TABLE)) is not None:
             for name in saved.names:
-                key = _saved_key(queue, saved, name)
-                self._replace_saved(table, key, table.stored(key), None)
+                key = _make_saved_key(queue, saved, name)
+                self._replace_saved(table, key, table.get_stored(key), None)
 
     def _sweep_job_records(self, queue: Queue) -> bool:
         """Delete a batch of obsolete job records and their saved values. Return whether more remain."""
@@ -415,7 +420,7 @@ class State(Meter):
         """Return whether the queue needs the size of each message (see `queues/message_sizes.py`)."""
         return queue.options.max_bytes is not None and self.protocol >= LONG_LIFE_PROTOCOL
 
-    def note_unmeasured(self, *queues: Queue) -> None:
+    def request_measurement(self, *queues: Queue) -> None:
         """Make the primary measure the messages of these queues, if they have `max_bytes` and lack some sizes."""
         self.unmeasured |= {
             queue.id: None for queue in queues if self.counts_sizes(queue) and queue.bytes > queue.sizes.bytes
@@ -479,7 +484,7 @@ class State(Meter):
         """
         count = spans[0].end - spans[0].first if len(spans) == 1 else sum([span.end - span.first for span in spans])
         if isinstance(lease.group.pending.shares, FairShares):
-            lease.group.pending.shares.note_returned(lease, spans, self.stamp_ms, runs)
+            lease.group.pending.shares.on_returned(lease, spans, self.stamp_ms, runs)
         lease.group.leased -= count
 
         if lease.shared_by is not None:
@@ -525,7 +530,7 @@ class State(Meter):
             queue.release_bytes(queue.sizes.between(first, end))
         if queue.arrays.unfinished:
             queue.arrays.finish(first, end, self.stamp_ms)
-        if (figures := self.job_figures.counting(queue, self.applied)) is not None:
+        if (figures := self.job_figures.get_for_update(queue, self.applied)) is not None:
             figures.count_end(status, end - first)
 
         # An older message is still unfinished, so free these messages here. `drop_unneeded` frees only the messages
@@ -537,9 +542,9 @@ class State(Meter):
                     self.children.remove(queue, extent)
 
         if queue.dependents:
-            self.parent_ends += queue.dependents.ended(first, end, status, self.named(queue))
+            self.parent_ends += queue.dependents.record_ended(first, end, status, self.name_for_parent_end(queue))
 
-    def named(self, queue: Queue) -> str:
+    def name_for_parent_end(self, queue: Queue) -> str:
         """Return the queue's name for a `ParentEnd`, or "" as long as some nodes cannot store which parent failed."""
         return queue.name if self.protocol >= TASKS_PROTOCOL else ""
 
@@ -607,7 +612,7 @@ class State(Meter):
 
     # -- for the next checkpoint ---------------------------------------------------------------------------------------
 
-    def sort_touched(self) -> None:
+    def distribute_touched(self) -> None:
         """Move the ids in `touched_queues` to the sets that the next checkpoint and the `overview` request read.
 
         This way commands have to update only one set.

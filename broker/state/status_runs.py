@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from ...protocol.job_status import IN_HAND, RETRIED, JobStatus
 from ..queues.message_ranges import JobRecord, Outcome
 from ..queues.outcomes import BLOCK
-from .job_runs import attempts_of, estimated
+from .job_runs import attempts_of, estimate_run
 from .job_status import Jobs
 
 # The estimated cost of handling one range of jobs, apart from reading its rows, in the units of `State.work`.
@@ -47,15 +47,15 @@ def status_runs(jobs: Jobs, first: int, end: int, has_times: bool) -> Iterator[S
         if len(counts) == 1:
             yield StatusRun(first, stop, next(iter(counts)))
         else:
-            yield from _looked_at(jobs, first, stop, has_times)
+            yield from _read_status_runs(jobs, first, stop, has_times)
         first = stop
     if first < end:
         yield StatusRun(first, end, JobStatus.UNKNOWN)
 
 
-def _looked_at(jobs: Jobs, first: int, end: int, has_times: bool) -> Iterator[StatusRun]:
+def _read_status_runs(jobs: Jobs, first: int, end: int, has_times: bool) -> Iterator[StatusRun]:
     for start, stop, status, outcome in stretches(jobs, first, end):
-        yield from _parts(jobs, StatusRun(start, stop, status), outcome, has_times)
+        yield from _split_run(jobs, StatusRun(start, stop, status), outcome, has_times)
 
 
 def stretches(jobs: Jobs, first: int, end: int) -> Iterator[tuple[int, int, str, Outcome | None]]:
@@ -87,7 +87,7 @@ def without_outcome(jobs: Jobs, first: int, end: int) -> Iterator[StatusRun]:
         yield StatusRun(first, end, JobStatus.EXPIRED)
 
 
-def _parts(jobs: Jobs, status_run: StatusRun, outcome: Outcome | None, has_times: bool) -> Iterator[StatusRun]:
+def _split_run(jobs: Jobs, status_run: StatusRun, outcome: Outcome | None, has_times: bool) -> Iterator[StatusRun]:
     """Split a range of jobs with the same status wherever their run times differ or some were retried."""
     first, end, status, _ = status_run
     jobs.state.work += RUN_WORK
@@ -113,8 +113,8 @@ def _durations(
 ) -> Iterator[tuple[int, int, int | None]]:
     """Yield (first, end, ms) with the time that the latest attempt of jobs took, or has taken so far."""
     latest_attempt = jobs.describe(first)["attempt"] if outcome is None else outcome.attempt
-    estimate = estimated(jobs, first, end, outcome, record)
-    estimate_ms = None if estimate is None else _rounded(estimate.took_us // 1000)
+    estimate = estimate_run(jobs, first, end, outcome, record)
+    estimate_ms = None if estimate is None else _round_duration(estimate.took_us // 1000)
 
     for run in [
         attempt.run for attempt in attempts_of(jobs, first, end, outcome, record) if attempt.attempt == latest_attempt
@@ -123,12 +123,12 @@ def _durations(
         if first < run.first:
             yield first, run.first, estimate_ms
         first = run.first + run.count
-        yield run.first, first, _rounded(round(run.each_us / 1000))
+        yield run.first, first, _round_duration(round(run.per_job_us / 1000))
     if first < end:
         yield first, end, estimate_ms
 
 
-def _rounded(ms: int) -> int:
+def _round_duration(ms: int) -> int:
     """Round a run time to two significant digits, so that adjacent jobs with similar times form one range."""
     unit: int = 10 ** max(0, len(str(ms)) - 2)
     return (ms + unit // 2) // unit * unit

@@ -57,6 +57,6 @@ def tenants_info(state: State, queue: Queue, now_ms: int) -> dict[str, Any]:
         return {"is_counting": True}
     rows = [
         [name_of(state, tenant.key), tenant.unfinished - tenant.leased, tenant.leased]
-        for tenant in shares.largest(LISTED_MAX)
+        for tenant in shares.find_largest(LISTED_MAX)
     ]
     return {"tenants": rows, "tenant_count": len(shares.tenants)}

@@ -40,7 +40,7 @@ class Held(NamedTuple):
     has_data: bool
 
 
-NOTHING: Final = Held((), False)
+NO_VALUES: Final = Held((), False)
 VALUES: Final = RowKind("cells", VALUE, lambda raw: Value(*fields_of(raw)))
 HOLDS: Final = RowKind("cells", HELD_VALUES, lambda raw: Held(*fields_of(raw)))
 # A part is heavy, because the checkpoint that removes its row also deletes a large log entry.
@@ -70,9 +70,9 @@ class Values:
     def all(self) -> Iterator[tuple[str, Value]]:
         return ((key.decode(), value) for key, value in self._values.scan())
 
-    def held_by(self, entry_index: int) -> Held:
+    def get_held(self, entry_index: int) -> Held:
         """Return the values that a log entry holds."""
-        return (self.count and self._holds.get(number(entry_index))) or NOTHING
+        return (self.count and self._holds.get(number(entry_index))) or NO_VALUES
 
     def parts_after(self, id: str, position: int) -> Iterator[tuple[int, int]]:
         """Yield the end and the log index of each part of a value that ends after `position`, in order."""
@@ -80,7 +80,7 @@ class Values:
         for key, entry_index in self._parts.scan(prefix + number(position + 1), prefix + END, limit=2):
             yield int.from_bytes(key[-8:], "big"), entry_index
 
-    def note_expired(self, session: int, now_ms: int) -> None:
+    def record_expired(self, session: int, now_ms: int) -> None:
         """Record that a session has timed out, and forget the sessions that did so more than LINGER_MS ago."""
         while self.expired and self.expired[oldest := next(iter(self.expired))] + LINGER_MS <= now_ms:
             del self.expired[oldest]

@@ -7,15 +7,17 @@ import re
 import subprocess
 import time
 
-ASK_S = 20.0
-ENDING_S = 45.0  # How long to wait for a job whose processes are being killed. Slurm's default for that is 30 s.
+COMMAND_TIMEOUT_S = 20.0
+ENDING_TIMEOUT_S = (
+    45.0  # How long to wait for a job whose processes are being killed. Slurm's default for that is 30 s.
+)
 # The states of a Slurm job that has no processes. A job that is pending again has been requeued.
 _WITHOUT_PROCESSES = re.compile(
     "BOOT_FAIL|CANCELLED|COMPLETED|DEADLINE|FAILED|NODE_FAIL|OUT_OF_MEMORY|PENDING|PREEMPTED|TIMEOUT"
 )
 
 
-def own_job() -> str:
+def describe_current_job() -> str:
     """Return the batch job that this process ends with, as "slurm ID RESTARTS CLUSTER" or "pbs ID", or else ""."""
     get = os.environ.get
     if get("SLURM_JOB_ID") and get("SLURMD_NODENAME"):  # The shell of `salloc` lacks the second variable.
@@ -24,8 +26,8 @@ def own_job() -> str:
 
 
 def has_ended(job: str) -> bool:
-    """Return whether the batch system confirms the end of a job that `own_job` has described."""
-    match job.split(), own_job().split():
+    """Return whether the batch system confirms the end of a job that `describe_current_job` has described."""
+    match job.split(), describe_current_job().split():
         case ["slurm", id, restarts, cluster], ["slurm", current_id, current_restarts, current_cluster] if (
             id,
             cluster,
@@ -33,14 +35,19 @@ def has_ended(job: str) -> bool:
             return restarts.isdecimal() and current_restarts.isdecimal() and int(restarts) < int(current_restarts)
         case ["slurm", id, _, cluster], _ if id.isdecimal():
             # Another cluster may share the disk, and use the same ids.
-            if not re.search(rf"(?m)^ClusterName *= *{re.escape(cluster)} *$", _printed("scontrol", "show", "config")):
+            if not re.search(
+                rf"(?m)^ClusterName *= *{re.escape(cluster)} *$", _run_for_output("scontrol", "show", "config")
+            ):
                 return False
-            deadline_s = time.monotonic() + ENDING_S
+            deadline_s = time.monotonic() + ENDING_TIMEOUT_S
             while "COMPLETING" in (states := _states_of(id)) and time.monotonic() < deadline_s:
                 time.sleep(1.0)
             return bool(states) and all(map(_WITHOUT_PROCESSES.fullmatch, states))
         case ["pbs", id], _ if id[0].isdecimal():
-            return re.search("Unknown Job Id|Job has finished", _printed("qstat", "-f", id), re.IGNORECASE) is not None
+            return (
+                re.search("Unknown Job Id|Job has finished", _run_for_output("qstat", "-f", id), re.IGNORECASE)
+                is not None
+            )
     return False
 
 
@@ -50,19 +57,19 @@ def _states_of(id: str) -> list[str]:
     The last element of an array has the id of the array, so squeue also lists the other elements, which do not count.
     All components of a heterogeneous job count. If the job itself is not listed, every line counts.
     """
-    output = _printed("squeue", "-h", "-t", "all", "-j", id, "-o", "%A %i %T")
+    output = _run_for_output("squeue", "-h", "-t", "all", "-j", id, "-o", "%A %i %T")
     states = re.findall(rf"(?m)^(?:{id} \S+|\d+ {id}\+\d+) (\w+)$", output)
     if not states and "Invalid job id" in output:
         return ["COMPLETED"]
     return states or [line.split()[-1] for line in output.splitlines() if line.strip()]
 
 
-def _printed(*command: str) -> str:
+def _run_for_output(*command: str) -> str:
     """Return all output of a command, or "" if the command is missing or does not answer."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith("SQUEUE_")}
     try:
         process = subprocess.run(
-            command, capture_output=True, text=True, errors="replace", timeout=ASK_S, env=environment
+            command, capture_output=True, text=True, errors="replace", timeout=COMMAND_TIMEOUT_S, env=environment
         )
     except (OSError, subprocess.TimeoutExpired):
         return ""

@@ -16,7 +16,7 @@ SLOW_MS: Final = 250  # A commit counts as slow above this time, which is a quar
 OVERLAP_MIN_MS: Final = 1.0
 OVERLAP_MAX_MS: Final = 100.0
 OVERLAP_COMMITS: Final = 4
-WARN_S: Final = 60.0  # The minimum interval between warnings.
+WARN_INTERVAL_S: Final = 60.0  # The minimum interval between warnings.
 
 logger = logging.getLogger("penstock.store")
 
@@ -26,7 +26,7 @@ class CommitStats:
 
     def __init__(self, counters: Counters) -> None:
         self.counters = counters
-        self._warned_s = -WARN_S
+        self._warned_s = -WARN_INTERVAL_S
         self._bucket = 0  # The histogram bucket (an index into BOUNDS_MS) of the last commit.
         self._overlap_streak = 0  # How many of the latest commits in a row were within the limits for an overlap.
 
@@ -65,7 +65,7 @@ class CommitStats:
             counters.slow_commits += 1
             counters.latest_slow.append((time.time() * 1000, ms))
             now_s = time.perf_counter()
-            if now_s - self._warned_s >= WARN_S:
+            if now_s - self._warned_s >= WARN_INTERVAL_S:
                 self._warned_s = now_s
                 logger.warning(
                     "slow disk: a commit took %d ms, and all clients waited for it; %d so far took longer than %d ms",

@@ -35,19 +35,19 @@ class DamagedEntries:
     def __init__(self, directory: Path, log: Log) -> None:
         self.replace_entry = log.replace_entry
         self._log = log
-        self._folder = directory
+        self._directory = directory
 
-    def damaged(self) -> list[int]:
+    def list_damaged(self) -> list[int]:
         """Return the listed entries that still exist and are still damaged."""
-        listed = _read(self._folder)
+        listed = _read_indexes(self._directory)
         indexes = [
-            index for index in listed if self._log.raw_entry(index) is not None and self.sound_entry(index) is None
+            index for index in listed if self._log.raw_entry(index) is not None and self.read_if_sound(index) is None
         ]
         if indexes != listed:
-            _write(self._folder, indexes)
+            _write_indexes(self._directory, indexes)
         return indexes
 
-    def sound_entry(self, index: int) -> bytes | None:
+    def read_if_sound(self, index: int) -> bytes | None:
         """Return the raw bytes of an entry, or None if it is deleted or damaged."""
         raw = self._log.raw_entry(index)
         return raw if raw is not None and is_sound(index, raw) else None
@@ -76,8 +76,8 @@ class DamagedEntries:
         if self._log.raw_entry(error.index) is None:
             raise error  # The entry is missing although nothing deleted it, so others may be missing too.
         for index in range(error.index, applied + 1):
-            if (raw := self.sound_entry(index)) is not None:
-                record_damage(self._folder, range(error.index, index))
+            if (raw := self.read_if_sound(index)) is not None:
+                record_damage(self._directory, range(error.index, index))
                 return decode(index, raw)
         raise error
 
@@ -93,10 +93,10 @@ def is_sound(index: int, raw: bytes) -> bool:
 
 def record_damage(directory: Path, indexes: Iterable[int]) -> None:
     """Add these log indexes to the data directory's list of damaged entries."""
-    _write(directory, sorted({*_read(directory), *indexes}))
+    _write_indexes(directory, sorted({*_read_indexes(directory), *indexes}))
 
 
-def _read(directory: Path) -> list[int]:
+def _read_indexes(directory: Path) -> list[int]:
     with contextlib.suppress(FileNotFoundError):
         # Versions up to 0.1.0 did not sync this file, so a power cut could fill it with zero bytes.
         lines = (directory / FILE).read_text(encoding="ascii", errors="replace").split()
@@ -104,7 +104,7 @@ def _read(directory: Path) -> list[int]:
     return []
 
 
-def _write(directory: Path, indexes: list[int]) -> None:
+def _write_indexes(directory: Path, indexes: list[int]) -> None:
     path = directory / FILE
     if not indexes:
         path.unlink(missing_ok=True)

@@ -26,13 +26,13 @@ from typing import Any, BinaryIO, Final
 import lmdb
 
 from .checkpoint_writer import log_floor
-from .data_folder import DATA, StartError, make_room
+from .data_folder import DATA, StartError, free_space_hint
 from .disk_reserve import is_full
 from .rows import INDEX, TABLES
 
 MAGIC: Final = 0xBEEFC0DE
 # The size of the page header in bytes for each LMDB file format (1 for LMDB 0.9, and 3 for LMDB 1.0).
-HEADERS: Final = {1: 16, 3: 24}
+HEADER_BYTES: Final = {1: 16, 3: 24}
 ENGINES: Final = {1: 0, 3: 1}  # Maps each file format to the major LMDB version that reads it. py-lmdb has one or both.
 # The fields of an LMDB meta page: magic number, version, address, map size, page size, last page and transaction id.
 # The flags and counts of the two internal tables are skipped.
@@ -74,7 +74,7 @@ def cannot_open(directory: Path, error: Exception) -> StartError:
         return StartError(f"the data in {directory} cannot be opened: {error}", REMEDY)
     if is_full(directory):
         return StartError(
-            f"the data in {directory} cannot be opened, and its disk is full: {error}", make_room(directory)
+            f"the data in {directory} cannot be opened, and its disk is full: {error}", free_space_hint(directory)
         )
     if isinstance(error, (RefusedBySystem, *SYSTEM_ERRORS)):
         return StartError(
@@ -96,14 +96,14 @@ def check_readable(directory: Path, everything: bool = False) -> None:
     By default, only the parts needed at startup are read. Pass `everything=True` to read all tables.
     """
     try:
-        _check(directory / DATA, everything)
+        _check_file(directory / DATA, everything)
     except (RefusedBySystem, UnexpectedReadError) as error:
         raise cannot_open(directory, error) from error
     except Unreadable as error:
         raise StartError(f"{directory / DATA} is damaged: {error}", REMEDY) from error
 
 
-def _check(file: Path, everything: bool) -> None:
+def _check_file(file: Path, everything: bool) -> None:
     size = file.stat().st_size
     with file.open("rb") as raw:
         data_format, metas = _read_metas(raw)
@@ -117,7 +117,7 @@ def _check(file: Path, everything: bool) -> None:
     *_, page_bytes, last_page, _ = max(metas, key=lambda meta: meta[-1])
     expected_size = page_bytes * (last_page + 1)
     try:
-        run_in_child(lambda: _read(file, size, everything or size < expected_size))
+        run_in_child(lambda: _probe_file(file, size, everything or size < expected_size))
     except (RefusedBySystem, UnexpectedReadError):
         raise
     except Unreadable as error:
@@ -128,12 +128,12 @@ def _check(file: Path, everything: bool) -> None:
 
 def _read_metas(raw: BinaryIO) -> tuple[int, list[tuple[int, ...]]]:
     """Return the file's LMDB format and the fields of its two meta pages. Raises Unreadable."""
-    length = max(HEADERS.values()) + META.size
+    length = max(HEADER_BYTES.values()) + META.size
     first_page = raw.read(length)
     if len(first_page) < length:
         raise Unreadable(f"it has only {len(first_page)} bytes")
 
-    for header_bytes in HEADERS.values():
+    for header_bytes in HEADER_BYTES.values():
         first = META.unpack_from(first_page, header_bytes)
         if first[0] == MAGIC:
             raw.seek(first[4])
@@ -163,7 +163,7 @@ def engines() -> tuple[int, ...]:
     return tuple(versions)
 
 
-def _read(file: Path, size: int, everything: bool) -> None:
+def _probe_file(file: Path, size: int, everything: bool) -> None:
     is_writable = os.access(file, os.W_OK)
     with lmdb.open(
         str(file.parent), map_size=size + SPARE_BYTES, max_dbs=16, lock=False, readonly=not is_writable
@@ -177,7 +177,9 @@ def _read(file: Path, size: int, everything: bool) -> None:
         with env.begin() as txn:
             for table in tables if everything else tables.keys() & {b"state"}:
                 _read_rows(txn.cursor(tables[table]))
-            if b"log" in tables and (cursor := txn.cursor(tables[b"log"])).set_range(INDEX.pack(_floor(txn, tables))):
+            if b"log" in tables and (cursor := txn.cursor(tables[b"log"])).set_range(
+                INDEX.pack(_read_floor(txn, tables))
+            ):
                 _read_rows(cursor)
 
         if not is_writable:
@@ -191,7 +193,7 @@ def _read(file: Path, size: int, everything: bool) -> None:
             txn.abort()
 
 
-def _floor(txn: Any, tables: dict[bytes, Any]) -> int:
+def _read_floor(txn: Any, tables: dict[bytes, Any]) -> int:
     # Ignore a row that is damaged or from another version here, because the normal startup reports it.
     with contextlib.suppress(Exception):
         return log_floor(txn, tables[b"state"])

@@ -18,7 +18,7 @@ from typing import Self
 from ...common.durable_file import make_folder, sync_folder
 from ...common.errors import PenstockError
 from .disk_reserve import FILE as RESERVE
-from .disk_reserve import FULL, DiskReserve
+from .disk_reserve import FULL_ERRNOS, DiskReserve
 from .owning_host import HOST, HostRecord, other_owner
 
 if os.name != "nt":  # `penstock.testing` imports the exceptions of this module on Windows too.
@@ -30,11 +30,19 @@ JOURNAL = "data.journal"  # Holds the latest log entries until they are committe
 DEFAULT_NAME = "penstock-data"
 LOCK = "daemon.lock"  # Contains the PID of the process that is using the directory.
 INCOMING = "incoming"  # A subdirectory for a new data file that is not in use yet.
-OTHERS = 0o077  # The permission bits for everyone except the owner.
-AT_FIRST = {LOCK, HOST, INCOMING, "lost+found"}  # The files that a directory may contain before it has any data.
+NON_OWNER_BITS = 0o077  # The permission bits for everyone except the owner.
+INITIAL_FILES = {LOCK, HOST, INCOMING, "lost+found"}  # The files that a directory may contain before it has any data.
 # The files that a node has before its first start, while it founds or joins a cluster.
-OF_JOINING = {".gitignore", "curve.key_secret", "cluster.toml", "address", "pools.token", "console.key", "host.token"}
-WHEN_USED = {"endpoint", "lock.mdb", RESERVE, JOURNAL}  # Files that show that a directory has held data before.
+JOINING_FILES = {
+    ".gitignore",
+    "curve.key_secret",
+    "cluster.toml",
+    "address",
+    "pools.token",
+    "console.key",
+    "host.token",
+}
+FILES_AFTER_USE = {"endpoint", "lock.mdb", RESERVE, JOURNAL}  # Files that show that a directory has held data before.
 
 logger = logging.getLogger("penstock.store")
 
@@ -51,12 +59,12 @@ class NoLock(OSError):
     """The file system does not support locking this file or directory."""
 
 
-def list_damage(directory: Path) -> str:
+def list_damage_hint(directory: Path) -> str:
     """Return a hint on how to list the damage. It includes --data, so that the command checks this directory."""
     return f"penstock check --data {shlex.quote(str(directory))} lists what is damaged"
 
 
-def give_up_damage(directory: Path) -> str:
+def give_up_damage_hint(directory: Path) -> str:
     """Return the hint on how a single-node broker can recover from damaged data."""
     return (
         "restore a backup, or give up the damaged data: "
@@ -64,7 +72,7 @@ def give_up_damage(directory: Path) -> str:
     )
 
 
-def make_room(directory: Path) -> str:
+def free_space_hint(directory: Path) -> str:
     """Return the hint for a broker that cannot run because its disk or its user's quota is full."""
     reserve = f" (you may delete {directory / RESERVE})" if (directory / RESERVE).exists() else ""
     return (
@@ -77,7 +85,7 @@ def refuse_other_host(directory: Path, is_locked_by_us: bool = False) -> None:
     """Raise StartError if a process on another host may be using the directory."""
     if not (directory / HOST).exists():
         return
-    if owner := other_owner(directory, is_locked_by_us or _is_only_read(directory)):
+    if owner := other_owner(directory, is_locked_by_us or _has_only_readers(directory)):
         raise StartError(
             f"the data directory {directory} is in use on the host {owner.host} (pid {owner.pid}), "
             "unless that process has crashed",
@@ -86,7 +94,7 @@ def refuse_other_host(directory: Path, is_locked_by_us: bool = False) -> None:
         )
 
 
-def join_anew(node: int) -> str:
+def rejoin_hint(node: int) -> str:
     """Return the hint for a cluster node whose data was lost, replaced, damaged, or restored from a copy."""
     return (
         "a node that has lost data must not return under its id, since it may have forgotten votes. "
@@ -126,44 +134,44 @@ class FolderLock:
             with contextlib.suppress(NoLock):  # NFS can lock files, but not directories.
                 self._lock(directory, os.O_RDONLY | os.O_DIRECTORY)
 
-            _check_use(directory)
+            _check_contents(directory)
             _make_private(directory)
             file = self._lock(directory / LOCK, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW)
             refuse_other_host(directory, is_locked_by_us=True)
 
             try:
-                self._sign(file)
+                self._record_holder(file)
             except OSError as error:
-                if error.errno not in FULL or not DiskReserve(directory).release():
+                if error.errno not in FULL_ERRNOS or not DiskReserve(directory).release():
                     raise
                 sync_folder(directory)  # btrfs frees a deleted file's space only with its next commit.
-                self._sign(file)
+                self._record_holder(file)
 
             if is_new and directory.name == DEFAULT_NAME:  # This directory is usually inside the user's project.
                 (directory / ".gitignore").touch(0o600)
                 (directory / ".gitignore").write_text("*\n", encoding="utf-8")
         except BlockingIOError as error:
             self.close()
-            if _is_only_read(directory):
+            if _has_only_readers(directory):
                 raise InUse(
                     f"the data directory {directory} is being read by `penstock look`",
                     "end that command, or leave its shell with `exit`",
                 ) from error
             refuse_other_host(directory)
             raise InUse(
-                f"the data directory {directory} is in use by another broker (pid {_holder(directory)})",
+                f"the data directory {directory} is in use by another broker (pid {_read_holder_pid(directory)})",
                 "stop that broker, or give another directory with --data",
             ) from error
         except OSError as error:
             self.close()
             reason = "it is a file" if directory.is_file() else f"{error.strerror}: {error.filename or directory}"
-            hint = make_room(directory) if error.errno in FULL else "give another with --data"
+            hint = free_space_hint(directory) if error.errno in FULL_ERRNOS else "give another with --data"
             raise StartError(f"the data directory {directory} cannot be used: {reason}", hint) from error
         except StartError:
             self.close()
             raise
 
-    def _sign(self, lock_file: int) -> None:
+    def _record_holder(self, lock_file: int) -> None:
         """Record which host and process hold the lock."""
         self.host.write()
         size = os.pwrite(lock_file, str(os.getpid()).encode(), 0)
@@ -197,7 +205,7 @@ class FolderLock:
         self.close()
 
 
-def _is_only_read(directory: Path) -> bool:
+def _has_only_readers(directory: Path) -> bool:
     """Return whether the directory has only shared locks, which means that a reader holds it and not a broker."""
     try:
         for path in filter(Path.exists, (directory, directory / LOCK)):
@@ -211,7 +219,7 @@ def _is_only_read(directory: Path) -> bool:
     return True
 
 
-def _holder(directory: Path) -> str:
+def _read_holder_pid(directory: Path) -> str:
     try:
         return (directory / LOCK).read_text().strip() or "unknown"
     except OSError:
@@ -223,24 +231,25 @@ def _check_owner(directory: Path) -> None:
     owner = directory.stat().st_uid
     if owner != os.geteuid():
         raise StartError(
-            f"the data directory {directory} belongs to {_user(owner)}, and this process runs as {_user(os.geteuid())}",
-            f"run the command as {_user(owner)}, or give the directory to the other user: chown -R",
+            f"the data directory {directory} belongs to {_user_name(owner)}, and this process runs as "
+            f"{_user_name(os.geteuid())}",
+            f"run the command as {_user_name(owner)}, or give the directory to the other user: chown -R",
         )
 
 
-def _user(uid: int) -> str:
+def _user_name(uid: int) -> str:
     try:
         return pwd.getpwuid(uid).pw_name
     except KeyError:
         return f"user {uid}"
 
 
-def _check_use(directory: Path) -> None:
+def _check_contents(directory: Path) -> None:
     """Raise StartError if the directory has no data file but is not empty, because it was used for something."""
-    other_files = set(os.listdir(directory)) - AT_FIRST
-    if DATA in other_files or all(name.removesuffix(".new") in OF_JOINING for name in other_files):
+    other_files = set(os.listdir(directory)) - INITIAL_FILES
+    if DATA in other_files or all(name.removesuffix(".new") in JOINING_FILES for name in other_files):
         return
-    if other_files & WHEN_USED:
+    if other_files & FILES_AFTER_USE:
         raise StartError(
             f"{directory / DATA} is missing, although a broker has used this directory before",
             "put it back, or restore a backup; to start without data, remove the directory; a node of a cluster has to "
@@ -256,8 +265,8 @@ def _make_private(directory: Path) -> None:
     exposed: list[str] = []
     for path in (directory, *directory.iterdir()):
         mode = path.lstat().st_mode
-        if (stat.S_ISREG(mode) or stat.S_ISDIR(mode)) and mode & OTHERS:
-            path.chmod(stat.S_IMODE(mode) & ~OTHERS)
+        if (stat.S_ISREG(mode) or stat.S_ISDIR(mode)) and mode & NON_OWNER_BITS:
+            path.chmod(stat.S_IMODE(mode) & ~NON_OWNER_BITS)
             exposed.append(path.name)
     if exposed and (directory / DATA).exists():
         logger.warning(

@@ -18,7 +18,7 @@ from pathlib import Path
 from ...common.system import system
 
 FILE = "reserve"
-FULL = (errno.ENOSPC, errno.EDQUOT)
+FULL_ERRNOS = (errno.ENOSPC, errno.EDQUOT)
 PROBE_BYTES = 64 << 10
 RESERVE_BYTES = 16 << 20  # The size of the reserve file, unless a thirtieth of the disk is less.
 # The reserve of a closed study, in addition to the size of its data file. It lets the broker start on a full disk.
@@ -35,7 +35,7 @@ def is_full(directory: Path) -> bool:
             file.flush()
             system.sync(file.fileno())
     except OSError as error:
-        return error.errno in FULL
+        return error.errno in FULL_ERRNOS
     return False
 
 
@@ -45,21 +45,21 @@ class DiskReserve:
     def __init__(self, directory: Path) -> None:
         self._path = directory / FILE
         # Whether creating the reserve file has failed. It is not retried, because that would flood the log.
-        self._is_refused = False
+        self._is_disabled = False
 
-    def keep(self) -> None:
+    def maintain(self) -> None:
         """Delete the reserve file if less space than its size is free, and create it if plenty is free."""
         free_bytes, size = self._measure_disk()
         if free_bytes < size:
             self.release()
-        elif free_bytes > 10 * size and self._reserved_bytes() < size:
+        elif free_bytes > 10 * size and self._get_file_size() < size:
             self._allocate(size)
 
     def shrink(self, data_bytes: int) -> None:
         """Reserve only what it takes to start a broker and to compact a data file of `data_bytes`."""
         free_bytes, usual_size = self._measure_disk()
         size = min(usual_size, START_BYTES + data_bytes)
-        if self._reserved_bytes() > size:
+        if self._get_file_size() > size:
             os.truncate(self._path, size)
         elif not self._path.exists() and free_bytes > 2 * size:
             self._allocate(size)
@@ -69,15 +69,15 @@ class DiskReserve:
         disk = os.statvfs(self._path.parent)
         return disk.f_bavail * disk.f_frsize, min(RESERVE_BYTES, disk.f_blocks * disk.f_frsize // 30)
 
-    def _reserved_bytes(self) -> int:
+    def _get_file_size(self) -> int:
         try:
             return self._path.stat().st_size
         except FileNotFoundError:
             return 0
 
     def release(self, for_good: bool = False) -> bool:
-        """Delete the reserve file, and return whether it existed. With `for_good`, `keep` does not recreate it."""
-        self._is_refused |= for_good
+        """Delete the reserve file, and return whether it existed. With `for_good`, `maintain` does not recreate it."""
+        self._is_disabled |= for_good
         try:
             self._path.unlink()
         except FileNotFoundError:
@@ -86,7 +86,7 @@ class DiskReserve:
         return True
 
     def _allocate(self, size: int) -> None:
-        if self._is_refused or not system.CAN_PREALLOCATE:
+        if self._is_disabled or not system.CAN_PREALLOCATE:
             return
 
         try:
@@ -102,5 +102,5 @@ class DiskReserve:
         # file.
         except OSError as error:
             self._path.unlink(missing_ok=True)
-            self._is_refused = True
+            self._is_disabled = True
             logger.warning("cannot reserve %d bytes in %s: %s", size, self._path.parent, error.strerror)

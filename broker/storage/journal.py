@@ -25,7 +25,7 @@ JOURNAL_BYTES: Final = 1 << 20  # The size of the journal. LMDB commits this muc
 RECORD_BYTES: Final = 128 << 10
 RUN_BYTES: Final = 16
 # The header of a journal record: the random id that marks it as current, and the checksum and length of the body.
-_FRONT: Final = struct.Struct(f">{RUN_BYTES}sII")
+_HEADER: Final = struct.Struct(f">{RUN_BYTES}sII")
 
 
 class File(Protocol):
@@ -54,7 +54,7 @@ class Journal:
         self._file = file
         self._run = run
         self._size_bytes = size_bytes
-        self._at = 0
+        self._position = 0
         self._first = 0  # The index of the first log entry in the journal since the last LMDB commit.
 
     def add(self, index: int, entries: list[bytes]) -> bool:
@@ -69,13 +69,13 @@ class Journal:
             self._first = index
         body = Packer().pack((self.records + 1, self._first, index, entries))
         size = len(body)
-        end = self._at + _FRONT.size + size
-        record = _FRONT.pack(self._run, zlib.crc32(body), size) + body
-        if end > self._size_bytes or not self._file.write(record, self._at):
+        end = self._position + _HEADER.size + size
+        record = _HEADER.pack(self._run, zlib.crc32(body), size) + body
+        if end > self._size_bytes or not self._file.write(record, self._position):
             return False
 
         self.records = self.records + 1
-        self._at = end + -end % BLOCK_BYTES
+        self._position = end + -end % BLOCK_BYTES
         return True
 
     def commit(self) -> None:
@@ -91,26 +91,26 @@ def read(content: bytes, run: bytes) -> Journaled:
     """
     records = 0
     entries = dict[int, bytes]()
-    for body in (body for record_run, body in _whole_records(content) if _is_of(run, record_run)):
+    for body in (body for record_run, body in _iter_intact_records(content) if _is_same_run(run, record_run)):
         records, first, index, record_entries = unpackb(body)
         entries |= dict.fromkeys(range(first + len(entries), index), b"")
         entries.update(enumerate(record_entries, index))
     return Journaled(records, entries)
 
 
-def _whole_records(content: bytes) -> Iterator[tuple[bytes, bytes]]:
+def _iter_intact_records(content: bytes) -> Iterator[tuple[bytes, bytes]]:
     """Yield (random id from the header, body) for each journal record whose checksum matches."""
-    for position in range(0, len(content) - _FRONT.size, BLOCK_BYTES):
-        run, checksum, size = _FRONT.unpack_from(content, position)
-        start = position + _FRONT.size
-        if start + size <= len(content) and _is_whole(body := content[start : start + size], checksum):
+    for position in range(0, len(content) - _HEADER.size, BLOCK_BYTES):
+        run, checksum, size = _HEADER.unpack_from(content, position)
+        start = position + _HEADER.size
+        if start + size <= len(content) and _is_intact(body := content[start : start + size], checksum):
             yield run, body
 
 
-def _is_of(run: bytes, record_run: bytes) -> bool:
+def _is_same_run(run: bytes, record_run: bytes) -> bool:
     return record_run == run
 
 
-def _is_whole(body: bytes, checksum: int) -> bool:
+def _is_intact(body: bytes, checksum: int) -> bool:
     # Reject an empty body, because a block of zeros would look like one.
     return bool(body) and zlib.crc32(body) == checksum

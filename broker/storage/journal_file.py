@@ -27,10 +27,10 @@ from .rows import INDEX, RUN, put, unseal
 
 # The first disk format with a journal. Releases that read only earlier formats would miss its entries.
 FIRST_FORMAT: Final = 8
-NO_ROOM: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+NO_SPACE_ERRNOS: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 NUMBER_BYTES: Final = 8
-NUMBER_AT: Final = (0, BLOCK_BYTES + JOURNAL_BYTES)
-FILE_BYTES: Final = NUMBER_AT[-1] + NUMBER_BYTES
+NUMBER_POSITIONS: Final = (0, BLOCK_BYTES + JOURNAL_BYTES)
+FILE_BYTES: Final = NUMBER_POSITIONS[-1] + NUMBER_BYTES
 _POSITION: Final = struct.Struct(">I")
 # An operator writes this word into the journal file to say that its contents are lost for good. An empty file could
 # just mean a full disk.
@@ -56,22 +56,22 @@ class JournalFile:
 
         Returns None if no journal can be used. Every write is then committed with LMDB.
         """
-        if int(txn.get(b"format", db=state)) < FIRST_FORMAT or (self._descriptor < 0 and not self._make()):
+        if int(txn.get(b"format", db=state)) < FIRST_FORMAT or (self._descriptor < 0 and not self._create()):
             return None
         run = self._number + secrets.token_bytes(RUN_BYTES - NUMBER_BYTES)
-        put(txn, state, RUN, run + b"".join(map(_POSITION.pack, NUMBER_AT)))
+        put(txn, state, RUN, run + b"".join(map(_POSITION.pack, NUMBER_POSITIONS)))
         return Journal(self, run)
 
-    def _make(self) -> bool:
+    def _create(self) -> bool:
         try:
             self._descriptor = os.open(self.path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW, 0o600)
         except OSError as error:
-            if error.errno not in (*NO_ROOM, errno.EMFILE, errno.ENFILE):
+            if error.errno not in (*NO_SPACE_ERRNOS, errno.EMFILE, errno.ENFILE):
                 raise
             return False
 
         self._number = secrets.token_bytes(NUMBER_BYTES)
-        if not all(self._write(self._number, position) for position in NUMBER_AT):
+        if not all(self._write(self._number, position) for position in NUMBER_POSITIONS):
             self.remove()
             return False
         self.sync()
@@ -85,7 +85,7 @@ class JournalFile:
         try:
             return os.pwrite(self._descriptor, data, position) == len(data)
         except OSError as error:
-            if error.errno not in NO_ROOM:
+            if error.errno not in NO_SPACE_ERRNOS:
                 raise
             return False
 
@@ -111,7 +111,7 @@ class JournalFile:
 
     def set_aside(self) -> None:
         """Rename a journal that the data file does not refer to. It may belong to a data file that will be put back."""
-        if (content_of(self.path.parent) or b"")[BLOCK_BYTES : NUMBER_AT[-1]].strip(b"\0"):
+        if (content_of(self.path.parent) or b"")[BLOCK_BYTES : NUMBER_POSITIONS[-1]].strip(b"\0"):
             unused = self.path.replace(self.path.with_name(f"{JOURNAL}.unused"))
             logger.warning("%s does not belong to this %s: it was renamed to %s", self.path, DATA, unused.name)
 
@@ -139,7 +139,7 @@ def content_of(directory: Path) -> bytes | None:
     return b"".join(reversed(blocks))
 
 
-def missing(directory: Path) -> JournalMissing:
+def missing_journal_error(directory: Path) -> JournalMissing:
     path = directory / JOURNAL
     problem = "is missing"
     remedy = "put it back"
@@ -154,7 +154,7 @@ def missing(directory: Path) -> JournalMissing:
     )
 
 
-def journaled(txn: Any, state: Any, directory: Path, content: bytes | None) -> Journaled:
+def read_journal(txn: Any, state: Any, directory: Path, content: bytes | None) -> Journaled:
     """Return the entries from the journal `content` that follow the log in `txn`. Raises StartError or CorruptRow."""
     row = txn.get(RUN, db=state)
     if row is None:
@@ -166,7 +166,7 @@ def journaled(txn: Any, state: Any, directory: Path, content: bytes | None) -> J
     run = reference[:RUN_BYTES]
     positions = _POSITION.iter_unpack(reference[RUN_BYTES:])
     if content is None or not all(content.startswith(run[:NUMBER_BYTES], position) for (position,) in positions):
-        raise missing(directory)
+        raise missing_journal_error(directory)
     return read(content, run)
 
 
@@ -178,12 +178,12 @@ def warn_if_given_up(directory: Path, content: bytes | None) -> bool:
     return is_given_up
 
 
-def entries_behind(txn: Any, state: Any, directory: Path) -> dict[int, bytes]:
+def read_journal_entries(txn: Any, state: Any, directory: Path) -> dict[int, bytes]:
     """Return the log entries that exist only in a stopped node's journal, by index, without changing anything.
 
     Raises StartError or CorruptRow.
     """
-    return journaled(txn, state, directory, content_of(directory)).entries
+    return read_journal(txn, state, directory, content_of(directory)).entries
 
 
 def take_over(txn: Any, state: Any, log: Any, journaled: Journaled) -> None:

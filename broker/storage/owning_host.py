@@ -16,7 +16,7 @@ from typing import NamedTuple
 from ...common.durable_file import sync_folder
 from ...common.system import system
 from ...common.system.file_system import file_system_of
-from .batch_jobs import has_ended, own_job
+from .batch_jobs import describe_current_job, has_ended
 
 HOST = "daemon.host"
 
@@ -30,7 +30,7 @@ class Owner(NamedTuple):
     pid_namespace: int
     has_global_locks: bool
     inode: int  # The inode of the record itself, which tells the original from a copy.
-    batch_job: str = ""  # See `batch_jobs.own_job`.
+    batch_job: str = ""  # See `batch_jobs.describe_current_job`.
 
 
 def other_owner(directory: Path, is_lock_free: bool) -> Owner | None:
@@ -39,7 +39,7 @@ def other_owner(directory: Path, is_lock_free: bool) -> Owner | None:
     `is_lock_free` says whether this machine sees no other broker's lock on the directory.
     """
     disk = file_system_of(directory)
-    if not disk.is_shared or (owner := _read(directory)) is None or owner.host == socket.gethostname():
+    if not disk.is_shared or (owner := _read_owner(directory)) is None or owner.host == socket.gethostname():
         return None
 
     # FUSE may number the inodes differently on each machine.
@@ -59,13 +59,13 @@ class HostRecord:
     """This process's claim to a data directory."""
 
     def __init__(self, directory: Path) -> None:
-        self._folder = directory
-        self._mine: Owner | None = None
+        self._directory = directory
+        self._written: Owner | None = None
 
     def write(self) -> None:
         """Write the record if the file system is shared. Call this with the lock, once `other_owner` has found none."""
-        path = self._folder / HOST
-        disk = file_system_of(self._folder)
+        path = self._directory / HOST
+        disk = file_system_of(self._directory)
         path.unlink(missing_ok=True)
         if not disk.is_shared:
             return
@@ -73,24 +73,24 @@ class HostRecord:
         with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8") as file:
             inode = os.fstat(file.fileno()).st_ino
             owner = Owner(socket.gethostname(), os.getpid(), *system.namespace("pid"), disk.has_global_locks, inode)
-            owner = owner._replace(batch_job=own_job())
+            owner = owner._replace(batch_job=describe_current_job())
             json.dump(owner._asdict(), file)
             file.flush()
             system.sync(file.fileno())
-        sync_folder(self._folder)
-        self._mine = owner
+        sync_folder(self._directory)
+        self._written = owner
 
     def is_lost(self) -> bool:
         """Return whether the record has been deleted, or replaced by another host."""
-        return self._mine is not None and _read(self._folder) != self._mine
+        return self._written is not None and _read_owner(self._directory) != self._written
 
     def remove(self) -> None:
-        if self._mine is not None and not self.is_lost():
-            (self._folder / HOST).unlink(missing_ok=True)
-        self._mine = None
+        if self._written is not None and not self.is_lost():
+            (self._directory / HOST).unlink(missing_ok=True)
+        self._written = None
 
 
-def _read(directory: Path) -> Owner | None:
+def _read_owner(directory: Path) -> Owner | None:
     # A power cut can leave an incomplete record, and then its writer is gone.
     with contextlib.suppress(FileNotFoundError, ValueError, TypeError, KeyError):
         fields = json.loads((directory / HOST).read_bytes())

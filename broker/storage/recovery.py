@@ -38,7 +38,7 @@ from .rows import SavedState
 class Disk(CheckpointReader, Log, Protocol):
     """The storage interface that `recover` uses."""
 
-    def saved_state(self) -> SavedState:
+    def read_saved_state(self) -> SavedState:
         """Return Raft's term and vote, and the rows of the last checkpoint. Raises CorruptRow."""
 
     def keep_members(self, consensus: bytes) -> None:
@@ -72,7 +72,7 @@ def recover(disk: Disk, initial_members: Members, cache_bytes: int, directory: P
     `initial_members` gives the members to use if the log names none. `directory` is the data directory of a cluster
     node, whose damaged entries can be repaired. It is None for a single node.
     """
-    saved = disk.saved_state()
+    saved = disk.read_saved_state()
     state_machine = _restore(disk, saved)
     consensus = None if saved.consensus is None else checkpoint.unpack_consensus(saved.consensus)
     # Until the first election, the configuration decides who the members are, even if a checkpoint has been written.
@@ -96,7 +96,7 @@ def recover(disk: Disk, initial_members: Members, cache_bytes: int, directory: P
 
 def load_state_machine(disk: Disk) -> StateMachine:
     """Return a state machine loaded from the last checkpoint."""
-    return _restore(disk, disk.saved_state())
+    return _restore(disk, disk.read_saved_state())
 
 
 def _restore(disk: CheckpointReader, saved: SavedState) -> StateMachine:

@@ -27,7 +27,7 @@ RUN = b"journal"  # The key of the row in the table `state` that holds the id of
 # The keys of the rows in the table `state` that are local to this node and never part of a snapshot. In order, they
 # hold the disk format, the term and vote, this data directory's id, the other nodes' directory ids, their latest disk
 # reports, the count of writes that LMDB's transaction id leaves out, and the journal's id.
-OWN_ROWS = (b"format", b"hard", b"disk", b"disks", b"reports", b"writes", RUN)
+LOCAL_ROWS = (b"format", b"hard", b"disk", b"disks", b"reports", b"writes", RUN)
 INDEX = struct.Struct(">Q")  # Packs a log index as the key of its entry.
 READ_BYTES = 4 << 20  # The most bytes of rows read at a time. A single table row can be megabytes.
 Raw = Any  # A key or value as LMDB returns it, either bytes or a memoryview.
@@ -64,7 +64,7 @@ class SavedState(NamedTuple):
     reports: dict[int, DiskReport]  # The latest disk report from each other node.
 
 
-def saved_state(rows: Mapping[bytes, bytes]) -> SavedState:
+def build_saved_state(rows: Mapping[bytes, bytes]) -> SavedState:
     """Build a `SavedState` from the rows of the table `state`, whose checksums have been stripped."""
     hard, disk, disks, reports = (rows.get(key) for key in (b"hard", b"disk", b"disks", b"reports"))
     return SavedState(

@@ -16,7 +16,7 @@ import msgpack
 
 from ...peers.entry import decode
 from ..node.checkpoint import unpack_consensus
-from .rows import INDEX, OWN_ROWS, TABLES, check, format_of, unseal
+from .rows import INDEX, LOCAL_ROWS, TABLES, check, format_of, unseal
 
 PIECE_BYTES = 1 << 20  # The approximate size of one piece of a snapshot. A larger record gets a piece to itself.
 # The most records per snapshot piece. Many small records are slow to read, and the main loop must not block for long.
@@ -52,21 +52,21 @@ class SnapshotExport:
         self._txn = env.begin()
         self._dbs = dbs
         try:
-            meta = self._state(b"meta")
+            meta = self._read_state_row(b"meta")
             self.index = msgpack.unpackb(meta)["applied"]
-            consensus = unpack_consensus(self._state(b"consensus"))
+            consensus = unpack_consensus(self._read_state_row(b"consensus"))
             self.index_term = consensus.term
-            self._last = INDEX.pack(self.index)
+            self._last_key = INDEX.pack(self.index)
             if self.index > consensus.floor:
-                raw = self._txn.get(self._last, db=dbs[_LOG])
+                raw = self._txn.get(self._last_key, db=dbs[_LOG])
                 self.index_term = decode(self.index, raw or b"").term
         except BaseException:
             self.close()
             raise
-        self._head: bytes = msgpack.packb((format_of(meta), used_bytes))
-        self._positions = [_Position(0, b"", 0, chain(b"", self._head))]
+        self._first_piece: bytes = msgpack.packb((format_of(meta), used_bytes))
+        self._positions = [_Position(0, b"", 0, chain(b"", self._first_piece))]
 
-    def _state(self, key: bytes) -> bytes:
+    def _read_state_row(self, key: bytes) -> bytes:
         raw = self._txn.get(key, db=self._dbs[_STATE])
         assert raw is not None, "without a checkpoint no log entry is deleted, so no node needs a snapshot"
         return bytes(unseal(key, raw, "state"))
@@ -82,7 +82,7 @@ class SnapshotExport:
             self._txn = None
 
     @property
-    def known(self) -> int:
+    def highest_piece(self) -> int:
         """The highest piece number that can be passed to `piece` so far.
 
         Reading that piece makes the next one available.
@@ -95,17 +95,17 @@ class SnapshotExport:
         Raises CorruptRow or CorruptEntry.
         """
         if number == 0:
-            return self._head, False
+            return self._first_piece, False
         position = self._positions[number - 1]
         if position.table == len(TABLES):
             return msgpack.packb((position.records, position.digest)), True
 
-        payload, next_position = self._cut(position)
+        payload, next_position = self._read_piece(position)
         if number == len(self._positions):
             self._positions.append(next_position)
         return payload, False
 
-    def _cut(self, position: _Position) -> tuple[bytes, _Position]:
+    def _read_piece(self, position: _Position) -> tuple[bytes, _Position]:
         parts: list[bytes] = []
         size = count = 0
         table, start, records, digest = position
@@ -114,9 +114,9 @@ class SnapshotExport:
             cursor = self._txn.cursor(self._dbs[table])
             if cursor.set_range(start):
                 for key, value in cursor:
-                    if table == _STATE and key in OWN_ROWS:
+                    if table == _STATE and key in LOCAL_ROWS:
                         continue
-                    if table == _LOG and key > self._last:
+                    if table == _LOG and key > self._last_key:
                         break  # Entries after the checkpoint may be uncommitted.
                     size += RECORD.size + len(key) + len(value)
                     if count and (size > PIECE_BYTES or count == PIECE_RECORDS):

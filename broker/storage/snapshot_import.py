@@ -17,7 +17,7 @@ from ...peers.raft.messages import Members
 from ..node.checkpoint import unpack_consensus
 from .data_file import engines
 from .data_folder import DATA, INCOMING
-from .rows import OWN_ROWS, TABLES, CorruptRow, check, format_of, raise_format, unseal
+from .rows import LOCAL_ROWS, TABLES, CorruptRow, check, format_of, raise_format, unseal
 from .snapshot_export import RECORD
 from .space_ahead import SpaceAhead
 
@@ -44,12 +44,12 @@ class SnapshotImport:
         if used_bytes > free_bytes:
             raise NoRoom(f"it needs {used_bytes} bytes, and {free_bytes} are free in {data_directory}")
 
-        self.folder = data_directory / INCOMING
-        self.folder.mkdir(0o700)
+        self.directory = data_directory / INCOMING
+        self.directory.mkdir(0o700)
         # Always use LMDB 0.9, whatever this environment prefers, because all releases of Penstock can read it.
         engine: dict[str, Any] = {"lib_version": 0} if engines() == (0, 1) else {}
         self._env = lmdb.open(
-            str(self.folder), map_size=MAP_BYTES, max_dbs=16, sync=True, metasync=True, writemap=False, mode=0o600,
+            str(self.directory), map_size=MAP_BYTES, max_dbs=16, sync=True, metasync=True, writemap=False, mode=0o600,
             **engine,
         )  # fmt: skip
 
@@ -60,11 +60,11 @@ class SnapshotImport:
 
     @property
     def file(self) -> Path:
-        return self.folder / DATA
+        return self.directory / DATA
 
     def write(self, payload: bytes) -> int:
         """Write one piece's records in one transaction, and return their count. Raises BadSnapshot or NoRoom."""
-        self._make_room(len(payload))
+        self._reserve_space(len(payload))
         view = memoryview(payload)
         position = records = 0
         with self._env.begin(write=True) as txn:
@@ -75,7 +75,7 @@ class SnapshotImport:
                     key = bytes(view[position + RECORD.size : value_start])
                     position = value_start + value_length
                     value = view[value_start:position]
-                    if position > len(view) or (TABLES[table] == b"state" and key in OWN_ROWS):
+                    if position > len(view) or (TABLES[table] == b"state" and key in LOCAL_ROWS):
                         raise BadSnapshot(f"record {key.hex()} must not be in a snapshot")
                     check(TABLES[table], key, value)
                     if not txn.put(key, value, db=self._dbs[table], append=True):
@@ -85,14 +85,14 @@ class SnapshotImport:
                 raise BadSnapshot(str(error)) from error
         return records
 
-    def _make_room(self, size: int) -> None:
+    def _reserve_space(self, size: int) -> None:
         info = self._env.info()
         file_bytes = (info["last_pgno"] + 1) * self._page_bytes
         # Reserve twice the size, because writes take whole pages and LMDB reuses freed pages only after the next
         # commit.
         self._ahead = self._ahead or SpaceAhead(self.file, file_bytes)
-        if not self._ahead.keep(file_bytes, 2 * size):
-            raise NoRoom(f"the disk of {self.folder.parent} has filled up meanwhile")
+        if not self._ahead.preallocate(file_bytes, 2 * size):
+            raise NoRoom(f"the disk of {self.directory.parent} has filled up meanwhile")
 
         needed = file_bytes + 2 * size + MAP_BYTES // 2
         if needed > info["map_size"]:
@@ -123,7 +123,7 @@ class SnapshotImport:
     def discard(self) -> None:
         """Delete the partly received snapshot."""
         self._close()
-        clear(self.folder.parent)
+        clear(self.directory.parent)
 
     def _close(self) -> None:
         if self._ahead is not None:

@@ -16,7 +16,7 @@ from ...common.system import system
 
 # The disk space that is always preallocated after the data file's last page, unless a sixtieth of the disk is less.
 AHEAD_BYTES = 16 << 20
-NOT_NOW = (errno.ENOSPC, errno.EDQUOT, errno.EINTR)
+TEMPORARY_ERRNOS = (errno.ENOSPC, errno.EDQUOT, errno.EINTR)
 
 logger = logging.getLogger("penstock.daemon")
 
@@ -38,7 +38,7 @@ class SpaceAhead:
         # Whether the file system refuses space that statvfs reports as free, which is how a quota shows.
         self.is_refused = False
 
-    def keep(self, used_bytes: int, extra_bytes: int = 0) -> bool:
+    def preallocate(self, used_bytes: int, extra_bytes: int = 0) -> bool:
         """Preallocate `extra_bytes` after the first `used_bytes`, plus the usual margin.
 
         Returns False if the disk does not have that much space.
@@ -56,7 +56,7 @@ class SpaceAhead:
 
     def _extend(self, size: int) -> bool:
         if error_number := system.preallocate(self._descriptor, self.end_bytes, size):
-            if error_number in NOT_NOW:
+            if error_number in TEMPORARY_ERRNOS:
                 return False
             self.enough_bytes = 1 << 62
             logger.info("this file system cannot preallocate space for the data: %s", os.strerror(error_number))

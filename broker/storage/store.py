@@ -46,9 +46,9 @@ from .data_file import cannot_open, check_readable
 from .data_folder import DATA, FolderLock, StartError
 from .disk_reserve import DiskReserve
 from .journal import Journal
-from .journal_file import JournalFile, content_of, journaled, take_over
+from .journal_file import JournalFile, content_of, read_journal, take_over
 from .owning_host import HOST
-from .rows import INDEX, OWN_ROWS, RUN, TABLES, CorruptRow, SavedState, Tables, put, seal, unseal
+from .rows import INDEX, LOCAL_ROWS, RUN, TABLES, CorruptRow, SavedState, Tables, put, seal, unseal
 from .snapshot_export import SnapshotExport
 from .snapshot_import import SnapshotImport, clear
 from .space_ahead import SpaceAhead
@@ -58,7 +58,9 @@ if TYPE_CHECKING:
 
 # How much larger than the configured limit the LMDB map is made, for the pages that LMDB copies during one write.
 HEADROOM_BYTES = 64 << 20
-FULL = 0.9  # Publishing is refused when this fraction of `storage.map_size` is used. The rest is for acks and deletes.
+FULL_FRACTION = (
+    0.9  # Publishing is refused when this fraction of `storage.map_size` is used. The rest is for acks and deletes.
+)
 FULL_BELOW_BYTES = 8192  # With less free space than this, the storage is reported as full.
 DISK_RESERVE_BYTES = 1 << 30  # The space to leave free on the disk, unless a tenth of the disk is less.
 SMALL_BYTES = 48 << 20  # A data file below this size is smaller than the space that is reserved for it.
@@ -83,8 +85,8 @@ class Store:
 
         `turn_bytes_max` is the most bytes that one iteration of the main loop may write.
         """
-        self.folder = directory
-        self._data = directory / DATA
+        self.directory = directory
+        self._data_file = directory / DATA
         self.limit_bytes = map_size_bytes
         self.durability = durability
         self.turn_bytes_max = turn_bytes_max
@@ -114,7 +116,7 @@ class Store:
                 # refuses to open.
                 self._put_in_place(SnapshotImport(directory, 0), {})
             self.reserve = DiskReserve(directory)
-            self.reserve.keep()
+            self.reserve.maintain()
             self._open(map_size_bytes)
         except BaseException:
             self._lock.close()
@@ -134,50 +136,50 @@ class Store:
         try:
             # The file is sparse, so it uses only as much disk space as has been written.
             self._env = lmdb.open(
-                str(self.folder), map_size=map_size_bytes + map_size_bytes // 4 + self._headroom_bytes, max_dbs=16,
+                str(self.directory), map_size=map_size_bytes + map_size_bytes // 4 + self._headroom_bytes, max_dbs=16,
                 max_readers=16, sync=True, metasync=True, writemap=False, mode=0o600,
             )  # fmt: skip
         except lmdb.Error as error:
-            raise cannot_open(self.folder, error) from error
+            raise cannot_open(self.directory, error) from error
 
-        self._inode = self._data.stat().st_ino
+        self._inode = self._data_file.stat().st_ino
         self._env.reader_check()
         self._dbs = Tables(*[self._env.open_db(table) for table in TABLES])
         self._log = self._dbs.log
         self._state = self._dbs.state
         self._page_bytes = int(self._env.stat()["psize"])
 
-        self._read: Any = None
-        self._write: Any = None  # The write transaction, which stays open between LMDB commits.
+        self._read_txn: Any = None
+        self._write_txn: Any = None  # The write transaction, which stays open between LMDB commits.
         self._open_bytes = 0  # The size of the entries in the open write transaction.
         self._owed_bytes = 0  # The size of the entries whose payloads the next checkpoint writes again, as rows.
         self._reports: dict[int, DiskReport] = {}  # The other nodes' disk reports, to be saved with the next commit.
 
         try:
             with self._env.begin(write=True) as txn:
-                rows.check_format(txn, self._state, self.folder)
+                rows.check_format(txn, self._state, self.directory)
                 row = txn.get(b"writes", db=self._state)
                 self._earlier_writes: int = 0 if row is None else msgpack.unpackb(unseal(b"writes", row, "state"))
         except BaseException:
             self._env.close()
             raise
 
-        self._ahead = SpaceAhead(self._data, self._file_bytes())
+        self._ahead = SpaceAhead(self._data_file, self._file_bytes())
         self._keep_margin(self._file_bytes())
 
     def _keep_margin(self, file_bytes: int) -> None:
         """Preallocate the space for acks and deletes. If a quota leaves too little of it, use the reserve file's."""
         ahead = self._ahead
-        is_short = not ahead.keep(file_bytes) and ahead.end_bytes - file_bytes < ahead.margin_bytes // 2
+        is_short = not ahead.preallocate(file_bytes) and ahead.end_bytes - file_bytes < ahead.margin_bytes // 2
         if is_short and ahead.is_refused and self.reserve.release(for_good=True):
-            ahead.keep(file_bytes - ahead.margin_bytes // 4)  # Leave some of the freed space for other files.
+            ahead.preallocate(file_bytes - ahead.margin_bytes // 4)  # Leave some of the freed space for other files.
 
     def _empty_journal(self) -> None:
         """After a crash, copy the journal's entries into LMDB. Raises StartError."""
         self.grow()
         with self.transaction() as (txn, _):
             if txn.get(RUN, db=self._state) is not None:
-                journal = journaled(txn, self._state, self.folder, content_of(self.folder))
+                journal = read_journal(txn, self._state, self.directory, content_of(self.directory))
                 take_over(txn, self._state, self._log, journal)
                 self._count_writes(txn, journal.records - 1)
                 logger.info("the broker was not stopped cleanly: log entries in its journal: %d", len(journal.entries))
@@ -200,14 +202,14 @@ class Store:
 
     # -- start --------------------------------------------------------------------------------------------------------
 
-    def saved_state(self) -> SavedState:
+    def read_saved_state(self) -> SavedState:
         """Read Raft's term and vote, and the rows of the last checkpoint. `replay` reads the log that follows."""
         state_rows = {
             bytes(key): bytes(unseal(key, raw, "state"))
             for key, raw in self._txn().cursor(self._state)
             if key not in (b"format", b"writes")
         }
-        return rows.saved_state(state_rows)
+        return rows.build_saved_state(state_rows)
 
     def keep_disks(self, disks: Mapping[int, int]) -> None:
         """Save the ids of all nodes' data directories. Do this before handling any message that relies on them."""
@@ -268,7 +270,7 @@ class Store:
         That is always the case, unless `may_flush_later` allows a flush in the background. `check_flush` then tells
         when it has ended. Any error stops the node, because the disk's contents are then unknown.
         """
-        if self._read is not None:
+        if self._read_txn is not None:
             self._end_read()
         may_journal = has_only_entries(writes)
         is_empty = may_journal and not writes.entries
@@ -279,7 +281,7 @@ class Store:
         if is_empty:
             return True
 
-        txn = self._write = self._write or self._env.begin(write=True)
+        txn = self._write_txn = self._write_txn or self._env.begin(write=True)
         try:
             if writes.truncate_from is not None:
                 self._truncate(txn, writes.truncate_from)
@@ -344,12 +346,12 @@ class Store:
         try:
             self.commits.count(self._flusher.wait())
         except BaseException:
-            self._fail(self._write)
+            self._fail(self._write_txn)
             raise
 
     def _commit_open(self, has_news: bool) -> None:
         """Commit the open LMDB transaction. `has_news` says whether it contains changes that are not in the journal."""
-        txn = self._write
+        txn = self._write_txn
         journal = self._journal
         if journal is not None and journal.records:
             self._count_writes(txn, journal.records - (not has_news))
@@ -357,20 +359,20 @@ class Store:
         if journal is None and self.durability != "interval":
             journal = self._journal_file.begin_run(txn, self._state)
         self.commits.commit(txn)
-        self._write = None
+        self._write_txn = None
         self._open_bytes = 0
         self._journal = journal
 
     def _fail(self, txn: Any) -> None:
         txn.abort()
-        self._write = None
+        self._write_txn = None
         self._has_failed = True
 
     def flush(self) -> None:
         """Commit the open transaction. With durability "interval", acknowledged changes reach the disk only here."""
         if self._is_flushing:
             self._await_flush()
-        if (txn := self._write) is not None:
+        if (txn := self._write_txn) is not None:
             try:
                 self._commit_open(has_news=False)
             except BaseException:
@@ -380,7 +382,7 @@ class Store:
     @property
     def dirty(self) -> bool:
         """Whether some acknowledged changes are not on disk yet."""
-        return self._write is not None and self._journal is None
+        return self._write_txn is not None and self._journal is None
 
     @property
     def is_over_quota(self) -> bool:
@@ -392,17 +394,19 @@ class Store:
         if self._lock.host.is_lost():
             self._has_failed = True  # Closing must not write to files that another host may be using.
             raise StartError(
-                f"{self.folder / HOST} was removed or replaced, so another host may be using the data directory",
+                f"{self.directory / HOST} was removed or replaced, so another host may be using the data directory",
                 "make sure that only one broker uses the directory, and run `penstock check` before you start it again",
             )
 
         try:
-            is_data_in_place = self._data.stat().st_ino == self._inode
+            is_data_in_place = self._data_file.stat().st_ino == self._inode
         except FileNotFoundError:
             is_data_in_place = False
         if not is_data_in_place or not self._journal_file.is_in_place():
             problem = (
-                f"{self._journal_file.path} was removed, cut short" if is_data_in_place else f"{self._data} was removed"
+                f"{self._journal_file.path} was removed, cut short"
+                if is_data_in_place
+                else f"{self._data_file} was removed"
             )
             raise StartError(
                 f"{problem} or replaced, or its directory was moved, while a broker used it",
@@ -423,29 +427,29 @@ class Store:
     # -- reading ------------------------------------------------------------------------------------------------------
 
     def _txn(self) -> Any:
-        if self._write is not None:
-            return self._write
-        if self._read is None:
-            self._read = self._env.begin()
-        return self._read
+        if self._write_txn is not None:
+            return self._write_txn
+        if self._read_txn is None:
+            self._read_txn = self._env.begin()
+        return self._read_txn
 
     def _end_read(self) -> None:
         # LMDB cannot reuse pages freed after a reader started, so an open reader would make the file grow forever.
-        if self._read is not None:
-            self._read.abort()
-            self._read = None
+        if self._read_txn is not None:
+            self._read_txn.abort()
+            self._read_txn = None
 
     def entries(self, first: int, last: int, bytes_max: int) -> list[Entry]:
         """Return about `bytes_max` bytes of the entries from `first` to `last`, at least one. Raises CorruptEntry."""
         entries: list[Entry] = []
         for index in range(first, last + 1):
-            entries.append(decode(index, self._raw(index)))
+            entries.append(decode(index, self._require_raw_entry(index)))
             bytes_max -= len(entries[-1].payload) + LOGGED_BYTES
             if bytes_max <= 0:
                 break
         return entries
 
-    def _raw(self, index: int) -> bytes:
+    def _require_raw_entry(self, index: int) -> bytes:
         raw = self.raw_entry(index)
         if raw is None:
             raise CorruptEntry(index, "it is missing")
@@ -463,7 +467,7 @@ class Store:
 
     def payload(self, index: int) -> bytes:
         """Return the payload of a log entry. Raises CorruptEntry."""
-        return payload_of(index, self._raw(index))
+        return payload_of(index, self._require_raw_entry(index))
 
     # `row` and `rows` implement `CheckpointReader`, through which the state machine reads the last checkpoint.
 
@@ -486,7 +490,7 @@ class Store:
         """
         self._end_export()
         self.flush()
-        self._export = SnapshotExport(self._env, self._dbs, self.used_bytes())
+        self._export = SnapshotExport(self._env, self._dbs, self.measure_used_bytes())
         return self._export
 
     def _end_export(self) -> None:
@@ -496,7 +500,7 @@ class Store:
 
     def open_import(self, size_bytes: int) -> SnapshotImport:
         """Prepare to receive a snapshot of about `size_bytes` from another node. Raises NoRoom."""
-        return SnapshotImport(self.folder, size_bytes)
+        return SnapshotImport(self.directory, size_bytes)
 
     def install_snapshot(self, snapshot_import: SnapshotImport) -> None:
         """Replace all data with a received snapshot, except the rows that are local to this node, such as its vote.
@@ -509,7 +513,7 @@ class Store:
         self._end_export()
 
         with self._env.begin() as txn:
-            local_rows = {key: row for key in OWN_ROWS if (row := txn.get(key, db=self._state)) is not None}
+            local_rows = {key: row for key in LOCAL_ROWS if (row := txn.get(key, db=self._state)) is not None}
         local_rows[b"writes"] = seal(b"writes", msgpack.packb(self.write_number))
 
         self._ahead.close()
@@ -519,17 +523,17 @@ class Store:
 
     def _put_in_place(self, snapshot_import: SnapshotImport, local_rows: Mapping[bytes, bytes]) -> None:
         snapshot_import.seal(local_rows)
-        sync_folder(snapshot_import.folder)
+        sync_folder(snapshot_import.directory)
         # This rename switches atomically from the old data to the new. LMDB's other file holds only locks, which each
         # process recreates.
-        snapshot_import.file.replace(self._data)
-        sync_folder(self.folder)
-        (self.folder / "lock.mdb").unlink(missing_ok=True)
-        clear(self.folder)
+        snapshot_import.file.replace(self._data_file)
+        sync_folder(self.directory)
+        (self.directory / "lock.mdb").unlink(missing_ok=True)
+        clear(self.directory)
 
     # -- disk space --------------------------------------------------------------------------------------------------
 
-    def used_bytes(self) -> int:
+    def measure_used_bytes(self) -> int:
         """Return the size of all rows, in whole pages. The file itself never shrinks."""
         txn = self._txn()
         pages = 0
@@ -547,34 +551,41 @@ class Store:
 
         Also preallocate `next_bytes`, if the disk has that much space.
         """
-        is_preallocated = self._keep(next_bytes)
-        free_bytes, end_bytes, reserve_bytes = self._disk_room()
+        is_preallocated = self._preallocate(next_bytes)
+        free_bytes, end_bytes, reserve_bytes = self._measure_space()
         # A write may take only half of the last space at the end, so that smaller writes can go on in the free pages.
-        in_one_piece = max(end_bytes - reserve_bytes, self._usable(end_bytes) // 2)
+        in_one_piece = max(end_bytes - reserve_bytes, self._usable_bytes(end_bytes) // 2)
         available_bytes = max(
-            0, min(int(self.limit_bytes * FULL) - self.used_bytes(), free_bytes - reserve_bytes, in_one_piece)
+            0,
+            min(
+                int(self.limit_bytes * FULL_FRACTION) - self.measure_used_bytes(),
+                free_bytes - reserve_bytes,
+                in_one_piece,
+            ),
         )
         if not is_preallocated:
-            self._keep(min(available_bytes, next_bytes))
+            self._preallocate(min(available_bytes, next_bytes))
         return available_bytes
 
-    def _keep(self, size: int) -> bool:
-        return self._ahead.keep(self._file_bytes(), self._open_bytes + self._owed_bytes + size)
+    def _preallocate(self, size: int) -> bool:
+        return self._ahead.preallocate(self._file_bytes(), self._open_bytes + self._owed_bytes + size)
 
-    def _usable(self, end_bytes: int) -> int:
+    def _usable_bytes(self, end_bytes: int) -> int:
         """Return how much of the space at the end of the file entries may take. The rest is for checkpoints."""
         return end_bytes - self._ahead.margin_bytes // 4
 
     def can_write(self, size: int) -> bool:
         """Return whether `size` more bytes fit on the disk and into LMDB's map, even if no free page can be reused."""
         map_bytes = self._env.info()["map_size"] - self._file_bytes() - self._open_bytes - self._owed_bytes
-        return size <= self._usable(map_bytes) and (self._keep(size) or size <= self._usable(self._disk_room()[1]))
+        return size <= self._usable_bytes(map_bytes) and (
+            self._preallocate(size) or size <= self._usable_bytes(self._measure_space()[1])
+        )
 
     def spare_bytes(self) -> int:
         """Return how many bytes can be stored before a quarter of the reserve of `room_bytes` is used."""
-        free_bytes, end_bytes, reserve_bytes = self._disk_room()
-        map_bytes = int(self.limit_bytes * (FULL + (1 - FULL) / 4)) - self.used_bytes()
-        return max(0, min(map_bytes, free_bytes - reserve_bytes * 3 // 4, self._usable(end_bytes)))
+        free_bytes, end_bytes, reserve_bytes = self._measure_space()
+        map_bytes = int(self.limit_bytes * (FULL_FRACTION + (1 - FULL_FRACTION) / 4)) - self.measure_used_bytes()
+        return max(0, min(map_bytes, free_bytes - reserve_bytes * 3 // 4, self._usable_bytes(end_bytes)))
 
     def has_room_for_log(self, size: int, had_room: bool) -> bool:
         """Return whether a replica has disk space for `size` more bytes of log.
@@ -582,12 +593,12 @@ class Store:
         A replica may use up half of the space that is normally left free on the disk. Once it has stopped copying the
         log (`had_room` is false), three quarters of that space must be free before it resumes.
         """
-        free_bytes, end_bytes, reserve_bytes = self._disk_room()
+        free_bytes, end_bytes, reserve_bytes = self._measure_space()
         return free_bytes - size > (
             reserve_bytes // 2 if had_room else reserve_bytes * 3 // 4
-        ) and size <= self._usable(end_bytes)
+        ) and size <= self._usable_bytes(end_bytes)
 
-    def _disk_room(self) -> tuple[int, int, int]:
+    def _measure_space(self) -> tuple[int, int, int]:
         """Return the bytes that LMDB can still write, those at the end of the file, and the reserve for deletes.
 
         The end has the preallocated space and the free space on the disk. The first value adds the file's free pages.
@@ -595,12 +606,12 @@ class Store:
         """
         file_bytes = self._file_bytes()
         end_bytes = max(self._ahead.end_bytes, file_bytes)
-        free_in_file = max(0, end_bytes - self.used_bytes())
+        free_in_file = max(0, end_bytes - self.measure_used_bytes())
         free_at_end = end_bytes - file_bytes - self._open_bytes - self._owed_bytes
 
         if self._ahead.is_refused:  # The disk's free space is beyond the user's quota.
             return free_in_file, free_at_end, self._ahead.margin_bytes
-        disk = os.statvfs(self.folder)
+        disk = os.statvfs(self.directory)
         free_bytes = disk.f_bavail * disk.f_frsize
         return (
             free_bytes + free_in_file,
@@ -611,7 +622,7 @@ class Store:
     def usage(self) -> dict[str, Any]:
         """Return the storage sizes for `penstock info`, and whether publishing is refused."""
         available_bytes = self.room_bytes()
-        used_bytes = self.used_bytes()
+        used_bytes = self.measure_used_bytes()
         sizes = {
             "used_bytes": used_bytes,
             "file_bytes": max(used_bytes, self._file_bytes()),
@@ -625,7 +636,7 @@ class Store:
         Call this between iterations of the main loop. The configured storage limit does not change.
         """
         # While a write transaction is open, the file does not grow and the map cannot be resized.
-        if self._write is not None:
+        if self._write_txn is not None:
             return
 
         info = self._env.info()

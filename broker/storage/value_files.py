@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from ...common.durable_file import make_folder, writing_durably
-from ...protocol.large_values import DIRECTORY, DRAFT, FILES, name_of
+from ...protocol.large_values import DIRECTORY, DRAFT_SUFFIX, FILES, name_of
 from ..state.values import Values
 
 logger = logging.getLogger("penstock.store")
@@ -42,7 +42,9 @@ class ValueFiles:
     def copy_to(self, data_directory: Path) -> None:
         """Durably copy the files that the data directory `data_directory` lacks."""
         make_folder(target := data_directory / DIRECTORY)
-        for name in {name for name in os.listdir(self.directory) if not name.endswith(DRAFT)} - {*os.listdir(target)}:
+        for name in {name for name in os.listdir(self.directory) if not name.endswith(DRAFT_SUFFIX)} - {
+            *os.listdir(target)
+        }:
             # A running broker may delete the file at any time.
             with (
                 suppress(FileNotFoundError),
@@ -58,7 +60,7 @@ class ValueFiles:
         for id in deleted or ():
             if id.startswith(f"{FILES}/") and values.get(id) is None:
                 self._delete(name_of(id))
-                self._delete(name_of(id) + DRAFT)  # The writer may have been killed.
+                self._delete(name_of(id) + DRAFT_SUFFIX)  # The writer may have been killed.
 
     def sweep(self, values: Values) -> None:
         """Delete all files that no job holds. Call this only while no client is writing a value."""

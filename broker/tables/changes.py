@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import Final
 
-KEPT: Final = 50_000  # The most changed rows that are remembered, for all tables together.
+CHANGES_KEPT: Final = 50_000  # The most changed rows that are remembered, for all tables together.
 
 
-class _OfTable:
+class _TableChanges:
     """The recent changes of one table. Changes up to log index `floor` have been forgotten."""
 
     __slots__ = ("floor", "rows")
@@ -29,20 +29,20 @@ class RowChanges:
 
     def __init__(self, start: int = 0) -> None:
         self._start = start
-        self._tables: dict[int, _OfTable] = {}
+        self._tables: dict[int, _TableChanges] = {}
         self._count = 0
 
     def add(self, table_id: int, key: str, entry_index: int) -> None:
         """Record that a row was written or deleted."""
         table = self._tables.get(table_id)
         if table is None:
-            table = self._tables[table_id] = _OfTable(self._start)
+            table = self._tables[table_id] = _TableChanges(self._start)
         if key in table.rows:
             table.rows.move_to_end(key)
         else:
             self._count += 1
         table.rows[key] = entry_index
-        if self._count > KEPT:
+        if self._count > CHANGES_KEPT:
             self._forget_half()
 
     def _forget_half(self) -> None:

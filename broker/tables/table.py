@@ -1,6 +1,6 @@
 """A table, which holds versioned rows ordered by key.
 
-The primary deletes a row some time after its TTL has passed (`overdue`). Until then the row is still stored, but
+The primary deletes a row some time after its TTL has passed (`find_overdue`). Until then the row is still stored, but
 lookups that pass the current time treat it as deleted.
 """
 
@@ -31,7 +31,7 @@ class Row(NamedTuple):
     expires_ms: int = 0  # The log time at which the row expires, or 0 for never.
     lease: int = 0  # The row is deleted when this lease ends. 0 means that it is not bound to a lease.
 
-    def is_over(self, now_ms: int) -> bool:
+    def is_expired(self, now_ms: int) -> bool:
         """Return whether the row's TTL has passed."""
         return 0 < self.expires_ms <= now_ms
 
@@ -86,10 +86,10 @@ class Table:
 
     def find(self, key: str, now_ms: int) -> Row | None:
         """Return the row with this key, or None if it is missing or has expired."""
-        row = self.stored(key)
-        return None if row is None or row.is_over(now_ms) else row
+        row = self.get_stored(key)
+        return None if row is None or row.is_expired(now_ms) else row
 
-    def stored(self, key: str) -> Row | None:
+    def get_stored(self, key: str) -> Row | None:
         """Return the row with this key, even if it has expired. Clients must not see an expired row."""
         return self._rows.get(key.encode())
 
@@ -113,7 +113,7 @@ class Table:
     def replace(self, key: str, old_row: Row | None, row: Row | None) -> None:
         """Write a row, or delete it if `row` is None.
 
-        `old_row` must be what `stored` returns for this key. `old_row` and `row` must not both be None.
+        `old_row` must be what `get_stored` returns for this key. `old_row` and `row` must not both be None.
         """
         if old_row is not None:
             self.rows -= 1
@@ -143,9 +143,9 @@ class Table:
 
     # -- rows that expire --------------------------------------------------------------------------------------------
 
-    def overdue(self, now_ms: int) -> tuple[str, ...]:
+    def find_overdue(self, now_ms: int) -> tuple[str, ...]:
         """Return the keys of up to EXPIRED_MAX expired rows. If there are none, set `due_ms` to the next expiry."""
-        keys, next_ms = self._rows.overdue(now_ms, EXPIRED_MAX)
+        keys, next_ms = self._rows.find_overdue(now_ms, EXPIRED_MAX)
         if not keys:
             self.due_ms = next_ms
         return tuple([key.decode() for key in keys])

@@ -11,14 +11,14 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 
-def _shell() -> Any:
+def _get_shell() -> Any:
     get_shell = getattr(sys.modules.get("IPython"), "get_ipython", None)
     return get_shell and get_shell()
 
 
 def times_of(names: Iterable[str]) -> dict[str, float]:
     """Return the file times that autoreload has for these modules. A module whose reload has failed is left out."""
-    if "IPython" not in sys.modules or (shell := _shell()) is None:
+    if "IPython" not in sys.modules or (shell := _get_shell()) is None:
         return {}
     reloader = getattr(shell.magics_manager.registry.get("AutoreloadMagics"), "_reloader", None)
     times = getattr(reloader, "modules_mtimes", {})
@@ -28,7 +28,7 @@ def times_of(names: Iterable[str]) -> dict[str, float]:
 
 def after_each_cell(callback: Callable[[], None]) -> None:
     """In IPython, run `callback` after each cell, once autoreload has recorded the modules that it imported."""
-    if (shell := _shell()) is not None:
+    if (shell := _get_shell()) is not None:
         if callback in shell.events.callbacks["post_execute"]:
             shell.events.unregister("post_execute", callback)
         shell.events.register("post_execute", callback)

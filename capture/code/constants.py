@@ -37,16 +37,16 @@ def constants_of(function: object) -> list[object] | None:
         return None
     main = vars(sys.modules["__main__"])
     constants: list[object] = [main.get(function.__qualname__)]
-    return constants if _add(function, main, constants, set()) else None
+    return constants if _collect_constants(function, main, constants, set()) else None
 
 
-def _add(value: Any, main: dict[str, Any], constants: list[object], visited: set[object]) -> bool:
+def _collect_constants(value: Any, main: dict[str, Any], constants: list[object], visited: set[object]) -> bool:
     constants.append(value)
     cls = type(value)
     if cls in ATOMS or value is _MISSING:
         return True
     if cls is tuple:
-        return all(_add(item, main, constants, visited) for item in value)
+        return all(_collect_constants(item, main, constants, visited) for item in value)
 
     if cls is not FunctionType or value.__globals__ is not main:
         return _is_imported(value)
@@ -60,7 +60,7 @@ def _add(value: Any, main: dict[str, Any], constants: list[object], visited: set
 
     constants += value.__code__, value.__name__, value.__doc__, main.get(value.__qualname__)
     dependencies = (value.__defaults__, *[main.get(name, _MISSING) for name in names])
-    return all(_add(item, main, constants, visited) for item in dependencies)
+    return all(_collect_constants(item, main, constants, visited) for item in dependencies)
 
 
 def _is_imported(value: Any) -> bool:
@@ -91,6 +91,6 @@ def names_in_strings(code: CodeType) -> frozenset[str]:
     return frozenset(word for string in strings for word in re.findall(r"\w+", string))
 
 
-def referenced(values: Iterable[object]) -> set[str]:
+def find_query_variables(values: Iterable[object]) -> set[str]:
     """Return the variables that the strings among `values` refer to in the manner of pandas, as in "x > @LIMIT"."""
     return {name for value in values if type(value) is str for name in re.findall(r"@\s*(\w+)", value)}

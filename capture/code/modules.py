@@ -35,7 +35,7 @@ _IMPORT_TO_END: Final = re.compile(r"import(?:.*\\\n)*.*")
 _IMPORT_CALLS: Final = re.compile(r"import(?:_module|__)\(\s*f?['\"](\w+)")
 # A module's file is compared with the loaded module only if it was written after Penstock was imported, or at most this
 # many seconds before.
-EARLIER_S: Final = 60.0
+EDIT_WINDOW_S: Final = 60.0
 
 
 class Source(NamedTuple):
@@ -63,14 +63,14 @@ Sources = dict[str, Source]  # keyed by module name
 frozen: Sources = {}
 
 
-class _Read(NamedTuple):
+class _CachedSource(NamedTuple):
     spec: ModuleSpec | None
     codes: list[CodeType]
     source: Source
     autoreloaded: float | None  # the file time that IPython's autoreload has for the module
 
 
-_read: dict[str, _Read] = {}
+_source_cache: dict[str, _CachedSource] = {}
 
 
 def version_of(texts: Mapping[str, bytes]) -> str:
@@ -81,7 +81,7 @@ def version_of(texts: Mapping[str, bytes]) -> str:
     return digest.hexdigest()[:VERSION_LENGTH]
 
 
-def loaded_modules(also: str = "") -> dict[str, ModuleType]:
+def find_user_modules(also: str = "") -> dict[str, ModuleType]:
     """Return the imported modules that the user wrote. Installed packages are left out, except the package `also`."""
     user_modules = {}
     for name, module in sys.modules.copy().items():
@@ -100,7 +100,7 @@ def attributes_of(module: object) -> dict[str, object]:
 LAZY: Any = getattr(types, "LazyImportType", None)  # The placeholder of `lazy import`, since Python 3.15.
 
 
-def resolved(namespace: Any, name: str, default: Any = None) -> Any:
+def resolve_global(namespace: Any, name: str, default: Any = None) -> Any:
     """Return a global as code sees it, which completes a lazy import."""
     value = namespace.get(name, default)
     if type(value) is LAZY:
@@ -118,7 +118,7 @@ def sources_of(modules: Mapping[str, ModuleType]) -> Sources:
     sources = {}
     times = autoreload.times_of(modules)
     for name, module in modules.items():
-        cached = _read.get(name)
+        cached = _source_cache.get(name)
         codes = [function.__code__ for function in _functions_of(module)]
         is_patched = cached is not None and name in times and cached.autoreloaded not in (None, times[name])
         if cached is None or cached.spec is not module.__spec__ or cached.codes != codes or is_patched:
@@ -131,18 +131,18 @@ def sources_of(modules: Mapping[str, ModuleType]) -> Sources:
                     "restart the program, or reload the module",
                     source.path,
                 )
-            cached = _read[name] = _Read(module.__spec__, codes, source, times.get(name))
+            cached = _source_cache[name] = _CachedSource(module.__spec__, codes, source, times.get(name))
             if name not in times:
-                autoreload.after_each_cell(_note_first_times)
+                autoreload.after_each_cell(_record_first_times)
         sources[name] = cached.source
     return sources
 
 
-def _note_first_times() -> None:
+def _record_first_times() -> None:
     """Record the first file time that autoreload has for each module. Only a later time means a reload."""
-    for name, time_s in autoreload.times_of([*_read]).items():
-        if _read[name].autoreloaded is None:
-            _read[name] = _read[name]._replace(autoreloaded=time_s)
+    for name, time_s in autoreload.times_of([*_source_cache]).items():
+        if _source_cache[name].autoreloaded is None:
+            _source_cache[name] = _source_cache[name]._replace(autoreloaded=time_s)
 
 
 def read_source(name: str, path: str) -> Source | None:
@@ -165,7 +165,7 @@ def stamp_of(path: str) -> tuple[str, int, int]:
     return path, status.st_mtime_ns, status.st_size
 
 
-def reachable(
+def collect_reachable(
     sources: Sources, names: Iterable[str] = (), cached_sources: Sources | None = None, also: str = ""
 ) -> Sources:
     """Return `sources` together with all of the user's modules that they may import, directly or indirectly.
@@ -301,15 +301,18 @@ def _functions_of(module: ModuleType) -> Iterator[FunctionType]:
 def _was_edited(module: ModuleType, source: Source) -> bool:
     """Return whether a recent edit has made a file's functions or constants differ from its loaded module."""
     try:
-        if type(module.__loader__) is not SourceFileLoader or os.stat(source.path).st_mtime < IMPORTED_S - EARLIER_S:
+        if (
+            type(module.__loader__) is not SourceFileLoader
+            or os.stat(source.path).st_mtime < IMPORTED_S - EDIT_WINDOW_S
+        ):
             return False
         tree = ast.parse(source.text, source.path)
-        compiled = {_behaviour(code) for code in codes_in(compile(tree, source.path, "exec", dont_inherit=True))}
+        compiled = {_behaviour_of(code) for code in codes_in(compile(tree, source.path, "exec", dont_inherit=True))}
     except (OSError, SyntaxError, ValueError):
         return True
 
     codes = (function.__code__ for function in _functions_of(module))
-    if any(_behaviour(code) not in compiled for code in codes if code.co_filename == module.__file__):
+    if any(_behaviour_of(code) not in compiled for code in codes if code.co_filename == module.__file__):
         return True
 
     assigned_names = [
@@ -317,12 +320,12 @@ def _was_edited(module: ModuleType, source: Source) -> bool:
     ]
     return os.stat(source.path).st_mtime > IMPORTED_S and any(
         repr(vars(module).get(name)) != repr(value)
-        for name, value in _constants(tree)
+        for name, value in _list_constants(tree)
         if assigned_names.count(name) == 1
     )
 
 
-def _constants(tree: ast.Module) -> Iterator[tuple[str, object]]:
+def _list_constants(tree: ast.Module) -> Iterator[tuple[str, object]]:
     for node in tree.body:
         match node:
             case ast.Assign([ast.Name(name)], ast.Constant(value)) if value is not None:
@@ -337,8 +340,8 @@ def codes_in(code: CodeType) -> Iterator[CodeType]:
             yield from codes_in(constant)
 
 
-def _behaviour(code: CodeType) -> tuple[object, ...]:
-    constants = (_behaviour(constant) if isinstance(constant, CodeType) else constant for constant in code.co_consts)
+def _behaviour_of(code: CodeType) -> tuple[object, ...]:
+    constants = (_behaviour_of(constant) if isinstance(constant, CodeType) else constant for constant in code.co_consts)
     return code.co_name, code.co_code, code.co_names, *constants
 
 

@@ -17,7 +17,7 @@ from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from .constants import ATOMS
-from .modules import attributes_of, loaded_modules, resolved, script
+from .modules import attributes_of, find_user_modules, resolve_global, script
 
 Key = tuple[str, ...]  # the name of a module, followed by the attributes or items, such as "[0]", that lead to a value
 MISSING: Final[Any] = object()
@@ -67,7 +67,7 @@ def value_at(key: Key, fills_caches: bool = False) -> Any:
     value = sys.modules.get(key[0], MISSING)
     for name in key[1:]:
         if issubclass(type(value), type | ModuleType):
-            value = resolved(attributes_of(value) or vars(value), name, MISSING)
+            value = resolve_global(attributes_of(value) or vars(value), name, MISSING)
         elif value is not MISSING:
             try:
                 if name == CALLED:
@@ -82,11 +82,11 @@ def value_at(key: Key, fills_caches: bool = False) -> Any:
 
 def home_of(value: object, depth: int = 0) -> Key | None:
     """Return the module and the name from which the script has imported an object, or None if it has not."""
-    key = _homes(len(sys.modules), len(_cells())).get(id(value))
-    if key is None and _aliases(len(_cells())):
+    key = _index_homes(len(sys.modules), len(_get_cells())).get(id(value))
+    if key is None and _collect_aliases(len(_get_cells())):
         main = attributes_of(sys.modules["__main__"])
         matching_aliases = (
-            names for name, names in _aliases(len(_cells())).items() if main.get(name, MISSING) is value
+            names for name, names in _collect_aliases(len(_get_cells())).items() if main.get(name, MISSING) is value
         )
         key = next(
             (key_of(names, depth + 1) for names in matching_aliases if main.get(names[0]) is not value and depth < 5),
@@ -95,7 +95,7 @@ def home_of(value: object, depth: int = 0) -> Key | None:
     return key if key is not None and key[0] != "__main__" and value_at(key) is value else None
 
 
-def assigned_keys() -> list[Key]:
+def list_assigned_keys() -> list[Key]:
     """Return the attributes of imported things that the script assigns to, or whose items it assigns to."""
     keys = (key_of(names) for facts in _all_facts() for names in facts.assigned)
     return [*dict.fromkeys(key for key in keys if key is not None and len(key) > 1)]
@@ -111,7 +111,7 @@ def setter_calls() -> Iterator[tuple[Key, Call]]:
                 yield key, call
 
 
-def called_keys() -> list[Key]:
+def list_called_keys() -> list[Key]:
     """Return the imported functions that the script calls anywhere."""
     return [*filter(None, map(key_of, {names for facts in _all_facts() for names in facts.called}))]
 
@@ -122,12 +122,12 @@ def seeds_at_top_level() -> set[str]:
     return {key[0].partition(".")[0] for key in calls}
 
 
-def imported_modules() -> tuple[list[str], set[str]]:
+def list_imported_modules() -> tuple[list[str], set[str]]:
     """Return the modules that the script has imported, and those among them whose names it never uses."""
     all_facts = _all_facts()
     imported = [name for facts in all_facts for name in facts.imported if name in sys.modules]
     # A notebook usually imports in one cell what it uses in another.
-    unused = {*all_facts[0].unused} if len(all_facts) == 1 else {*_facts("\n".join(_cells())).unused}
+    unused = {*all_facts[0].unused} if len(all_facts) == 1 else {*_parse_facts("\n".join(_get_cells())).unused}
     return [*dict.fromkeys(imported)], unused
 
 
@@ -144,7 +144,7 @@ def arguments_of(call: Call) -> tuple[list[Any], dict[str, Any], list[Any]] | No
         child for child in top_level(ast.List(parts, ast.Load())) if isinstance(child, ast.Call | ast.NamedExpr)
     ]
     has_calls = not all(
-        isinstance(child, ast.Call) and ".".join(dotted(child.func)) in _HARMLESS for child in inner_calls
+        isinstance(child, ast.Call) and ".".join(split_dotted_name(child.func)) in _HARMLESS for child in inner_calls
     )
     if (
         not call.is_certain
@@ -183,7 +183,7 @@ def key_of(names: Key, depth: int = 0) -> Key | None:
     return (*key, *names[1:][-1:])
 
 
-def dotted(node: ast.AST) -> Key:
+def split_dotted_name(node: ast.AST) -> Key:
     """Return the steps of an expression such as `a.b["c"].d()`, or nothing for another expression."""
     match node:
         case ast.Name(name):
@@ -196,7 +196,7 @@ def dotted(node: ast.AST) -> Key:
             step = CALLED
         case _:
             return ()
-    return (*names, step) if (names := dotted(inner)) else ()
+    return (*names, step) if (names := split_dotted_name(inner)) else ()
 
 
 def pairs_in(target: ast.expr, value: ast.expr) -> list[tuple[ast.expr, ast.expr]]:
@@ -215,9 +215,9 @@ def top_level(node: ast.AST) -> Iterator[ast.AST]:
 
 
 @lru_cache(maxsize=1)
-def _homes(module_count: int, cell_count: int) -> dict[int, Key]:
+def _index_homes(module_count: int, cell_count: int) -> dict[int, Key]:
     homes: dict[int, Key] = {}
-    for name in (*loaded_modules(), *imported_modules()[0]):
+    for name in (*find_user_modules(), *list_imported_modules()[0]):
         if name != "builtins":
             for attribute, value in [*attributes_of(sys.modules.get(name)).items()]:
                 if has_identity(value) and not attribute.startswith("__"):
@@ -226,22 +226,22 @@ def _homes(module_count: int, cell_count: int) -> dict[int, Key]:
 
 
 @lru_cache(maxsize=1)
-def _aliases(cell_count: int) -> dict[str, Key]:
+def _collect_aliases(cell_count: int) -> dict[str, Key]:
     return {name: names for facts in _all_facts() for name, names in facts.aliases.items()}
 
 
-def _cells() -> list[str]:
+def _get_cells() -> list[str]:
     cells = attributes_of(sys.modules.get("__main__")).get("_ih")  # IPython keeps the cells here, as plain Python.
     return cells if type(cells) is list else []
 
 
 def script_texts() -> list[Any]:
     """Return the source of each cell of the notebook, or of the script."""
-    return _cells() or [main.text if (main := script()) else ""]
+    return _get_cells() or [main.text if (main := script()) else ""]
 
 
 def _all_facts() -> list[_Facts]:
-    return [*map(_facts, script_texts())]
+    return [*map(_parse_facts, script_texts())]
 
 
 def _current_line() -> int:
@@ -256,7 +256,7 @@ def _current_line() -> int:
 
 
 @lru_cache(maxsize=10_000)
-def _facts(text: str | bytes) -> _Facts:
+def _parse_facts(text: str | bytes) -> _Facts:
     facts = _Facts([], [], [], [], [], {})
     try:
         tree = ast.parse(text)
@@ -282,11 +282,13 @@ def _facts(text: str | bytes) -> _Facts:
                 facts.unused.extend(
                     f"{module}.{alias.name}" for alias in aliases if (alias.asname or alias.name) not in used_names
                 )
-            case ast.Expr(ast.Call(function) as call) if (names := dotted(function)) and SETTER.fullmatch(names[-1]):
+            case ast.Expr(ast.Call(function) as call) if (names := split_dotted_name(function)) and SETTER.fullmatch(
+                names[-1]
+            ):
                 facts.setters.append(Call(names, call, id(node) in certain_ids))
             case ast.Assign([target], value):
                 assignments = (
-                    (variable.id, dotted(source))
+                    (variable.id, split_dotted_name(source))
                     for variable, source in pairs_in(target, value)
                     if isinstance(variable, ast.Name)
                 )
@@ -298,14 +300,14 @@ def _facts(text: str | bytes) -> _Facts:
         if isinstance(child, ast.FunctionDef | ast.ClassDef) and id(child) in certain_ids
     ):
         for call in (decorator for decorator in node.decorator_list if isinstance(decorator, ast.Call)):
-            if (names := dotted(call.func)) and SETTER.fullmatch(names[-1]):
+            if (names := split_dotted_name(call.func)) and SETTER.fullmatch(names[-1]):
                 facts.setters.append(Call(names, call, True, node.name))
 
     for node in ast.walk(tree):  # The values are read later, so it does not matter whether a statement has run.
         if isinstance(node, ast.Call):
-            facts.called.extend(filter(None, [dotted(node.func)]))
+            facts.called.extend(filter(None, [split_dotted_name(node.func)]))
         elif isinstance(node, ast.Attribute | ast.Subscript) and not isinstance(node.ctx, ast.Load):
             while isinstance(node, ast.Subscript):  # The whole container is compared, instead of one item.
                 node = node.value
-            facts.assigned.extend(filter(None, [dotted(node)]))
+            facts.assigned.extend(filter(None, [split_dotted_name(node)]))
     return facts

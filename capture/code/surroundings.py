@@ -24,14 +24,14 @@ from .own_files import is_of_study
 log = logging.getLogger("penstock")
 
 # Libraries, notebooks and test runners set these environment variables for their own use, so they cause no warning.
-_OF_LIBRARIES: Final = re.compile(
+_LIBRARY_VARIABLE: Final = re.compile(
     "(KMP|PYTEST|PYDEVD|PENSTOCK|TF2?|TPU|QT|JPY|COV_CORE|COVERAGE|SKLEARN|TORCHINDUCTOR|OPENBLAS_MAIN|GOTOBLAS)_|_"
     "|(TERM|CLICOLOR|CLICOLOR_FORCE|FORCE_COLOR|PAGER|GIT_PAGER|MPLBACKEND|LC_CTYPE|LINES|COLUMNS|LD_LIBRARY_PATH)$"
 )
 _warned: set[str] = set()
 
 
-def named_variables(names: Iterable[str]) -> dict[str, str]:
+def read_variables(names: Iterable[str]) -> dict[str, str]:
     """Return the values of these environment variables. Raises InvalidArgument if one is not set."""
     for name in names:
         if not isinstance(name, str) or name not in os.environ:
@@ -47,7 +47,9 @@ def warn_of_unsent_variables(sent_names: Collection[str]) -> None:
 
     Each variable is reported only once.
     """
-    names = sorted(name for name in changed_since_start(os.environ) if name not in sent_names and name not in _warned)
+    names = sorted(
+        name for name in select_changed_variables(os.environ) if name not in sent_names and name not in _warned
+    )
     if names:
         _warned.update(names)
         log.warning(
@@ -58,11 +60,13 @@ def warn_of_unsent_variables(sent_names: Collection[str]) -> None:
         )
 
 
-def changed_since_start(variables: Mapping[str, str]) -> dict[str, str]:
+def select_changed_variables(variables: Mapping[str, str]) -> dict[str, str]:
     """Return those of some environment variables that this program has set or changed itself."""
     initial = _initial_environment()
     return {
-        name: value for name, value in variables.items() if initial.get(name) != value and not _OF_LIBRARIES.match(name)
+        name: value
+        for name, value in variables.items()
+        if initial.get(name) != value and not _LIBRARY_VARIABLE.match(name)
     }
 
 
@@ -83,7 +87,7 @@ def matching_files(patterns: Sequence[str], directory: str) -> list[str]:
     """
     paths: list[str] = []
     for pattern in patterns:
-        matches = [*_matches(os.path.expanduser(pattern), directory)]
+        matches = [*_expand_pattern(os.path.expanduser(pattern), directory)]
         if not matches:
             raise InvalidArgument(
                 f"files has {pattern!r}, which matches no file in {directory}",
@@ -93,7 +97,7 @@ def matching_files(patterns: Sequence[str], directory: str) -> list[str]:
     return sorted({*paths})
 
 
-def _matches(pattern: str, directory: str) -> Iterator[str]:
+def _expand_pattern(pattern: str, directory: str) -> Iterator[str]:
     is_literal = os.path.exists(os.path.join(directory, pattern))  # a real file name may contain glob characters
     for name in [pattern] if is_literal else glob.glob(pattern, root_dir=directory, recursive=True):
         path = os.path.normpath(os.path.join(directory, name))

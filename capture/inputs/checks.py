@@ -63,16 +63,16 @@ class InputCheck:
         self._writers = writers
         self._is_same = cache(self._compare)
         self._refresh = cache(system.refresh_status)
-        self._of_setup = cache(self._changed_file_of_setup)
+        self._check_setup = cache(self._find_changed_setup_file)
 
-    def verdicts(self, packed: Sequence[bytes]) -> list[Verdict]:
+    def check_records(self, packed: Sequence[bytes]) -> list[Verdict]:
         """Check the records of results.
 
         If several calls of one lookup have written the same file, only one call's version can be left. So it is enough
         that the file matches one record, and otherwise only the last of these calls runs again.
         """
         records = {data: Record.unpack(data) for data in {*packed}}
-        changes = {data: self._of_reads(record) for data, record in records.items()}
+        changes = {data: self._find_changed_read(record) for data, record in records.items()}
         verdicts = [Verdict(changes[data]) for data in packed]
 
         writers = dict[str, list[tuple[int, bool]]]()
@@ -82,10 +82,10 @@ class InputCheck:
         }
         for index, data in enumerate(packed):
             if written[data]:
-                paths = [self._places(records[data], name)[0] for _, name, _ in written[data]]
+                paths = [self._list_candidate_paths(records[data], name)[0] for _, name, _ in written[data]]
                 verdicts[index] = Verdict(changes[data], paths)
                 for path, output in zip(paths, written[data], strict=True):
-                    writers.setdefault(path, []).append((index, self._holds(records[data], *output)))
+                    writers.setdefault(path, []).append((index, self._is_unchanged(records[data], *output)))
 
         for path, calls in writers.items():
             is_being_written = path in self._writers and not self._writers[path].done()
@@ -93,19 +93,21 @@ class InputCheck:
                 verdicts[calls[-1][0]] = verdicts[calls[-1][0]]._replace(changed=self._label(WRITTEN, path))
         return verdicts
 
-    def against_checkpoint(self, packed: bytes) -> str:
+    def check_checkpoint(self, packed: bytes) -> str:
         """Return what has changed since a checkpoint, or "". Outputs only have to exist, since they may have grown."""
         record = Record.unpack(packed)
-        outputs = (self._places(record, name)[0] for kind, name, _ in record.inputs if kind == WRITTEN)
-        return self._of_reads(record) or next((f"the file {path}" for path in outputs if not os.path.exists(path)), "")
+        outputs = (self._list_candidate_paths(record, name)[0] for kind, name, _ in record.inputs if kind == WRITTEN)
+        return self._find_changed_read(record) or next(
+            (f"the file {path}" for path in outputs if not os.path.exists(path)), ""
+        )
 
-    def _of_reads(self, record: Record) -> str:
+    def _find_changed_read(self, record: Record) -> str:
         if record.setup and self._view.setup not in ("", record.setup):
             return self._label(VARIABLE, SETUP)
-        if self._view.setup and record.of_setup and (changed := self._of_setup(record.of_setup, record.directory)):
+        if self._view.setup and record.of_setup and (changed := self._check_setup(record.of_setup, record.directory)):
             return changed
         for kind, name, state in record.inputs:
-            if kind != WRITTEN and not self._holds(record, kind, name, state):
+            if kind != WRITTEN and not self._is_unchanged(record, kind, name, state):
                 return self._label(kind, name)
 
         if record.setup != (self._view.setup or os.environ.get(SETUP, "")):
@@ -128,7 +130,7 @@ class InputCheck:
             self._view.unwatched(f"{inputs.UNWATCHED}`setup`")
         return ""
 
-    def _changed_file_of_setup(self, packed: bytes, directory: str) -> str:
+    def _find_changed_setup_file(self, packed: bytes, directory: str) -> str:
         """Check the files that a `setup` has used. Unlike the files of calls, they may exist only on the nodes."""
         check = InputCheck(self._view._replace(is_local=False), self._warn, {})
         record = Record.unpack(packed)._replace(directory=directory)  # The project may have been copied from there.
@@ -136,14 +138,14 @@ class InputCheck:
             (
                 self._label(*recorded_input[:2])
                 for recorded_input in record.inputs
-                if not check._holds(record, *recorded_input)
+                if not check._is_unchanged(record, *recorded_input)
             ),
             "",
         )
 
-    def _holds(self, record: Record, kind: int, name: str, state: State) -> bool:
+    def _is_unchanged(self, record: Record, kind: int, name: str, state: State) -> bool:
         """Return whether an input is unchanged. An input that this program cannot see passes with a warning."""
-        candidates = [name] if kind in _LABELS else self._places(record, name)
+        candidates = [name] if kind in _LABELS else self._list_candidate_paths(record, name)
         if all(self._is_same(kind, candidate, state) for candidate in candidates):
             return True
         if self._view.is_local or state == inputs.UNKNOWN or not self._is_hidden(record, kind, candidates[0], state):
@@ -167,7 +169,7 @@ class InputCheck:
         directory = name.partition("\0")[0] if kind == inputs.LISTED else os.path.dirname(name)
         return is_other_host and self._is_same(TESTED, directory, (None, MISSING))
 
-    def _places(self, record: Record, name: str) -> list[str]:
+    def _list_candidate_paths(self, record: Record, name: str) -> list[str]:
         """Return the paths that a recorded path may stand for.
 
         In a copy of a project, an absolute path may have come from `__file__`, or may still lead to the original.
@@ -195,20 +197,20 @@ class InputCheck:
         if kind == VARIABLE and name.startswith(inputs.IN_PATH):
             return inputs.digest_of_program(name.removeprefix(inputs.IN_PATH), None) == state[1]
         if kind == VARIABLE and name.startswith(inputs.IN_LIBRARY_PATH):
-            return digest_of_text(inputs.library_file(name.removeprefix(inputs.IN_LIBRARY_PATH))) == state[1]
+            return digest_of_text(inputs.find_library_file(name.removeprefix(inputs.IN_LIBRARY_PATH))) == state[1]
         if kind == VARIABLE and name.endswith("*"):
             return inputs.digest_of_variables(name[:-1], os.environ) == state[1]
         if kind == VARIABLE:
             return digest_of_variable(name, os.environ.get(name)) == state[1]
         if kind == LIBRARY:
-            return name in self._distributions and inputs.version_in(self._distributions[name]) == state[1]
+            return name in self._distributions and inputs.read_version(self._distributions[name]) == state[1]
         self._refresh(os.path.dirname(path := name.partition("\0")[0]))  # NFS also remembers missing names.
         self._refresh(path)
         return inputs.is_unchanged(kind, name, state)
 
     @cached_property
     def _distributions(self) -> dict[str, str]:
-        return inputs.distributions()
+        return inputs.find_distributions()
 
     def _label(self, kind: int, name: str) -> str:
         path = os.path.join(*name.split("\0")).removeprefix(self._view.directory + os.sep).removeprefix(f".{os.sep}")

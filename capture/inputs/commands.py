@@ -13,7 +13,7 @@ from itertools import pairwise
 from typing import Any, Final
 
 from .origins import is_data
-from .record import IN_LIBRARY_PATH, IN_PATH, JOB_SIZE, Stamp, library_file, stamp_in
+from .record import IN_LIBRARY_PATH, IN_PATH, JOB_SIZE, Stamp, find_library_file, stamp_in
 
 SCRIPT_BYTES: Final = 256 << 10
 SCRIPTS_MAX: Final = 50
@@ -23,7 +23,7 @@ _SCRIPTS: Final = re.compile(r"\.((ba)?sh|py|[rR]|jl|m|pl|awk|gp|tex|inp?|nml|cf
 # After these words, any word of a shell command may name a program.
 _LAUNCHERS: Final = re.compile(r"(.*/)?(mpiexec|mpirun|srun|env|nice|time|timeout|exec|taskset|do|then|else|if)|\w+=.*")
 # This matches a launcher that is not told how many ranks to start.
-_UNSIZED: Final = re.compile(
+_UNSIZED_LAUNCHER: Final = re.compile(
     r"(?m)^[^#\n]*?\b(?:mpiexec|mpirun|srun)(?:\.\w+)?\s"
     r"(?![^;&|\n]*(?<!\S)(?:-np?[\s\d]|--(?:np?|ntasks)[\s=]|--version))"
 )
@@ -34,10 +34,10 @@ _ORIGIN: Final = re.compile(r"\$\{?ORIGIN\}?")
 _NOT_READ: Final = re.compile(r"\.([ch](c|h|pp|xx)?|f(or|\d\d)?|cu|rs|go|o|log)$|^/var/", re.IGNORECASE)
 
 # The libraries of a program, the directories that include its search path, and its strings by their first component.
-_Named = tuple[list[str], list[str], dict[str, list[str]]]
+_ElfReferences = tuple[list[str], list[str], dict[str, list[str]]]
 
 
-def used_by_command(event: str, event_args: tuple[Any, ...]) -> tuple[list[str], list[str], list[str]]:
+def find_command_inputs(event: str, event_args: tuple[Any, ...]) -> tuple[list[str], list[str], list[str]]:
     """Return what the command of an audit event, its scripts and its programs may use.
 
     The result has three lists: the paths that they name, the paths at which a new library would take effect, and
@@ -59,23 +59,23 @@ def used_by_command(event: str, event_args: tuple[Any, ...]) -> tuple[list[str],
     names += [os.path.join(directory, module + ending) for module in modules for ending in (".py", "/__main__.py")]
 
     shell_commands = argv if event == "os.system" else [after for word, after in pairwise(argv) if word == "-c"]
-    programs = _programs_in("\n".join([" ".join(parts), *shell_commands]))
+    programs = _find_programs("\n".join([" ".join(parts), *shell_commands]))
     names += programs.values()
 
     texts = [*argv]
     seen = {*names}
     for name in names:  # The list grows while the scripts are read.
-        if len(texts) - len(argv) < SCRIPTS_MAX and (text := _script(name)):
+        if len(texts) - len(argv) < SCRIPTS_MAX and (text := _read_script(name)):
             texts.append(text)
             directories.append(os.path.dirname(name))
-            programs |= _programs_in(text) if name.endswith("sh") or re.match(r"#!.*sh\b", text) else {}
-            referenced = [*_files_in(text, [directory, os.path.dirname(name)]), *programs.values()]
+            programs |= _find_programs(text) if name.endswith("sh") or re.match(r"#!.*sh\b", text) else {}
+            referenced = [*_find_files(text, [directory, os.path.dirname(name)]), *programs.values()]
             names += (new_names := [path for path in referenced if path not in seen])
             seen.update(new_names)
 
     variables = {"".join(groups) for text in texts for groups in _VARIABLE.findall(text)}
     variables.update(IN_PATH + name for name in programs)
-    if _UNSIZED.search("\n".join([" ".join(argv), *texts[len(argv) :]]).replace("\\\n", " ")):
+    if _UNSIZED_LAUNCHER.search("\n".join([" ".join(argv), *texts[len(argv) :]]).replace("\\\n", " ")):
         variables.add(JOB_SIZE)
 
     search_path = _library_directories(
@@ -83,10 +83,10 @@ def used_by_command(event: str, event_args: tuple[Any, ...]) -> tuple[list[str],
     )
     tested_paths = []
     for name in names:  # The list grows again, since libraries need further libraries.
-        libraries, embedded_path, strings = _named_in_program(name)
-        referenced = [*filter(os.path.isfile, _paths_among(strings, directories))]
+        libraries, embedded_path, strings = _scan_program(name)
+        referenced = [*filter(os.path.isfile, _candidate_paths(strings, directories))]
         for library in libraries:
-            copies = (library_file(library, library_dir) for library_dir in [*search_path, *embedded_path])
+            copies = (find_library_file(library, library_dir) for library_dir in [*search_path, *embedded_path])
             if user_copies := [copy for copy in copies if copy and is_data(copy, os.getcwd())]:
                 variables.add(IN_LIBRARY_PATH + library)
                 tested_paths += [os.path.join(library_dir, library) for library_dir in embedded_path]
@@ -116,15 +116,15 @@ def _library_directories(environment: Mapping[Any, Any], texts: Sequence[str], d
     ]
 
 
-def _named_in_program(name: str) -> _Named:
+def _scan_program(name: str) -> _ElfReferences:
     """Return the libraries, directories and strings in one of the user's ELF files, or nothing for any other path."""
     if not os.path.isfile(name) or not is_data(path := os.path.realpath(name), os.getcwd()):
         return [], [], {}
-    return _named_in_elf(path, stamp_in(os.stat(path)))
+    return _scan_elf(path, stamp_in(os.stat(path)))
 
 
 @lru_cache(maxsize=100)
-def _named_in_elf(path: str, stamp: Stamp) -> _Named:
+def _scan_elf(path: str, stamp: Stamp) -> _ElfReferences:
     text = ""
     with suppress(OSError), open(path, "rb") as file:
         text = file.read(ELF_BYTES).decode("latin-1") if file.read(4) == b"\x7fELF" else ""
@@ -142,7 +142,7 @@ def _named_in_elf(path: str, stamp: Stamp) -> _Named:
     return re.findall(r"\0(lib[\w.+-]+\.so[.\d]*)(?=\0)", text), directories, strings
 
 
-def _paths_among(strings: Mapping[str, list[str]], directories: Sequence[str]) -> Iterator[str]:
+def _candidate_paths(strings: Mapping[str, list[str]], directories: Sequence[str]) -> Iterator[str]:
     """Yield the strings that may be paths. A program has too many strings to ask the file system about each."""
     if strings:
         for directory in {*directories}:
@@ -151,14 +151,14 @@ def _paths_among(strings: Mapping[str, list[str]], directories: Sequence[str]) -
                     yield from (os.path.join(directory, string) for string in strings.get(start, ()))
 
 
-def _programs_in(text: str) -> dict[str, str]:
+def _find_programs(text: str) -> dict[str, str]:
     """Return the programs that some shell commands find through PATH, with their paths."""
     commands = filter(None, map(str.split, re.split(r"[;&|()`\n]", text[:SCRIPT_BYTES])))
     names = {name for argv in commands for name in argv[: 20 if _LAUNCHERS.fullmatch(argv[0]) else 1]}
     return {name: path for name in sorted(names) if re.fullmatch(r"\w[\w.+-]*", name) and (path := shutil.which(name))}
 
 
-def _script(name: str) -> str:
+def _read_script(name: str) -> str:
     """Return the text of one of the user's scripts, or "" for any other path."""
     with suppress(OSError, ValueError):
         is_small = os.path.isfile(name) and os.path.getsize(name) <= SCRIPT_BYTES
@@ -169,7 +169,7 @@ def _script(name: str) -> str:
     return ""
 
 
-def _files_in(text: str, directories: Sequence[str]) -> list[str]:
+def _find_files(text: str, directories: Sequence[str]) -> list[str]:
     """Return the existing files that a script names or imports."""
     modules = (name.replace(".", "/") + ending for name in _IMPORT.findall(text) for ending in (".py", "/__init__.py"))
     candidates = dict.fromkeys([*re.findall(r"[\w./-]*[./][A-Za-z][\w./-]*", text), *modules])

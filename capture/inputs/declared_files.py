@@ -11,40 +11,40 @@ from pathlib import Path
 from typing import Any, Final
 
 from ...common.system import system
-from ..fingerprint import digest_of_file, doubting
-from .record import stamp_in, unsettled_s
+from ..fingerprint import digest_of_file, doubt_on_error
+from .record import stamp_in, time_to_settle_s
 
-NAME: Final = "file-digests.json"
+DIGESTS_FILE: Final = "file-digests.json"
 
 
 class FileDigests:
     """The digests of files, which are kept in the directory `study` unless that is None. Thread-safe."""
 
     def __init__(self, study: Path | None) -> None:
-        self._path = None if study is None else study / NAME
+        self._path = None if study is None else study / DIGESTS_FILE
         self._lock = threading.Lock()
-        self._known: dict[str, list[Any]] = {}  # for each path, the digest in hexadecimal and the stamp
+        self._entries: dict[str, list[Any]] = {}  # for each path, the digest in hexadecimal and the stamp
         if self._path is not None:
             with suppress(FileNotFoundError, ValueError):  # After a crash in mid-write, the files are read again.
-                self._known = json.loads(self._path.read_bytes())
+                self._entries = json.loads(self._path.read_bytes())
 
     def parts(self, paths: Sequence[str], directory: str) -> dict[str, bytes]:
         """Return the part of a fingerprint for each file. Raises Doubt."""
         parts = {}
         new_entries = dict[str, list[Any]]()
         for path in paths:
-            with doubting(label := f"the file {os.path.relpath(path, directory)}"):
+            with doubt_on_error(label := f"the file {os.path.relpath(path, directory)}"):
                 system.refresh_status(path)
                 status = os.stat(path)
-                digest, *stamp = self._known.get(path, [""])
+                digest, *stamp = self._entries.get(path, [""])
                 if stamp != [*stamp_in(status)]:
-                    is_settled = not unsettled_s(status)
+                    is_settled = not time_to_settle_s(status)
                     digest = digest_of_file(path).hex()
                     new_entries |= {path: [digest, *stamp_in(status)]} if is_settled else {}
                 parts[label] = bytes.fromhex(digest)
 
         with self._lock:
-            self._known |= new_entries
+            self._entries |= new_entries
             if new_entries and self._path is not None:
-                self._path.write_text(json.dumps(self._known))
+                self._path.write_text(json.dumps(self._entries))
         return parts

@@ -12,7 +12,7 @@ from typing import Any, Self
 class _StandIn:
     def __init__(self, wrapped: Any, on_stat: Callable[[FrameType, Any], None]) -> None:
         self._real = wrapped
-        self._note = on_stat
+        self._on_stat = on_stat
 
     def __getattr__(self, name: str) -> Any:
         return getattr(object.__getattribute__(self, "_real"), name)
@@ -28,7 +28,7 @@ class _Entry(_StandIn):
         return self._real.path
 
     def stat(self, *, follow_symlinks: bool = True) -> Any:
-        self._note(sys._getframe(1), self._real.path)
+        self._on_stat(sys._getframe(1), self._real.path)
         return self._real.stat(follow_symlinks=follow_symlinks)
 
 
@@ -41,7 +41,7 @@ class Entries(_StandIn):
     __enter__ = __iter__
 
     def __next__(self) -> _Entry:
-        return _Entry(next(self._real), self._note)
+        return _Entry(next(self._real), self._on_stat)
 
     def __exit__(self, *error: object) -> None:
         self._real.close()

@@ -38,12 +38,14 @@ class Footprint:
     def __init__(self, directory: str, hashes: bool = True) -> None:
         self.directory = directory
         self._hashes = hashes
-        self.began_ns = time.time_ns()
+        self.started_ns = time.time_ns()
         self.inputs: Inputs = {}  # each with its state when the call first used it
-        self.kept: set[tuple[int, str]] = set()  # the inputs of cached functions, late imports and the initializer
+        self.inheritable: set[tuple[int, str]] = (
+            set()
+        )  # the inputs of cached functions, late imports and the initializer
         self.named: set[str] = set()  # the paths that C code or a command may have read or written
         self.guessed: set[str] = set()  # the named paths that may be mere strings, such as the words of a command
-        self.commanded: set[str] = set()  # the paths that a command has named before Python code opened them
+        self.named_by_command: set[str] = set()  # the paths that a command has named before Python code opened them
         self.arguments: set[str] = set()  # the guessed paths that come from the call's arguments
         self.absolute: set[str] = set()  # the paths that the call did not give relative to its directory
         self.opened: set[str] = set()  # the paths that Python code has opened for reading
@@ -71,9 +73,9 @@ class Footprint:
         if (kind, path) not in self.inputs:
             self.inputs[kind, path] = state_of(kind, path, self._hashes)
         if is_inheritable:
-            self.kept.add((kind, path))
+            self.inheritable.add((kind, path))
 
-    def name(self, path: str, is_inheritable: bool = False) -> None:
+    def add_named(self, path: str, is_inheritable: bool = False) -> None:
         """Record a path that code outside Python may use in any way."""
         self.named.add(path)
         self.add(READ, path, is_inheritable)
@@ -90,7 +92,7 @@ class Footprint:
     def append(self, path: str) -> None:
         """Record a file that calls share, and that therefore does not decide about reuse."""
         if is_data(path, self.directory) and not path.endswith(".log"):
-            self.appended.update(self._not_ignored([path]))
+            self.appended.update(self._drop_ignored([path]))
         is_new = path not in self.ignored
         self.ignored.add(path)
         if is_new and self.inputs.get((TESTED, path)) == (None, MISSING):
@@ -121,7 +123,7 @@ class Footprint:
 
             # If files have appeared during the call, the directory is for outputs, and other calls write there too.
             new_paths = {
-                path for path in paths if (status := status_of(path)) and status.st_mtime_ns > self.began_ns - 10**7
+                path for path in paths if (status := status_of(path)) and status.st_mtime_ns > self.started_ns - 10**7
             }
             for path in new_paths:
                 self.write(path)
@@ -131,10 +133,10 @@ class Footprint:
             if not new_paths:
                 self.add(LISTED, f"{directory}\0**")
                 for path in paths:
-                    self.name(path)
+                    self.add_named(path)
         return True
 
-    def settle(self, may_have_written: bool, is_final: bool = True) -> Inputs:
+    def collect_inputs(self, may_have_written: bool, is_final: bool = True) -> Inputs:
         """Return the inputs and outputs. `may_have_written` says whether C code or a command may have written files."""
         inputs: Inputs = {}
         for (kind, path), state in [*self.inputs.items()]:
@@ -146,21 +148,21 @@ class Footprint:
                 is_guess = path in self.guessed and path not in self.opened and (TESTED, path) not in self.inputs
                 if not is_guess or state[1] not in (MISSING, DIRECTORY):
                     inputs[kind, path] = state
-            elif path in self.updated | self.commanded or (
+            elif path in self.updated | self.named_by_command or (
                 path in self.named and (state[1] == MISSING or (may_have_written and path not in self.opened))
             ):
                 self.written.add(path)
             else:  # The file has changed during the call, so nobody knows which version the call has seen.
                 inputs[kind, path] = UNKNOWN
 
-        for path in self._not_ignored([*self.written]):
+        for path in self._drop_ignored([*self.written]):
             if os.path.exists(path):
                 inputs[WRITTEN, path] = state_of(WRITTEN, path) if is_final else UNKNOWN
 
-        relevant_paths = {*self._not_ignored(path for _, path in inputs)}
+        relevant_paths = {*self._drop_ignored(path for _, path in inputs)}
         return {key: state for key, state in inputs.items() if key[1] in relevant_paths}
 
-    def _not_ignored(self, paths: Iterable[str]) -> list[str]:
+    def _drop_ignored(self, paths: Iterable[str]) -> list[str]:
         return [path for path in paths if not self.ignored or self.ignored.isdisjoint(_with_parents(path))]
 
 

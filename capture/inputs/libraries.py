@@ -24,12 +24,12 @@ from .record import (
     TESTED,
     UNKNOWN,
     VARIABLE,
-    canonical,
-    distributions,
+    canonicalize_name,
+    find_distributions,
+    read_metadata_file,
+    read_version,
     state_of,
     status_of,
-    text_in,
-    version_in,
 )
 
 _PACKAGE: Final = __name__.partition(".")[0]
@@ -44,19 +44,19 @@ _REQUIREMENT: Final = re.compile(r"^Requires-Dist: *([\w.-]+)(.*)", re.MULTILINE
 @lru_cache(maxsize=1_000)
 def libraries_of(names: frozenset[str], module_count: int) -> Inputs:
     """Return the distributions that these modules import, even indirectly. `module_count` is `len(sys.modules)`."""
-    packages = _foreign(_imported_through(names))
-    pending = [name for package in packages for name in _providers(package)]
-    inputs = _unversioned(packages)
+    packages = _third_party_packages(_resolve_packages(names))
+    pending = [name for package in packages for name in _find_providers(package)]
+    inputs = _find_unversioned_files(packages)
     while pending:
         if (LIBRARY, name := pending.pop()) not in inputs and not name.startswith(_PACKAGE):
-            metadata = _installed()[name]
-            inputs[LIBRARY, name] = (None, version_in(metadata)) if _is_older(metadata) else UNKNOWN
-            pending += _imported_by(name, module_count)
+            metadata = _get_distributions()[name]
+            inputs[LIBRARY, name] = (None, read_version(metadata)) if _is_older_than_process(metadata) else UNKNOWN
+            pending += _find_dependencies(name, module_count)
 
     # The program does not see the libraries that the `setup` of a cluster adds, but it can check their files.
     if setup_path := os.environ.get(SETUP_PATH):
         inputs[VARIABLE, SETUP] = None, digest_of_variable(SETUP, os.environ.get(SETUP))
-        for name, metadata in _installed().items():
+        for name, metadata in _get_distributions().items():
             if os.path.dirname(metadata) in setup_path.split(os.pathsep) and (LIBRARY, name) in inputs:
                 del inputs[LIBRARY, name]
                 inputs[TESTED, metadata] = state_of(TESTED, metadata)  # Its name includes the version.
@@ -64,36 +64,38 @@ def libraries_of(names: frozenset[str], module_count: int) -> Inputs:
 
 
 @lru_cache(maxsize=1_000)
-def unwatched_in(names: frozenset[str], module_count: int) -> tuple[str, ...]:
+def find_unwatched_libraries(names: frozenset[str], module_count: int) -> tuple[str, ...]:
     """Return the libraries behind these modules that can read files without Python's help."""
-    packages = _imported_through(names)
+    packages = _resolve_packages(names)
     unwatched = {package.lstrip("_") for package in packages} & {"sqlite3", "dbm", "shelve", "ctypes"}
 
     seen = {*_WATCHED}
-    pending = [name for package in _foreign(packages) for name in _providers(package)]
+    pending = [name for package in _third_party_packages(packages) for name in _find_providers(package)]
     while pending:
         if (name := pending.pop()) not in seen and not name.startswith(_PACKAGE):
             seen.add(name)
-            unwatched.add(name) if _is_compiled(name) else pending.extend(_imported_by(name, module_count))
+            unwatched.add(name) if _is_compiled(name) else pending.extend(_find_dependencies(name, module_count))
 
     return (*sorted(unwatched), *["scipy.io"] * ("scipy" in packages and "scipy.io" in sys.modules))
 
 
 @cache
 def _is_compiled(name: str) -> bool:
-    record_text = text_in(_installed()[name], "RECORD")
+    record_text = read_metadata_file(_get_distributions()[name], "RECORD")
     # The packages of a Linux distribution have no such list.
-    directories = [] if record_text else [Path(_installed()[name]).parent / package for package in _tops_of(name)]
+    directories = (
+        [] if record_text else [Path(_get_distributions()[name]).parent / package for package in _packages_of(name)]
+    )
     return bool(re.search(r"\.(so[.\d]*|dylib),", record_text)) or any(
         any(directory.rglob("*.so")) for directory in directories
     )
 
 
-def _imported_through(names: Iterable[str]) -> set[str]:
+def _resolve_packages(names: Iterable[str]) -> set[str]:
     """Return the packages of these modules, with the user's own packages replaced by what they import."""
     packages = {name.partition(".")[0] for name in names}
-    for task_package in ["", *task_packages.intersection(_foreign(packages))]:
-        user_sources = modules.reachable({}, _foreign(packages), also=task_package)
+    for task_package in ["", *task_packages.intersection(_third_party_packages(packages))]:
+        user_sources = modules.collect_reachable({}, _third_party_packages(packages), also=task_package)
         packages |= {
             name.partition(".")[0] for source in user_sources.values() for name in modules.imports_in(source.text)
         }
@@ -101,7 +103,7 @@ def _imported_through(names: Iterable[str]) -> set[str]:
     return packages
 
 
-def compiled_files(directories: Collection[str], has_sources: bool) -> dict[str, bool]:
+def find_compiled_files(directories: Collection[str], has_sources: bool) -> dict[str, bool]:
     """Return the user's code that no fingerprint covers, and the loaded shared libraries in these directories.
 
     That code is in extension modules, and in modules that were not sent, such as one that a pickle has named. The
@@ -124,59 +126,61 @@ def compiled_files(directories: Collection[str], has_sources: bool) -> dict[str,
     return is_replaced_by_path
 
 
-def _unversioned(packages: set[str]) -> Inputs:
+def _find_unversioned_files(packages: set[str]) -> Inputs:
     """Return the loaded files of those libraries that have no metadata, and therefore no version."""
-    packages = {package for package in packages if not _providers(package)}
+    packages = {package for package in packages if not _find_providers(package)}
     inputs = Inputs()
     if packages:
         for name, module in sys.modules.copy().items():
             path = attributes_of(module).get("__file__") if name.partition(".")[0] in packages else None
             if isinstance(path, str) and "-packages/" in path and os.path.isfile(path):
-                inputs[READ, path] = state_of(READ, path) if _is_older(path) else UNKNOWN
+                inputs[READ, path] = state_of(READ, path) if _is_older_than_process(path) else UNKNOWN
     return inputs
 
 
-def _is_older(path: str) -> bool:
+def _is_older_than_process(path: str) -> bool:
     """Return whether a file is older than this process. Otherwise it is unknown which version was imported."""
     status = status_of(path)
     return status is not None and not _STARTED_S <= status.st_mtime <= time.time()
 
 
-def _foreign(names: Iterable[str]) -> set[str]:
+def _third_party_packages(names: Iterable[str]) -> set[str]:
     return {name.partition(".")[0] for name in names} - sys.stdlib_module_names - {_PACKAGE, "__main__", "None", ""}
 
 
 @cache
-def _installed() -> dict[str, str]:
-    return distributions()
+def _get_distributions() -> dict[str, str]:
+    return find_distributions()
 
 
 @cache
-def _providers(package: str) -> list[str]:
+def _find_providers(package: str) -> list[str]:
     """Return the distributions that contain a top-level module."""
-    if canonical(package) in _installed() and package in _tops_of(canonical(package)):
-        return [canonical(package)]
-    return [name for name in _installed() if package in _tops_of(name)]
+    if canonicalize_name(package) in _get_distributions() and package in _packages_of(canonicalize_name(package)):
+        return [canonicalize_name(package)]
+    return [name for name in _get_distributions() if package in _packages_of(name)]
 
 
 @cache
-def _tops_of(name: str) -> frozenset[str]:
-    metadata = _installed()[name]
-    declared = text_in(metadata, "top_level.txt").split()
+def _packages_of(name: str) -> frozenset[str]:
+    metadata = _get_distributions()[name]
+    declared = read_metadata_file(metadata, "top_level.txt").split()
     packages = declared or re.findall(
-        r"^(\w+)(?:/|(?:\.[\w-]+)?\.(?:py|so),)", text_in(metadata, "RECORD"), re.MULTILINE
+        r"^(\w+)(?:/|(?:\.[\w-]+)?\.(?:py|so),)", read_metadata_file(metadata, "RECORD"), re.MULTILINE
     )
     return frozenset(packages or [name]) - {"__pycache__"}
 
 
 @lru_cache(maxsize=1_000)
-def _imported_by(name: str, module_count: int) -> list[str]:
+def _find_dependencies(name: str, module_count: int) -> list[str]:
     """Return the distributions that a distribution requires, its loaded extras, and those that its modules import."""
     dependencies = []
-    packages = _tops_of(name)
-    for required, condition in _REQUIREMENT.findall(text_in(_installed()[name], "METADATA")):
-        dependency = canonical(required)
-        if dependency in _installed() and ("extra" not in condition or any(map(sys.modules.get, _tops_of(dependency)))):
+    packages = _packages_of(name)
+    for required, condition in _REQUIREMENT.findall(read_metadata_file(_get_distributions()[name], "METADATA")):
+        dependency = canonicalize_name(required)
+        if dependency in _get_distributions() and (
+            "extra" not in condition or any(map(sys.modules.get, _packages_of(dependency)))
+        ):
             dependencies.append(dependency)
 
     namespaces = [
@@ -191,7 +195,7 @@ def _imported_by(name: str, module_count: int) -> list[str]:
         *dependencies,
         *(
             dependency
-            for package in _foreign(module.__name__ for module in imported_modules) - packages
-            for dependency in _providers(package)
+            for package in _third_party_packages(module.__name__ for module in imported_modules) - packages
+            for dependency in _find_providers(package)
         ),
     ]

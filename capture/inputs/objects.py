@@ -12,9 +12,9 @@ from functools import lru_cache
 from types import BuiltinFunctionType, CodeType, FrameType, FunctionType, ModuleType
 from typing import Any, Final
 
-from ..code.modules import attributes_of, codes_in, resolved
+from ..code.modules import attributes_of, codes_in, resolve_global
 from ..code.surroundings import imports_of
-from .origins import is_users
+from .origins import is_user_namespace
 
 OBJECTS_MAX: Final = 20_000  # A search stops after this many objects that refer to others.
 NUMBERS: Final = frozenset({type(None), bool, int, float, complex})
@@ -43,9 +43,9 @@ class Findings:
                 self.strings.add(str.__str__(value))
             elif cls not in NUMBERS and id(value) not in seen:
                 seen[id(value)] = value
-                pending += [child for child in self._inside(value, follows_code) if type(child) not in NUMBERS]
+                pending += [child for child in self._visit(value, follows_code) if type(child) not in NUMBERS]
 
-    def _inside(self, value: Any, follows_code: bool) -> Iterable[Any]:
+    def _visit(self, value: Any, follows_code: bool) -> Iterable[Any]:
         cls = type(value)
         if cls is dict:
             return [*value, *value.values()]
@@ -59,11 +59,11 @@ class Findings:
         if cls is FunctionType or cls is BuiltinFunctionType or issubclass(cls, type):
             self.modules.add(str(value.__module__))
             if not _is_users_code(value):
-                return _attached(value) if cls is FunctionType else ()
+                return _attached_values(value) if cls is FunctionType else ()
             if not follows_code:
                 self.code.append(value)
-                return _attached(value) if cls is FunctionType else ()
-            return self._used_by(value) if cls is FunctionType else [*value.__bases__, *vars(value).values()]
+                return _attached_values(value) if cls is FunctionType else ()
+            return self._visit_function(value) if cls is FunctionType else [*value.__bases__, *vars(value).values()]
 
         if _is_opaque(cls):
             return [value.function] if cls.__name__ == "Task" else ()
@@ -81,29 +81,34 @@ class Findings:
 
         return [cls, *_referents(value)]
 
-    def _used_by(self, function: FunctionType) -> Iterator[Any]:
+    def _visit_function(self, function: FunctionType) -> Iterator[Any]:
         codes = [*codes_in(function.__code__)]
         imported = imports_of(function.__code__)
         names = {name for code in codes for name in code.co_names if not name.startswith("__")}
         self.modules |= imported
 
-        yield from _attached(function)
+        yield from _attached_values(function)
         yield from (constant for code in codes for constant in code.co_consts if type(constant) is not CodeType)
 
-        namespaces = [function.__globals__, *filter(is_users, map(attributes_of, map(sys.modules.get, imported)))]
+        namespaces = [
+            function.__globals__,
+            *filter(is_user_namespace, map(attributes_of, map(sys.modules.get, imported))),
+        ]
         for namespace in namespaces:  # The loop appends the user's modules whose attributes the code may read.
-            for value in [resolved(namespace, name) for name in names if name in namespace]:
+            for value in [resolve_global(namespace, name) for name in names if name in namespace]:
                 yield value
-                if is_users(attributes := attributes_of(value)) and all(
+                if is_user_namespace(attributes := attributes_of(value)) and all(
                     attributes is not listed for listed in namespaces
                 ):
                     namespaces.append(attributes)
 
 
-def user_state() -> int:
+def hash_user_state() -> int:
     """Return a hash that changes when an object is stored anywhere in the globals of the user's modules."""
     namespaces = [*_user_namespaces(len(sys.modules)), attributes_of(sys.modules.get("__main__"))]
-    pending = deque(value for namespace in namespaces if is_users(namespace) for value in _values_in(namespace))
+    pending = deque(
+        value for namespace in namespaces if is_user_namespace(namespace) for value in _values_in(namespace)
+    )
     parts = [hash((*map(id, pending),))]
     seen = {*map(id, namespaces)}
 
@@ -118,12 +123,12 @@ def user_state() -> int:
         elif not issubclass(cls, type) or _is_users_code(value):
             get_children: Callable[[Any], list[Any]]
             if cls is FunctionType:
-                get_children = _attached
+                get_children = _attached_values
             elif cls in _CONTAINERS:
                 get_children = gc.get_referents
             else:
                 get_children = _referents
-            children = _in_class(value) if issubclass(cls, type) else get_children(value)
+            children = _class_members(value) if issubclass(cls, type) else get_children(value)
             parts.append(hash((*map(id, children),)))
             pending += () if _LEAVES.issuperset(map(type, children)) else children
     return hash((*parts,))
@@ -131,10 +136,10 @@ def user_state() -> int:
 
 @lru_cache(maxsize=1)
 def _user_namespaces(module_count: int) -> list[dict[str, Any]]:
-    return [namespace for namespace in map(attributes_of, sys.modules.copy().values()) if is_users(namespace)]
+    return [namespace for namespace in map(attributes_of, sys.modules.copy().values()) if is_user_namespace(namespace)]
 
 
-def _in_class(cls: type) -> list[Any]:
+def _class_members(cls: type) -> list[Any]:
     """Return the bases and attributes of a class, without those that Python adds on first use."""
     attributes = (
         value for name, value in vars(cls).copy().items() if not name.startswith(("__slotnames__", "__annotations"))
@@ -153,7 +158,7 @@ def _referents(value: Any) -> list[Any]:
     ]
 
 
-def _attached(function: FunctionType) -> list[Any]:
+def _attached_values(function: FunctionType) -> list[Any]:
     """Return the values in a function's closure, defaults and attributes."""
     cells = gc.get_referents(*function.__closure__ or ())
     return [*cells, function.__defaults__, function.__kwdefaults__, *vars(function).values()]
@@ -161,8 +166,8 @@ def _attached(function: FunctionType) -> list[Any]:
 
 def _is_users_code(value: Any) -> bool:
     if type(value) is FunctionType:
-        return is_users(value.__globals__)
-    return isinstance(value, type) and is_users(attributes_of(sys.modules.get(str(value.__module__))))
+        return is_user_namespace(value.__globals__)
+    return isinstance(value, type) and is_user_namespace(attributes_of(sys.modules.get(str(value.__module__))))
 
 
 def _is_opaque(cls: type) -> bool:

@@ -28,10 +28,10 @@ from ..code.variables import (
     digest_of_variable,
 )
 from ..state.receiving import is_on_ranks
-from .commands import used_by_command
+from .commands import find_command_inputs
 from .entries import Entries
 from .footprint import Footprint, Inputs
-from .origins import Origin, is_users, origin_of
+from .origins import Origin, is_user_namespace, origin_of
 from .record import (
     ALLOWED,
     FROM_SETUP,
@@ -47,7 +47,7 @@ from .record import (
     VARIABLE,
     digest_of_program,
     digest_of_variables,
-    library_file,
+    find_library_file,
 )
 
 _EVENTS: Final = (
@@ -57,13 +57,13 @@ _EVENTS: Final = (
     "os.fork",
 )  # fmt: skip
 _FILE_SYSTEM: Final = re.compile(r"^(ufs|nfs|lustre|gpfs|xfs|panfs|pvfs2|daos|ime):", re.I)  # prefixes of MPI-IO
-_OF_JOB_SIZE: Final = re.compile(r"SLURM_(N?TASKS|NPROCS|NNODES|JOB_NUM_NODES)")
+_JOB_SIZE_VARIABLES: Final = re.compile(r"SLURM_(N?TASKS|NPROCS|NNODES|JOB_NUM_NODES)")
 _GETTERS: Final = frozenset({"get", "getenv", "getenvb", "__contains__", "setdefault", "pop", "expandvars", "repl"})
 _MAPPING_LIBRARIES: Final = ("polars", "pyarrow")  # They map files into memory, and accept directories and patterns.
 
 HDF5_BYTES: Final = 128 << 10
-_OURS: Final = __name__.partition(".")[0] + "."
-_busy: Final[set[int]] = set()  # the threads that are recording an event
+_PACKAGE_PREFIX: Final = __name__.partition(".")[0] + "."
+_recording_threads: Final[set[int]] = set()  # the threads that are recording an event
 
 
 class Observer:
@@ -75,20 +75,30 @@ class Observer:
     def __init__(self, footprints: Callable[[bool], Sequence[Footprint]]) -> None:
         self.compiled: set[str] = set()
         self.searched: set[str] = set()  # the names that `ctypes` has loaded without a directory
-        self._footprints = footprints
+        self._get_footprints = footprints
         # The program's values cover what a module reads on import, but only as the first MPI rank sees it.
         self._origins = (Origin.CALL, Origin.KEPT, *[Origin.IMPORT] * is_on_ranks())
-        self._set: dict[str, tuple[str | None, str | None]] = {}  # what calls have set variables to, and from
+        self._assignments: dict[str, tuple[str | None, str | None]] = {}  # what calls have set variables to, and from
         self._copying: tuple[int, int] | None = None  # the frame and instruction that copy the whole environment
-        self._variable = functools.partial(type(os.environ).__getitem__, os.environ)
+        self._read_variable = functools.partial(type(os.environ).__getitem__, os.environ)
 
-        listen(_EVENTS, lambda event, event_args: _noting(self._audited, sys._getframe(1).f_back, event, event_args))
+        listen(
+            _EVENTS,
+            lambda event, event_args: _call_handler(self._on_audit_event, sys._getframe(1).f_back, event, event_args),
+        )
         self._watch_variables()
 
         # Libraries that open files in C, such as h5py, pyarrow and polars, prepare the name with one of the last two.
-        watchers = {os.stat: self._tested, os.lstat: self._tested, os.readlink: self._followed}
-        more_watchers: Any = {os.access: functools.partial(self._tested, kind=ALLOWED), os.scandir: self._tested}
-        _wrap({**watchers, **more_watchers, os.fsencode: self._prepared, os.path.expanduser: self._prepared})
+        watchers = {os.stat: self._on_stat, os.lstat: self._on_stat, os.readlink: self._on_readlink}
+        more_watchers: Any = {os.access: functools.partial(self._on_stat, kind=ALLOWED), os.scandir: self._on_stat}
+        _install_watchers(
+            {
+                **watchers,
+                **more_watchers,
+                os.fsencode: self._on_path_prepared,
+                os.path.expanduser: self._on_path_prepared,
+            }
+        )
         if (mpi := sys.modules.get("mpi4py.MPI")) is not None:
             self._watch_mpi_files(mpi)
 
@@ -106,27 +116,27 @@ class Observer:
 
             name = _FILE_SYSTEM.sub("", os.fsdecode(filename))
             if not (amode & mpi.MODE_DELETE_ON_CLOSE and amode & mpi.MODE_CREATE):
-                _noting(self._opened, sys._getframe(1), name, flags)
+                _call_handler(self._on_open, sys._getframe(1), name, flags)
             return vars(original_class)["Open"].__get__(None, cls)(comm, filename, amode, info)
 
         checks = {"__instancecheck__": lambda _, value: isinstance(value, original_class)}
         methods = {"Open": classmethod(Open), "__module__": original_class.__module__, "__slots__": ()}
         mpi.File = type("type", (type,), checks)(original_class.__name__, (original_class,), methods)
 
-    def _each(self, frame: FrameType, is_input: bool = True) -> Iterator[tuple[Footprint, bool]]:
+    def _find_footprints(self, frame: FrameType, is_input: bool = True) -> Iterator[tuple[Footprint, bool]]:
         """Yield the footprints for an action of the code in `frame`, and whether later calls inherit the input."""
         if (origin := origin_of(frame)) in self._origins:
-            for footprint in self._footprints(is_input):
+            for footprint in self._get_footprints(is_input):
                 yield footprint, origin is not Origin.CALL
 
-    def _audited(self, frame: FrameType, event: str, event_args: tuple[Any, ...]) -> None:
+    def _on_audit_event(self, frame: FrameType, event: str, event_args: tuple[Any, ...]) -> None:
         if event_args and isinstance(event_args[0], int):
             return
 
         if event == "open":
-            self._opened(frame, event_args[0], event_args[2])
+            self._on_open(frame, event_args[0], event_args[2])
         elif event == "os.fork":
-            self._note_variables(frame, [IN_SUBPROCESS])
+            self._record_variables(frame, [IN_SUBPROCESS])
         elif event == "ctypes.dlopen":
             if event_args[0] is not None and origin_of(frame) is not Origin.NOBODY:
                 self.compiled.add(os.path.abspath(library := os.fsdecode(event_args[0])))
@@ -134,22 +144,22 @@ class Observer:
         elif event in ("os.putenv", "os.unsetenv"):
             if origin_of(frame) is not Origin.NOBODY:
                 name, value = [*map(os.fsdecode, event_args), None][:2]
-                self._set[str(name)] = value, self._original(str(name))
+                self._assignments[str(name)] = value, self._get_original_value(str(name))
         elif event.startswith("tempfile.") or event in ("os.remove", "os.rmdir", "shutil.rmtree"):
             if event.startswith("tempfile.") or event == "shutil.rmtree" or event_args[1] in (None, -1):
-                for footprint in self._footprints(False):
-                    footprint.ignored.add(path_in(footprint, event_args[0]))
+                for footprint in self._get_footprints(False):
+                    footprint.ignored.add(resolve_path(footprint, event_args[0]))
         elif "glob" in event or event in ("os.listdir", "os.scandir"):
             # The wrapper of `os.scandir` acts for its caller.
-            self._listed((frame.f_globals is globals() and frame.f_back) or frame, event, event_args)
+            self._on_listing((frame.f_globals is globals() and frame.f_back) or frame, event, event_args)
         else:
-            self._acted(frame, event, event_args)
+            self._on_action(frame, event, event_args)
 
-    def _opened(self, frame: FrameType, name: Any, flags: int) -> None:
+    def _on_open(self, frame: FrameType, name: Any, flags: int) -> None:
         access = flags & os.O_ACCMODE
         is_input = access != os.O_WRONLY and not flags & (os.O_TRUNC | os.O_EXCL)
-        for footprint, is_inheritable in self._each(frame, is_input):
-            path = path_in(footprint, name)
+        for footprint, is_inheritable in self._find_footprints(frame, is_input):
+            path = resolve_path(footprint, name)
             if flags & os.O_APPEND and access == os.O_WRONLY:
                 if path not in footprint.written:
                     footprint.append(path)
@@ -161,7 +171,7 @@ class Observer:
                 if access != os.O_RDONLY:
                     footprint.updated.add(path)
 
-    def _listed(self, frame: FrameType, event: str, event_args: tuple[Any, ...]) -> None:
+    def _on_listing(self, frame: FrameType, event: str, event_args: tuple[Any, ...]) -> None:
         if event == "glob.glob/2":
             directory = event_args[2]
             pattern = os.fsdecode(event_args[0]).rstrip("/")
@@ -178,92 +188,94 @@ class Observer:
             directory = event_args[0]
             pattern = "*"
 
-        for footprint, is_inheritable in self._each(frame):
-            footprint.add(LISTED, _listing(footprint, directory or ".", pattern), is_inheritable)
+        for footprint, is_inheritable in self._find_footprints(frame):
+            footprint.add(LISTED, _make_listing_name(footprint, directory or ".", pattern), is_inheritable)
 
-    def _acted(self, frame: FrameType, event: str, event_args: tuple[Any, ...]) -> None:
-        for footprint, is_inheritable in self._each(frame):
+    def _on_action(self, frame: FrameType, event: str, event_args: tuple[Any, ...]) -> None:
+        for footprint, is_inheritable in self._find_footprints(frame):
             if event == "os.rename":
-                footprint.move(path_in(footprint, event_args[0]), path_in(footprint, event_args[1]))
+                footprint.move(resolve_path(footprint, event_args[0]), resolve_path(footprint, event_args[1]))
             elif event in ("os.mkdir", "os.link", "os.symlink"):
-                footprint.write(link := path_in(footprint, event_args[event != "os.mkdir"]))
+                footprint.write(link := resolve_path(footprint, event_args[event != "os.mkdir"]))
                 if event != "os.mkdir":
                     start = os.path.dirname(link) if event == "os.symlink" else ""
-                    target = path_in(footprint, os.path.join(start, os.fsdecode(event_args[0])))
-                    footprint.name(target, is_inheritable)  # A subprocess may read it through the link.
+                    target = resolve_path(footprint, os.path.join(start, os.fsdecode(event_args[0])))
+                    footprint.add_named(target, is_inheritable)  # A subprocess may read it through the link.
                     footprint.links[link] = target
             elif event == "sqlite3.connect":
                 name = os.fsdecode(event_args[0])
                 name = unquote(re.sub(r"^file:(//(?=/))?|\?.*", "", name)) if name.startswith("file:") else name
                 if name not in ("", ":memory:"):
                     for file_name in (name, f"{name}-wal"):
-                        footprint.name(path_in(footprint, file_name), is_inheritable)
+                        footprint.add_named(resolve_path(footprint, file_name), is_inheritable)
                 footprint.has_database |= name not in ("", ":memory:")
             else:
                 footprint.hides_reads = footprint.may_write = True
-                names, tested_paths, variables = used_by_command(event, event_args)
-                self._note_variables(frame, [IN_SUBPROCESS, *variables])
+                names, tested_paths, variables = find_command_inputs(event, event_args)
+                self._record_variables(frame, [IN_SUBPROCESS, *variables])
                 for name in tested_paths:
-                    footprint.add(TESTED, path_in(footprint, name), is_inheritable)
+                    footprint.add(TESTED, resolve_path(footprint, name), is_inheritable)
                 for name in names:
-                    footprint.name(path := path_in(footprint, name), is_inheritable)
+                    footprint.add_named(path := resolve_path(footprint, name), is_inheritable)
                     footprint.guessed.add(path)
-                    footprint.commanded.update({path} - footprint.opened)
+                    footprint.named_by_command.update({path} - footprint.opened)
 
-    def _tested(self, frame: FrameType, name: Any, kind: int = MEASURED) -> None:
+    def _on_stat(self, frame: FrameType, name: Any, kind: int = MEASURED) -> None:
         if _is_globbing(frame):
             return
         caller = frame.f_back if frame.f_code.co_name in ("stat", "lstat", "getsize", "getmtime") else frame
-        kind = kind if caller is not None and is_users(caller.f_globals) else TESTED
-        for footprint, is_inheritable in self._each(frame):
-            footprint.add(kind, path_in(footprint, name), is_inheritable)
+        kind = kind if caller is not None and is_user_namespace(caller.f_globals) else TESTED
+        for footprint, is_inheritable in self._find_footprints(frame):
+            footprint.add(kind, resolve_path(footprint, name), is_inheritable)
 
-    def _followed(self, frame: FrameType, name: Any) -> None:
+    def _on_readlink(self, frame: FrameType, name: Any) -> None:
         """Record a symbolic link that is resolved. The call then opens its target by another path."""
         while frame.f_back is not None and frame.f_globals.get("__name__") == "posixpath":
             frame = frame.f_back
-        for footprint, is_inheritable in self._each(frame):
-            footprint.add(LINK, path_in(footprint, name), is_inheritable)
+        for footprint, is_inheritable in self._find_footprints(frame):
+            footprint.add(LINK, resolve_path(footprint, name), is_inheritable)
 
-    def _prepared(self, frame: FrameType, name: Any) -> None:
+    def _on_path_prepared(self, frame: FrameType, name: Any) -> None:
         library = str(frame.f_globals.get("__name__")).partition(".")[0]
         if library in sys.stdlib_module_names:
             return
 
-        for footprint, is_inheritable in self._each(frame):
+        for footprint, is_inheritable in self._find_footprints(frame):
             name = os.path.expanduser(os.fsdecode(name))
             is_mapping = library in _MAPPING_LIBRARIES
             footprint.hides_reads = footprint.hides_reads or is_mapping
             footprint.may_write = True
 
             if is_mapping and glob.has_magic(name):
-                footprint.add(LISTED, _listing(footprint, ".", name), is_inheritable)
+                footprint.add(LISTED, _make_listing_name(footprint, ".", name), is_inheritable)
 
             if is_mapping:
                 related_names = glob.glob(name, recursive=True)
             elif library == "h5py":
-                related_names = _linked_in_hdf5(name)
+                related_names = _find_hdf5_links(name)
             else:
                 related_names = []
             for file_name in [name, *related_names]:
-                footprint.name(path_in(footprint, file_name), is_inheritable)
+                footprint.add_named(resolve_path(footprint, file_name), is_inheritable)
 
     def _watch_variables(self) -> None:
         observer = self
         original_class = type(os.environ)
 
         def __getitem__(self: Any, name: Any) -> str:
-            _noting(observer._looked_up, sys._getframe(1), os.fsdecode(name) if type(name) is bytes else name)
+            _call_handler(
+                observer._on_variable_read, sys._getframe(1), os.fsdecode(name) if type(name) is bytes else name
+            )
             return original_class.__getitem__(self, name)
 
         def __iter__(self: Any) -> Iterator[str]:
-            _noting(observer._looked_up, sys._getframe(1), None)
+            _call_handler(observer._on_variable_read, sys._getframe(1), None)
             return original_class.__iter__(self)
 
         methods = {"__getitem__": __getitem__, "__iter__": __iter__, "__module__": original_class.__module__}
         os.environ.__class__ = os.environb.__class__ = type(original_class.__name__, (original_class,), methods)
 
-    def _looked_up(self, frame: FrameType, name: str | None) -> None:
+    def _on_variable_read(self, frame: FrameType, name: str | None) -> None:
         """Record a variable that the user's code reads. `name` is None if the code copies all variables.
 
         In that case, the uppercase strings in the code are recorded, both as names and as prefixes of names.
@@ -272,7 +284,7 @@ class Observer:
             if name is not None and frame.f_code.co_name not in _GETTERS:
                 return
             frame = frame.f_back
-        if not is_users(frame.f_globals) or (name is not None and self._copying == (id(frame), frame.f_lasti)):
+        if not is_user_namespace(frame.f_globals) or (name is not None and self._copying == (id(frame), frame.f_lasti)):
             return
 
         names = [name]
@@ -284,62 +296,70 @@ class Observer:
                 os.fsdecode(constant) for constant in constants if type(constant) in (str, bytes) and constant.isupper()
             ]
             names += [f"{prefix}*" for prefix in names if prefix]
-        self._note_variables(frame, names)
+        self._record_variables(frame, names)
 
-    def _note_variables(self, frame: FrameType, names: Sequence[str | None]) -> None:
-        for key, state in self.variables(names).items():
-            for footprint, is_inheritable in self._each(frame):
+    def _record_variables(self, frame: FrameType, names: Sequence[str | None]) -> None:
+        for key, state in self.describe_variables(names).items():
+            for footprint, is_inheritable in self._find_footprints(frame):
                 footprint.inputs.setdefault(key, state)
-                footprint.kept.update([key] if is_inheritable else [])
+                footprint.inheritable.update([key] if is_inheritable else [])
 
-    def variables(self, names: Sequence[str | None]) -> Inputs:
+    def describe_variables(self, names: Sequence[str | None]) -> Inputs:
         """Return the inputs for some variables, as the program would see them."""
         stable_names = [name for name in names if isinstance(name, str) and not VOLATILE.match(name)]
         inputs = Inputs()
-        if any(_OF_JOB_SIZE.match(str(name)) for name in names):
+        if any(_JOB_SIZE_VARIABLES.match(str(name)) for name in names):
             inputs[VARIABLE, JOB_SIZE] = None, MISSING
 
         if stable_names:
             for name in [SETUP, *stable_names]:
-                digest = digest_of_variable(name, self._original(name))
-                if digest.hex() in (self._original(OF_SETUP) or ""):
+                digest = digest_of_variable(name, self._get_original_value(name))
+                if digest.hex() in (self._get_original_value(OF_SETUP) or ""):
                     inputs[VARIABLE, FROM_SETUP + name] = None, MISSING
                     continue
 
                 if name.startswith(IN_PATH):
-                    path = self._original(PATH_BEFORE) or self._original("PATH")
+                    path = self._get_original_value(PATH_BEFORE) or self._get_original_value("PATH")
                     digest = digest_of_program(name.removeprefix(IN_PATH), path)
                 elif name.startswith(IN_LIBRARY_PATH):
-                    path = self._original(LIBRARY_PATH_BEFORE if self._original(SETUP) else LIBRARY_PATH)
-                    digest = digest_of_text(library_file(name.removeprefix(IN_LIBRARY_PATH), path or ""))
+                    path = self._get_original_value(
+                        LIBRARY_PATH_BEFORE if self._get_original_value(SETUP) else LIBRARY_PATH
+                    )
+                    digest = digest_of_text(find_library_file(name.removeprefix(IN_LIBRARY_PATH), path or ""))
                 elif name.endswith("*"):
                     digest = digest_of_variables(
-                        name[:-1], {variable: self._original(variable) for variable in {*os.environ, *self._set}}
+                        name[:-1],
+                        {
+                            variable: self._get_original_value(variable)
+                            for variable in {*os.environ, *self._assignments}
+                        },
                     )
                 inputs[VARIABLE, name] = None, digest
         return inputs
 
-    def _original(self, name: str) -> str | None:
+    def _get_original_value(self, name: str) -> str | None:
         """Return the value that a variable would have if no call had set it."""
         value = None
         with suppress(KeyError):
-            value = self._variable(name)
-        return self._set[name][1] if name in self._set and self._set[name][0] == value else value
+            value = self._read_variable(name)
+        return (
+            self._assignments[name][1] if name in self._assignments and self._assignments[name][0] == value else value
+        )
 
 
-def _noting(handler: Callable[..., None], frame: FrameType | None, *args: Any) -> None:
+def _call_handler(handler: Callable[..., None], frame: FrameType | None, *args: Any) -> None:
     """Call `handler` for an action of the code in `frame`, unless another handler has caused the action."""
-    if frame is not None and (thread := get_ident()) not in _busy:
-        _busy.add(thread)
+    if frame is not None and (thread := get_ident()) not in _recording_threads:
+        _recording_threads.add(thread)
         try:
             # The action itself is about to fail with such an error, for example because a name has a null character.
             with suppress(OSError, ValueError, TypeError):
                 handler(frame, *args)
         finally:
-            _busy.discard(thread)
+            _recording_threads.discard(thread)
 
 
-def path_in(footprint: Footprint, name: Any) -> str:
+def resolve_path(footprint: Footprint, name: Any) -> str:
     """Return the absolute path for a name that a call uses. Parts with ".." stay, because of symbolic links."""
     name = os.fsdecode(name)
     path = name if os.path.isabs(name) else os.path.join(os.getcwd(), name)
@@ -349,7 +369,7 @@ def path_in(footprint: Footprint, name: Any) -> str:
     return path
 
 
-def _linked_in_hdf5(name: str) -> list[str]:
+def _find_hdf5_links(name: str) -> list[str]:
     """Return the files behind the external links and virtual datasets near the start of an HDF5 file."""
     with suppress(OSError), open(name, "rb", buffering=0) as file:
         strings = (
@@ -363,10 +383,10 @@ def _linked_in_hdf5(name: str) -> list[str]:
     return []
 
 
-def _listing(footprint: Footprint, directory: Any, pattern: str) -> str:
+def _make_listing_name(footprint: Footprint, directory: Any, pattern: str) -> str:
     fixed = re.split(r"[*?[]", pattern)[0].rpartition("/")
     start = os.path.join(os.fsdecode(directory), fixed[0] + fixed[1])
-    return f"{path_in(footprint, start)}\0{pattern.removeprefix(fixed[0] + fixed[1])}"
+    return f"{resolve_path(footprint, start)}\0{pattern.removeprefix(fixed[0] + fixed[1])}"
 
 
 def _is_globbing(frame: FrameType | None) -> bool:
@@ -380,9 +400,9 @@ def _is_globbing(frame: FrameType | None) -> bool:
     return is_in_glob
 
 
-def _wrap(watchers: dict[Any, Callable[[FrameType, Any], None]]) -> None:
+def _install_watchers(watchers: dict[Any, Callable[[FrameType, Any], None]]) -> None:
     """Replace functions that take a path, wherever a module has imported them, so that they call their watchers."""
-    wrappers = {id(function): _watched(function, watcher) for function, watcher in watchers.items()}
+    wrappers = {id(function): _wrap_function(function, watcher) for function, watcher in watchers.items()}
     for supported in (os.supports_fd, os.supports_dir_fd, os.supports_follow_symlinks, os.supports_effective_ids):
         supported.update([wrappers[id(function)] for function in supported if id(function) in wrappers])
 
@@ -394,20 +414,22 @@ def _wrap(watchers: dict[Any, Callable[[FrameType, Any], None]]) -> None:
                     namespace[name] = wrappers[id(namespace[name])]
 
 
-def _watched(function: Callable[..., Any], watcher: Callable[[FrameType, Any], None]) -> Callable[..., Any]:
+def _wrap_function(function: Callable[..., Any], watcher: Callable[[FrameType, Any], None]) -> Callable[..., Any]:
     is_scandir = function.__name__ == "scandir"
 
     @functools.wraps(function)
     def wrapper(*args: Any, **kwargs: Any) -> Any:
         frame = sys._getframe(0).f_back
         if is_scandir:  # The listing itself raises an event.
-            is_user_call = frame is not None and is_users(frame.f_globals) and not (args and isinstance(args[0], int))
+            is_user_call = (
+                frame is not None and is_user_namespace(frame.f_globals) and not (args and isinstance(args[0], int))
+            )
             entries = function(*args, **kwargs)
-            return Entries(entries, functools.partial(_noting, watcher)) if is_user_call else entries
+            return Entries(entries, functools.partial(_call_handler, watcher)) if is_user_call else entries
 
         is_path = args and isinstance(args[0], str | bytes | os.PathLike) and kwargs.get("dir_fd") is None
-        if is_path and frame is not None and not str(frame.f_globals.get("__name__")).startswith(_OURS):
-            _noting(watcher, frame, args[0])
+        if is_path and frame is not None and not str(frame.f_globals.get("__name__")).startswith(_PACKAGE_PREFIX):
+            _call_handler(watcher, frame, args[0])
         return function(*args, **kwargs)
 
     wrapper.__module__ = "os" if function.__module__ == "posix" else function.__module__  # for pickle

@@ -13,19 +13,32 @@ from ..code.modules import is_own
 
 _PACKAGE: Final = __name__.partition(".")[0]
 # The modules of Penstock that have this global call the user's function, which may itself belong to a library.
-_CALLER: Final = "CALLS_USER_CODE"
+_CALLER_MARKER: Final = "CALLS_USER_CODE"
 # What these modules and functions do with files is no input: logs, source lines, temporary files and cleaning up.
-_QUIET: Final = frozenset(
+_IGNORED_MODULES: Final = frozenset(
     {"logging", "traceback", "warnings", "inspect", "tempfile", "ctypes.util", "importlib.metadata"}
 )
-_QUIET_FUNCTIONS: Final = frozenset({"rmtree", "realpath"})
-_SYSTEM: Final = ("proc", "sys", "dev", "etc", "usr", "bin", "sbin", "lib", "lib64", "run", "System", "Library")
-_OF_LIBRARIES: Final = (
-    *(f"/{name}/" for name in _SYSTEM),
+_IGNORED_FUNCTIONS: Final = frozenset({"rmtree", "realpath"})
+_SYSTEM_DIRECTORIES: Final = (
+    "proc",
+    "sys",
+    "dev",
+    "etc",
+    "usr",
+    "bin",
+    "sbin",
+    "lib",
+    "lib64",
+    "run",
+    "System",
+    "Library",
+)
+_LIBRARY_PREFIXES: Final = (
+    *(f"/{name}/" for name in _SYSTEM_DIRECTORIES),
     *(os.path.expanduser(f"~/{name}/") for name in (".cache", ".config/matplotlib", ".matplotlib", "Library/Caches")),
     *(os.path.join(prefix, "") for prefix in (sys.prefix, sys.base_prefix, os.environ.get("XDG_CACHE_HOME")) if prefix),
 )
-_ANYWHERE: Final = ("/site-packages/", "/dist-packages/", "/__pycache__")
+_LIBRARY_PARTS: Final = ("/site-packages/", "/dist-packages/", "/__pycache__")
 
 task_packages: Final[set[str]] = set()  # The package of a task is the user's code even if it is installed.
 
@@ -39,7 +52,7 @@ class Origin(Enum):
     IMPORT = auto()  # The import of a module that the submitting program has loaded too.
 
 
-def is_users(namespace: dict[str, Any]) -> bool:
+def is_user_namespace(namespace: dict[str, Any]) -> bool:
     """Return whether these globals belong to the user's code."""
     name = str(namespace.get("__name__"))
     path = namespace.get("__file__")
@@ -62,14 +75,14 @@ def origin_of(frame: FrameType | None) -> Origin:
                 return Origin.NOBODY
             is_cached = is_importing = True
         elif module.startswith(f"{_PACKAGE}."):
-            if _CALLER in namespace:
+            if _CALLER_MARKER in namespace:
                 break
             if not has_user:
                 return Origin.NOBODY
-        elif is_users(namespace):
+        elif is_user_namespace(namespace):
             has_user = True
             is_importing = False
-        elif not has_user and (module in _QUIET or function in _QUIET_FUNCTIONS):
+        elif not has_user and (module in _IGNORED_MODULES or function in _IGNORED_FUNCTIONS):
             return Origin.NOBODY
 
         is_cached |= type(namespace.get(function)).__name__ == "_lru_cache_wrapper" or module == "linecache"
@@ -85,7 +98,7 @@ def origin_of(frame: FrameType | None) -> Origin:
 @lru_cache(maxsize=10_000)
 def is_data(path: str, directory: str) -> bool:
     """Return whether an absolute path may hold the user's data. `directory` is the call's working directory."""
-    if any(part in path for part in _ANYWHERE):
+    if any(part in path for part in _LIBRARY_PARTS):
         return False
     is_in_project = directory.count("/") > 1 and path.startswith(directory + "/")
-    return is_in_project or path.startswith(("/dev/shm/", "/run/media/")) or not path.startswith(_OF_LIBRARIES)
+    return is_in_project or path.startswith(("/dev/shm/", "/run/media/")) or not path.startswith(_LIBRARY_PREFIXES)

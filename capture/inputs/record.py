@@ -103,7 +103,7 @@ def stamp_in(status: os.stat_result) -> Stamp:
     return status.st_size, status.st_mtime_ns, status.st_ctime_ns, status.st_ino
 
 
-def unsettled_s(status: os.stat_result) -> float:
+def time_to_settle_s(status: os.stat_result) -> float:
     """Return for how much longer a file could be written without a change of its stamp, because clocks are coarse."""
     tick_s = 0.02 if status.st_ctime_ns % 10**9 else 2.0
     return max(0.0, min(tick_s, min(status.st_mtime, status.st_ctime) + tick_s - time.time()))
@@ -133,7 +133,7 @@ def state_of(kind: int, name: str, hashes: bool = True) -> State:
     if kind == MEASURED:
         return None, digest_of_text(f"{status.st_size} {status.st_mtime_ns}")
 
-    if wait_s := unsettled_s(status):
+    if wait_s := time_to_settle_s(status):
         if status.st_size < SMALL_BYTES:  # Reading it again at each check is cheaper than waiting.
             return None, _digest_of_file.__wrapped__(name, stamp_in(status))
         time.sleep(wait_s)
@@ -185,7 +185,7 @@ def digest_of_program(name: str, path: str | None) -> bytes:
     )
 
 
-def library_file(name: str, entries: str | None = None) -> str:
+def find_library_file(name: str, entries: str | None = None) -> str:
     """Return the file that a search path, by default the loader's, has for a shared library, or "" if it has none."""
     if entries is None:
         entries = os.environ.get(LIBRARY_PATH, "")
@@ -197,11 +197,11 @@ def library_file(name: str, entries: str | None = None) -> str:
     return next(filter(os.path.isfile, paths), "")
 
 
-def canonical(distribution: str) -> str:
+def canonicalize_name(distribution: str) -> str:
     return re.sub(r"[-_.]+", "_", distribution).lower()
 
 
-def distributions() -> dict[str, str]:
+def find_distributions() -> dict[str, str]:
     """Return the metadata directory of each installed distribution, by its canonical name."""
     directories: dict[str, str] = {}
     for directory in sys.path:
@@ -209,18 +209,18 @@ def distributions() -> dict[str, str]:
             for name in sorted(os.listdir(directory or ".")):
                 if name.endswith((".dist-info", ".egg-info")):
                     directories.setdefault(
-                        canonical(name.rpartition(".")[0].split("-")[0]), os.path.join(directory, name)
+                        canonicalize_name(name.rpartition(".")[0].split("-")[0]), os.path.join(directory, name)
                     )
     return directories
 
 
-def version_in(metadata: str) -> bytes:
+def read_version(metadata: str) -> bytes:
     """Return the version of the distribution with this metadata directory, and its commit if it came from Git."""
-    commit = re.search(r'"commit_id": *"(\w+)"', text_in(metadata, "direct_url.json"))
+    commit = re.search(r'"commit_id": *"(\w+)"', read_metadata_file(metadata, "direct_url.json"))
     return os.fsencode(os.path.basename(metadata).rpartition(".")[0].partition("-")[2] + f" {commit and commit[1]}")
 
 
-def text_in(metadata: str, name: str) -> str:
+def read_metadata_file(metadata: str, name: str) -> str:
     """Return the contents of a file in a metadata directory, or "" if the distribution does not have that file."""
     try:
         with open(os.path.join(metadata, name), encoding="utf-8", errors="replace") as file:

@@ -22,9 +22,9 @@ from ...protocol.reuse import DECLARES_FILES, VERSIONED
 from ..code.modules import own_path
 from ..code.variables import MISSING, SETUP, SETUP_FILES
 from .footprint import Footprint, Inputs
-from .libraries import compiled_files, libraries_of, unwatched_in
-from .objects import NUMBERS, Findings, user_state
-from .observer import Observer, path_in
+from .libraries import find_compiled_files, find_unwatched_libraries, libraries_of
+from .objects import NUMBERS, Findings, hash_user_state
+from .observer import Observer, resolve_path
 from .origins import is_data
 from .record import (
     APPENDED,
@@ -39,8 +39,8 @@ from .record import (
     VARIABLE,
     WRITTEN,
     Record,
+    find_library_file,
     is_unchanged,
-    library_file,
     state_of,
     state_of_mapped,
     status_of,
@@ -49,7 +49,9 @@ from .record import (
 BETWEEN_MAX: Final = 1_000  # the most inputs that are recorded between two recorded calls
 CACHED_MAX: Final = 1_000
 FILLS_MAX: Final = 200  # A worker is renewed after this many calls have added inherited inputs, to keep records small.
-REST: Final = 100  # The constants of a function are looked up again after this many times as long as that took.
+LOOKUP_PAUSE_FACTOR: Final = (
+    100  # The constants of a function are looked up again after this many times as long as that took.
+)
 PATH_MAX: Final = 1024
 
 
@@ -60,12 +62,12 @@ class Recording:
     """
 
     footprint: Footprint | None = None  # It is created when the call first uses something.
-    earlier: Inputs | None = None  # the inputs of earlier attempts, whose checkpoint the call may continue from
+    earlier_inputs: Inputs | None = None  # the inputs of earlier attempts, whose checkpoint the call may continue from
     is_incomplete = False
-    began_s = 0.0
+    started_s = 0.0
     modules: frozenset[str] = frozenset()
     strings: Iterable[str] = ()  # the strings in the function's constants and globals
-    hiding: tuple[str, ...] = ()  # the names of the code that may read files unseen
+    unwatched_code: tuple[str, ...] = ()  # the names of the code that may read files unseen
     mapped: frozenset[str] = frozenset()  # the files to which the call can write through a global
 
     def __init__(self, key: str) -> None:
@@ -85,45 +87,45 @@ class Recorder:
     def __init__(self, private: str) -> None:
         self.project = ""
         self.is_portable = False
-        self._private = private
-        self._open: list[Recording] = []
+        self._private_prefix = private
+        self._recordings: list[Recording] = []
         self._between: Footprint | None = None  # what start hooks and calls without reuse have used
         self._inherited: Inputs = {}
-        self._held: Inputs = {}  # the files that arguments have named, and that may have stayed in memory
+        self._argument_inputs: Inputs = {}  # the files that arguments have named, and that may have stayed in memory
         self._shared_outputs: list[str] = []  # the files that the initializer has opened for the calls to write to
         self._absolute: set[str] = set()
         self._fills = 0
         self._is_spoiled = False
         self._compiled: Inputs = {}
-        self._scanned = 0, 0
+        self._scanned_counts = 0, 0
         self._functions: dict[str, tuple[frozenset[str], set[str], frozenset[str]]] = {}  # from `Findings`, by key
-        self._usual: dict[object, bytes] = {}  # the records of calls that use nothing new
+        self._cached_records: dict[object, bytes] = {}  # the records of calls that use nothing new
         self._constants: dict[str, tuple[float, list[str]]] = {}  # until when these strings name files, by key
         self._mapped: dict[str, object] = {}  # the first state of each file that a global maps for writing
         self._lock = threading.RLock()
-        self._observer = Observer(self._footprints)
+        self._observer = Observer(self._select_footprints)
 
     def open(self, key: str) -> Recording:
         """Start recording in this thread or coroutine."""
         recording = Recording(key)
         _current.set(recording)
-        self._open.append(recording)
+        self._recordings.append(recording)
         return recording
 
     def close(self, recording: Recording) -> None:
         """Stop recording. A call that has failed may have filled a cache too."""
         if recording.footprint is not None:
             self._inherit(recording.footprint)
-        self._open.remove(recording)
+        self._recordings.remove(recording)
 
     def begin(self, recording: Recording, functions: Sequence[Any], arguments: Sequence[Any]) -> None:
         """Record the arguments of a call that is about to start, and its function together with the initializer."""
         if recording.footprint is not None:
             outputs = (*recording.footprint.written, *recording.footprint.appended)
             self._shared_outputs += (
-                _still_open(path for path in outputs if not path.endswith(".log")) if outputs else ()
+                _filter_open_files(path for path in outputs if not path.endswith(".log")) if outputs else ()
             )
-            recording.footprint.kept.update(recording.footprint.inputs)
+            recording.footprint.inheritable.update(recording.footprint.inputs)
             self._inherit(recording.footprint)
             recording.footprint = None
 
@@ -148,45 +150,49 @@ class Recorder:
             modules = modules.union(
                 argument_findings.modules, Findings(argument_findings.code, follows_code=True).modules
             )
-            self._name(recording, argument_findings.strings, are_arguments=True)
+            self._add_named_files(recording, argument_findings.strings, are_arguments=True)
 
-        recording.began_s = time.perf_counter()
+        recording.started_s = time.perf_counter()
         recording.modules = modules
         if recording.mapped:
             for path in recording.mapped - self._mapped.keys():
                 self._mapped[path] = state_of_mapped(path)
-        if self._compiled or unwatched_in(modules, len(sys.modules)):
-            self._name_constants(recording)
+        if self._compiled or find_unwatched_libraries(modules, len(sys.modules)):
+            self._add_constant_files(recording)
 
     def record(self, recording: Recording, is_final: bool = True) -> bytes:
         """Return the packed record of what a call has used so far, or b"" if that is nothing."""
-        if len(self._open) > 1:
-            for other_recording in [*self._open]:
+        if len(self._recordings) > 1:
+            for other_recording in [*self._recordings]:
                 if other_recording is not recording and other_recording.footprint is not None:
                     self._inherit(other_recording.footprint)
 
-        if self._scanned != (counts := (len(sys.modules), len(self._observer.compiled))):
-            self._scanned = counts
+        if self._scanned_counts != (counts := (len(sys.modules), len(self._observer.compiled))):
+            self._scanned_counts = counts
             self._scan_compiled()
 
-        self._note_unseen(recording)
-        if recording.footprint is None and recording.earlier is None and not recording.is_incomplete:
-            if (packed := self._usual.get(key := (recording.key, recording.modules, recording.hiding, counts))) is None:
+        self._add_unseen_inputs(recording)
+        if recording.footprint is None and recording.earlier_inputs is None and not recording.is_incomplete:
+            if (
+                packed := self._cached_records.get(
+                    key := (recording.key, recording.modules, recording.unwatched_code, counts)
+                )
+            ) is None:
                 with self._lock:
-                    self._usual = self._usual if len(self._usual) < CACHED_MAX else {}
-                    packed = self._usual[key] = self._packed(recording, {})
+                    self._cached_records = self._cached_records if len(self._cached_records) < CACHED_MAX else {}
+                    packed = self._cached_records[key] = self._pack_record(recording, {})
             return packed
 
-        footprint = self._footprint(recording)
-        call_inputs = footprint.settle(footprint.may_write, is_final)
+        footprint = self._ensure_footprint(recording)
+        call_inputs = footprint.collect_inputs(footprint.may_write, is_final)
         with self._lock:
-            return self._packed(recording, call_inputs)
+            return self._pack_record(recording, call_inputs)
 
     def resume(self, recording: Recording, packed: bytes) -> None:
         """Add a record of an earlier attempt, or of another rank of the same job."""
         record = Record.unpack(packed)
-        footprint = self._footprint(recording)
-        earlier_inputs = recording.earlier or {}
+        footprint = self._ensure_footprint(recording)
+        earlier_inputs = recording.earlier_inputs or {}
 
         for kind, name, state in record.inputs:
             if kind not in (VARIABLE, LIBRARY):
@@ -197,7 +203,7 @@ class Recorder:
             else:
                 earlier_inputs[kind, name] = state
 
-        recording.earlier = earlier_inputs
+        recording.earlier_inputs = earlier_inputs
         recording.is_incomplete = recording.is_incomplete or record.is_incomplete
 
     def is_stale(self) -> bool:
@@ -205,22 +211,22 @@ class Recorder:
 
         Call this before each frame of jobs.
         """
-        if not (self._inherited or self._compiled or self._held):
+        if not (self._inherited or self._compiled or self._argument_inputs):
             return False
         retained = [
             *self._inherited.items(),
             *self._compiled.items(),
-            *islice(reversed(self._held.items()), CACHED_MAX),
+            *islice(reversed(self._argument_inputs.items()), CACHED_MAX),
         ]
         files = ((kind, name, state) for (kind, name), state in retained if kind != VARIABLE)
         return self._is_spoiled or self._fills > FILLS_MAX or not all(is_unchanged(*file) for file in files)
 
-    def _footprints(self, is_input: bool) -> list[Footprint]:
+    def _select_footprints(self, is_input: bool) -> list[Footprint]:
         """Return the footprints that an event belongs to. A thread that a call has started does not know its call."""
         recording = _current.get()
         footprints = [
-            self._footprint(candidate)
-            for candidate in ([recording] if recording in self._open else [*self._open])
+            self._ensure_footprint(candidate)
+            for candidate in ([recording] if recording in self._recordings else [*self._recordings])
             if candidate
         ]
         if not footprints and (is_input or self._between is not None):
@@ -232,85 +238,89 @@ class Recorder:
         if is_input:
             for footprint in footprints:
                 if footprint.user_state is None:
-                    footprint.user_state = user_state()
+                    footprint.user_state = hash_user_state()
         return footprints
 
-    def _footprint(self, recording: Recording) -> Footprint:
+    def _ensure_footprint(self, recording: Recording) -> Footprint:
         if recording.footprint is None:
             recording.footprint = Footprint(self.project or os.getcwd())
-            if recording.began_s:
-                recording.footprint.began_ns -= int(1e9 * (time.perf_counter() - recording.began_s))
+            if recording.started_s:
+                recording.footprint.started_ns -= int(1e9 * (time.perf_counter() - recording.started_s))
         return recording.footprint
 
-    def _name(self, recording: Recording, strings: Iterable[str], are_arguments: bool = False) -> None:
+    def _add_named_files(self, recording: Recording, strings: Iterable[str], are_arguments: bool = False) -> None:
         """Record the strings that name files. Arguments may also name outputs that do not exist yet."""
         for string in strings:
             name = os.path.expanduser(string) if string.startswith("~") else string
             is_possible = 0 < len(name) < PATH_MAX and "\0" not in name and "\n" not in name
             if is_possible and ((are_arguments and ("." in name or "/" in name)) or os.path.exists(name)):
-                footprint = self._footprint(recording)
-                footprint.name(path := path_in(footprint, name))
+                footprint = self._ensure_footprint(recording)
+                footprint.add_named(path := resolve_path(footprint, name))
                 footprint.guessed.add(path)
                 footprint.arguments.update([path] * are_arguments)
 
-    def _name_constants(self, recording: Recording) -> None:
+    def _add_constant_files(self, recording: Recording) -> None:
         """Record the files that the function's constants and globals name, if its code may read them unseen."""
-        recording.hiding = unwatched_in(recording.modules, len(sys.modules)) or recording.hiding
-        if not recording.strings or not (recording.hiding or (self._compiled and self._has_compiled())):
+        recording.unwatched_code = (
+            find_unwatched_libraries(recording.modules, len(sys.modules)) or recording.unwatched_code
+        )
+        if not recording.strings or not (recording.unwatched_code or (self._compiled and self._has_compiled())):
             return
 
         until_s, names = self._constants.get(recording.key, (0.0, []))
         if (now_s := time.perf_counter()) > until_s:
             names = [name for name in recording.strings if name.strip("./") and "\0" not in name]
             names = [name for name in names if len(name) < PATH_MAX and status_of(os.path.expanduser(name))]
-            self._constants[recording.key] = now_s + REST * (time.perf_counter() - now_s), names
+            self._constants[recording.key] = now_s + LOOKUP_PAUSE_FACTOR * (time.perf_counter() - now_s), names
 
         recording.strings = ()
-        self._name(recording, names)
+        self._add_named_files(recording, names)
         if names and recording.footprint is not None and recording.footprint.user_state is None:
-            recording.footprint.user_state = user_state()
+            recording.footprint.user_state = hash_user_state()
 
     def _has_compiled(self) -> bool:
         return any(kind == READ and not name.endswith(".py") for kind, name in [*self._compiled])
 
-    def _note_unseen(self, recording: Recording) -> None:
+    def _add_unseen_inputs(self, recording: Recording) -> None:
         """Record what a call may have used without a hook seeing it."""
         footprint = recording.footprint
         if system.has_children() and not (footprint and (VARIABLE, IN_SUBPROCESS) in footprint.inputs):
-            recording.hiding = recording.hiding or ("its child processes",)
+            recording.unwatched_code = recording.unwatched_code or ("its child processes",)
         if footprint is not None and footprint.has_database:
-            recording.hiding = recording.hiding or ("sqlite3",)
+            recording.unwatched_code = recording.unwatched_code or ("sqlite3",)
         if footprint is not None and footprint.hides_reads:
             recording.is_incomplete |= not footprint.add_directories() and DECLARES_FILES not in recording.key
 
-        self._name_constants(recording)
-        if (footprint := recording.footprint) is not None and (recording.hiding or self._has_compiled()):
+        self._add_constant_files(recording)
+        if (footprint := recording.footprint) is not None and (recording.unwatched_code or self._has_compiled()):
             footprint.may_write = True
             footprint.add_directories(only_unused=True)
 
         for path in recording.mapped:  # Nobody knows which part a call has written, so each call must run again.
             if self._mapped[path] is None or self._mapped[path] != state_of_mapped(path):
                 self._mapped[path] = None
-                recording.earlier = {**(recording.earlier or {}), (MEASURED, path): UNKNOWN}
+                recording.earlier_inputs = {**(recording.earlier_inputs or {}), (MEASURED, path): UNKNOWN}
 
     def _inherit(self, footprint: Footprint) -> None:
         """Let later calls inherit the inputs that a call may have left in memory."""
-        has_changed = footprint.user_state is not None and footprint.user_state != user_state()
-        if not has_changed and not footprint.kept and not footprint.written:
+        has_changed = footprint.user_state is not None and footprint.user_state != hash_user_state()
+        if not has_changed and not footprint.inheritable and not footprint.written:
             return
 
         with self._lock:
             outputs = [key for key in self._inherited if key[1] in footprint.written]
             new_inputs = {
                 key: state
-                for key, state in (footprint.settle(True, False) if has_changed or footprint.kept else {}).items()
-                if key[0] != WRITTEN and key not in self._inherited and not key[1].startswith(self._private)
-                if has_changed or key in footprint.kept
+                for key, state in (
+                    footprint.collect_inputs(True, False) if has_changed or footprint.inheritable else {}
+                ).items()
+                if key[0] != WRITTEN and key not in self._inherited and not key[1].startswith(self._private_prefix)
+                if has_changed or key in footprint.inheritable
             }
             for key in [
                 key for key in new_inputs if key[1] in footprint.arguments
             ]:  # Other calls will name the file too.
-                self._held.setdefault(key, new_inputs.pop(key))
+                self._argument_inputs.setdefault(key, new_inputs.pop(key))
 
             if new_inputs or outputs:
                 self._inherited = {
@@ -318,34 +328,34 @@ class Recorder:
                 }
                 self._absolute |= footprint.absolute
                 self._fills = self._fills + 1
-                self._usual = {}
+                self._cached_records = {}
 
     def _scan_compiled(self) -> None:
         directory = self.project or os.getcwd()
-        is_replaced_by_path = dict.fromkeys(self._observer.compiled.copy(), False) | compiled_files(
+        is_replaced_by_path = dict.fromkeys(self._observer.compiled.copy(), False) | find_compiled_files(
             [directory, *own_path()], bool(self.project)
         )
 
         for name in self._observer.searched.copy():
-            if (path := library_file(name)) and is_data(path, directory):
+            if (path := find_library_file(name)) and is_data(path, directory):
                 is_replaced_by_path.setdefault(path, False)
                 with self._lock:
-                    self._compiled = self._observer.variables([IN_LIBRARY_PATH + name]) | self._compiled
-                    self._usual = {}
+                    self._compiled = self._observer.describe_variables([IN_LIBRARY_PATH + name]) | self._compiled
+                    self._cached_records = {}
 
         with self._lock:
             for path, is_replaced in is_replaced_by_path.items():
                 if (READ, path) not in self._compiled and is_data(path, directory) and os.path.isfile(path):
                     self._compiled[READ, path] = UNKNOWN if is_replaced else state_of(READ, path)
-                    self._usual = {}
+                    self._cached_records = {}
 
-    def _packed(self, recording: Recording, call_inputs: Inputs) -> bytes:
+    def _pack_record(self, recording: Recording, call_inputs: Inputs) -> bytes:
         all_inputs = dict(call_inputs)
         absolute = self._absolute | (recording.footprint.absolute if recording.footprint else set())
         older_inputs = [
             self._inherited,
-            recording.earlier or {},
-            {key: self._held[key] for key in call_inputs if key in self._held},
+            recording.earlier_inputs or {},
+            {key: self._argument_inputs[key] for key in call_inputs if key in self._argument_inputs},
         ]
         if VERSIONED not in recording.key:
             older_inputs += [libraries_of(recording.modules, len(sys.modules)), self._compiled]
@@ -354,7 +364,7 @@ class Recorder:
         for path in sorted(filter(os.path.isfile, appended))[:1]:
             all_inputs[VARIABLE, APPENDED + os.path.basename(path)] = None, MISSING
         if DECLARES_FILES not in recording.key:
-            all_inputs |= {(VARIABLE, HIDING + name): (None, MISSING) for name in recording.hiding}
+            all_inputs |= {(VARIABLE, HIDING + name): (None, MISSING) for name in recording.unwatched_code}
         if self._has_compiled():
             all_inputs[VARIABLE, IN_COMPILED] = None, MISSING
 
@@ -364,12 +374,12 @@ class Recorder:
             ) != state:
                 is_same = (state[1] and state[1] == other_state[1]) or (state[0] and state[0] == other_state[0])
                 all_inputs[kind, name] = other_state if is_same else UNKNOWN
-                self._is_spoiled |= not is_same and (kind, name) in self._held
+                self._is_spoiled |= not is_same and (kind, name) in self._argument_inputs
 
         inputs = [
-            (kind, name if name.partition("\0")[0] in absolute else self._relative(name), state)
+            (kind, name if name.partition("\0")[0] in absolute else self._make_relative(name), state)
             for (kind, name), state in all_inputs.items()
-            if not name.startswith(self._private)
+            if not name.startswith(self._private_prefix)
         ]
         if not (setup := os.environ.get(SETUP, "")) and not inputs and not recording.is_incomplete:
             return b""
@@ -379,13 +389,13 @@ class Recorder:
             (*inputs,), self.project, _host(), sys.prefix, recording.is_incomplete, setup, setup_record
         ).pack()
 
-    def _relative(self, name: str) -> str:
+    def _make_relative(self, name: str) -> str:
         if self.is_portable and name.startswith(f"{self.project}\0"):
             return "." + name.removeprefix(self.project)
         return name.removeprefix(self.project + os.sep) if self.is_portable else name
 
 
-def _still_open(paths: Iterable[str]) -> list[str]:
+def _filter_open_files(paths: Iterable[str]) -> list[str]:
     """Return those files that this process has open."""
     open_inodes = {(status.st_dev, status.st_ino) for status in map(status_of, system.descriptors()) if status}
     return [path for path in paths if (status := status_of(path)) and (status.st_dev, status.st_ino) in open_inodes]

@@ -14,19 +14,19 @@ from hashlib import sha256
 from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any, Final
 
-from ...common.moved import stored_name
+from ...common.moved import get_stored_name
 from ..code.modules import attributes_of, codes_in, is_own, sources_of
 from ..code.statements import CACHE, MISSING, Key, has_identity, value_at
 from ..declarations import drop_random_hash
 from .definitions import is_dispatcher
-from .digests import Digester, hashed
+from .digests import Digester, combine_digests
 
 ABSENT: Final = b""  # the digest of a name that has no value
 WATCHED_MAX: Final = 2_000  # Larger containers are too slow to compare for each call.
 CONTAINERS: Final = (dict, list, set)
 _GENERATORS: Final = frozenset({"Random", "SystemRandom", "RandomState", "Generator"})
 # The classes of these packages hold only the user's data, so a part that cannot be pickled does not spoil the rest.
-_HOLDERS: Final = frozenset({"builtins", "collections", "types", "argparse", "functools", "__main__"})
+_DATA_PACKAGES: Final = frozenset({"builtins", "collections", "types", "argparse", "functools", "__main__"})
 
 drivers: set[str] = set()  # The modules that have used an executor on import. A worker must not import them.
 
@@ -59,7 +59,7 @@ def has_chosen_seed(generator: object) -> bool | None:
 
 
 def holds_data(cls: type) -> bool:
-    return cls.__module__.partition(".")[0] in _HOLDERS or is_own_module(cls.__module__)
+    return cls.__module__.partition(".")[0] in _DATA_PACKAGES or is_own_module(cls.__module__)
 
 
 def key_by_name(value: Any) -> Key | None:
@@ -101,7 +101,7 @@ class Contents(Digester):
     def __init__(self, key: Key, value: Any, homes: Mapping[int, Key], is_rough: bool = False) -> None:
         super().__init__(False)
         self.references: dict[int, Key] = {}
-        self.kept: dict[int, object] = {}  # the objects that belong to their process
+        self.process_objects: dict[int, object] = {}  # the objects that belong to their process
         self.code: list[Any] = []  # the functions, classes and modules
         self.containers: list[Any] = []  # the small dictionaries, lists, sets and arrays, which are cheap to watch
         self.arrays: list[Any] = []
@@ -110,25 +110,25 @@ class Contents(Digester):
         self.key = key
         self._homes = homes
         self._is_rough = is_rough
-        self._in_library = 0
+        self._library_depth = 0
 
         try:
             self.result = ABSENT if value is MISSING else self.digest(value)[:16]
         except RecursionError:
             self.references.clear()
-            self.result = self._keep(value)[:16]
+            self.result = self._digest_by_type(value)[:16]
 
     def _of_object(self, value: Any) -> bytes:
         cls = type(value)
         home = key_by_name(value) if cls is FunctionType or cls is CACHE else None
         if home is not None and not is_own_module(home[0]) and home != self.key:
-            return hashed(f"library {home}", ())
+            return combine_digests(f"library {home}", ())
         if (home := home or self._homes.get(id(value))) is not None and home != self.key:
             self.references[id(value)] = home
-            return hashed(f"at {home}", ())
+            return combine_digests(f"at {home}", ())
 
         if cls in (*CONTAINERS, tuple, frozenset):
-            if len(value) > WATCHED_MAX and (digest := _of_plain_data(value)) is not None:
+            if len(value) > WATCHED_MAX and (digest := _digest_builtin_data(value)) is not None:
                 return digest
             if cls in CONTAINERS and len(value) <= WATCHED_MAX:
                 self.containers.append(value)
@@ -137,7 +137,7 @@ class Contents(Digester):
         if cls is FunctionType or issubclass(cls, type | ModuleType):
             return self.of_code(value)
         if is_generator(value) or issubclass(cls, logging.Logger):
-            return self._keep(value)
+            return self._digest_by_type(value)
         return self._of_instance(value)
 
     def _of_instance(self, value: Any) -> bytes:
@@ -145,29 +145,29 @@ class Contents(Digester):
         digest = None
         if cls.__module__ == "numpy" and cls.__name__ in ("memmap", "ndarray"):
             if getattr(value, "filename", None) is not None or (self._is_rough and not value.dtype.hasobject):
-                return hashed(f"mapped {getattr(value, 'filename', '')} {value.dtype} {value.shape}", ())
+                return combine_digests(f"mapped {getattr(value, 'filename', '')} {value.dtype} {value.shape}", ())
             self.containers += [value] if value.size <= WATCHED_MAX else []
             self.arrays.append(value)
             if (home := self._homes.get(id(value.base))) is not None and type(value.base) is cls:
                 self.arrays.append(value.base)
                 layout = value.ctypes.data - value.base.ctypes.data, value.shape, value.strides, str(value.dtype)
-                return hashed(f"view of {home} {layout}", [self.digest(value.base)])
+                return combine_digests(f"view of {home} {layout}", [self.digest(value.base)])
 
         if cls is CACHE:
             self.code.append(value)
 
         is_library = not holds_data(cls)
-        saved_findings = (dict(self.references), dict(self.kept))
-        self._in_library += is_library
+        saved_findings = (dict(self.references), dict(self.process_objects))
+        self._library_depth += is_library
         try:
             if not _belongs_to_process(value):
                 digest = super()._of_object(value)
         except RecursionError:
             raise
         except Exception:  # Pickling methods can raise anything.
-            self.references, self.kept = saved_findings
+            self.references, self.process_objects = saved_findings
         finally:
-            self._in_library -= is_library
+            self._library_depth -= is_library
 
         if not is_library:
             self.code.append(cls)
@@ -175,24 +175,28 @@ class Contents(Digester):
             self.containers += [attributes] if isinstance(attributes, dict) else []
             self.containers += [value] if isinstance(value, CONTAINERS) and len(value) <= WATCHED_MAX else []
 
-        if digest is None and self._in_library:
+        if digest is None and self._library_depth:
             raise _Opaque
         if digest is None:  # The user's functions in it, as in a decorator's wrapper, still run in the worker.
             self.code += [attribute for attribute in _attributes(value) if type(attribute) is FunctionType]
-        return digest or self._keep(value)
+        return digest or self._digest_by_type(value)
 
-    def _keep(self, value: object) -> bytes:
-        self.kept[id(value)] = value
-        return hashed(f"kept {type(value).__qualname__}", ())
+    def _digest_by_type(self, value: object) -> bytes:
+        self.process_objects[id(value)] = value
+        return combine_digests(f"kept {type(value).__qualname__}", ())
 
     def of_code(self, value: FunctionType | type | ModuleType) -> bytes:
         self.code.append(value)
         if isinstance(value, ModuleType):
-            return hashed(f"module {stored_name(str(attributes_of(value).get('__name__')))}", ())
+            return combine_digests(f"module {get_stored_name(str(attributes_of(value).get('__name__')))}", ())
         if isinstance(value, type):
             members = [item for item in vars(value).items() if item[0][:2] != "__" or type(item[1]) is FunctionType]
             name = f"{value.__module__}:{value.__qualname__}"
-            return self.of_all(name, value.__bases__, *members) if value.__module__ == "__main__" else hashed(name, ())
+            return (
+                self.of_all(name, value.__bases__, *members)
+                if value.__module__ == "__main__"
+                else combine_digests(name, ())
+            )
         if (table := dispatch_table(value)) is not None:
             return self.of_all("dispatch", *table.items())
 
@@ -213,12 +217,14 @@ class Contents(Digester):
             )
             parts += [[(inner_code.co_code, inner_code.co_names) for inner_code in codes_in(code)], *constants]
         return self.of_all(
-            f"{stored_name(str(module))}:{code.co_qualname} {_rank(str(module), code)}", vars(value), *parts
+            f"{get_stored_name(str(module))}:{code.co_qualname} {_count_earlier_namesakes(str(module), code)}",
+            vars(value),
+            *parts,
         )
 
 
 @lru_cache(maxsize=10_000)
-def _rank(module: str, code: CodeType) -> int:
+def _count_earlier_namesakes(module: str, code: CodeType) -> int:
     """Return how many functions of the same name precede a function in its file, as in the branches of an `if`."""
     source = sources_of({module: sys.modules[module]}).get(module) if is_own_module(module) else None
     lines = source.text.splitlines()[: code.co_firstlineno - 1] if source is not None else []
@@ -240,16 +246,16 @@ def _belongs_to_process(value: object) -> bool:
     return is_of_system or isinstance(value, io.IOBase) or any("__del__" in vars(base) for base in cls.__mro__)
 
 
-class _PlainPickler(pickle.Pickler):
+class _BuiltinPickler(pickle.Pickler):
     def reducer_override(self, obj: Any) -> Any:
         raise pickle.PicklingError
 
 
-def _of_plain_data(value: Any) -> bytes | None:
+def _digest_builtin_data(value: Any) -> bytes | None:
     """Return the digest of a large container quickly, or None if it holds more than numbers, strings and containers."""
-    pickler = _PlainPickler(file := io.BytesIO(), pickle.HIGHEST_PROTOCOL)
+    pickler = _BuiltinPickler(file := io.BytesIO(), pickle.HIGHEST_PROTOCOL)
     pickler.fast = True  # Without the memo, the pickle does not depend on which equal strings are one object.
     with suppress(pickle.PicklingError, ValueError, TypeError):
         pickler.dump(sorted(value) if isinstance(value, set | frozenset) else value)
-        return hashed(type(value).__name__, [sha256(file.getbuffer()).digest()])
+        return combine_digests(type(value).__name__, [sha256(file.getbuffer()).digest()])
     return None

@@ -29,7 +29,7 @@ class Doubt(Exception):
     """Something has no reliable fingerprint, so the call must run. The message says what it is."""
 
 
-def hashed(tag: str, parts: Iterable[bytes]) -> bytes:
+def combine_digests(tag: str, parts: Iterable[bytes]) -> bytes:
     """Combine a label and any number of digests into one digest."""
     return sha256(b"".join([sha256(tag.encode(errors="surrogatepass")).digest(), *parts])).digest()
 
@@ -70,9 +70,9 @@ class Digester(ABC):
         """Return the digest of a value. Raises Doubt, or any exception from the value's pickling methods."""
         cls = type(value)
         if cls is int:
-            return hashed(hex(value), ())
+            return combine_digests(hex(value), ())
         if cls is bytes or cls is bytearray:
-            return hashed(cls.__name__, [sha256(value).digest()])
+            return combine_digests(cls.__name__, [sha256(value).digest()])
         if cls in ATOMS:
             if cls is str and "@" in value:
                 self.queries.append(value)
@@ -80,14 +80,17 @@ class Digester(ABC):
 
         if (cached := self._seen.get(id(value))) is not None:
             return cached[1]
-        self._seen[id(value)] = value, hashed(f"cycle {len(self._seen)}", ())  # for values that contain themselves
+        self._seen[id(value)] = (
+            value,
+            combine_digests(f"cycle {len(self._seen)}", ()),
+        )  # for values that contain themselves
         digest = self._of_object(value)
         self._seen[id(value)] = value, digest
         return digest
 
     def of_all(self, tag: str, *values: Any) -> bytes:
         """Return one digest for a label and several values."""
-        return hashed(tag, map(self.digest, values))
+        return combine_digests(tag, map(self.digest, values))
 
     def _of_object(self, value: Any) -> bytes:
         cls = type(value)
@@ -97,21 +100,21 @@ class Digester(ABC):
         if cls is dict or cls is MappingProxyType:
             items = [self.of_all("item", key, item) for key, item in [*value.items()]]
             self.has_order |= len(items) > 1
-            return hashed(cls.__name__, sorted(items) if self._ignores_order else items)
+            return combine_digests(cls.__name__, sorted(items) if self._ignores_order else items)
         if cls is set or cls is frozenset:
-            return hashed(cls.__name__, sorted(map(self.digest, value)))
+            return combine_digests(cls.__name__, sorted(map(self.digest, value)))
         if cls.__module__ == "numpy" and isinstance(value, sys.modules["numpy"].number):
-            return hashed(f"{cls.__name__} {value.dtype.str}", [value.tobytes()])
+            return combine_digests(f"{cls.__name__} {value.dtype.str}", [value.tobytes()])
 
         self.is_plain = False
         if cls is FunctionType or issubclass(cls, type | ModuleType):
             return self.of_code(value)
         if cls is object:
-            return hashed(f"sentinel {self.sentinels.setdefault(id(value), len(self.sentinels))}", ())
+            return combine_digests(f"sentinel {self.sentinels.setdefault(id(value), len(self.sentinels))}", ())
         if issubclass(cls, _IGNORED) or any(value is stream for stream in (sys.stdout, sys.stderr)):
-            return hashed("ignored", ())
+            return combine_digests("ignored", ())
         if name := global_generator(value):
-            return hashed(name, ())
+            return combine_digests(name, ())
 
         digest = self._of_descriptor(value) or self._of_typing_object(value) or self._of_library_object(value)
         return digest or self._of_reduced(value)
@@ -141,7 +144,7 @@ class Digester(ABC):
                 return self.of_all("forward reference", value.__forward_arg__, value.__forward_module__, names)
         elif cls in (NewType, definitions.ALIAS) and self.sends_definitions and not definitions.is_importable(value):
             parts = (value.__name__, value.__supertype__) if cls is NewType else definitions.alias_source(value)
-            return namesakes.note(value, self.of_all(cls.__name__, *parts))
+            return namesakes.record_class(value, self.of_all(cls.__name__, *parts))
         return None
 
     def _of_library_object(self, value: Any) -> bytes | None:
@@ -154,15 +157,19 @@ class Digester(ABC):
                 data = sys.modules["numpy"].ascontiguousarray(value).reshape(-1).view("u1")
                 self.has_order |= value.flags.fnc  # A pickle keeps Fortran's order, and compiled code sees it.
                 order = " F" if value.flags.fnc and not self._ignores_order else ""
-                return hashed(f"array {value.dtype.descr} {value.shape}{order}", [sha256(data).digest()])
+                return combine_digests(f"array {value.dtype.descr} {value.shape}{order}", [sha256(data).digest()])
             case "pandas", "DataFrame":
                 columns = [self._of_column(value.iloc[:, index]) for index in range(value.shape[1])]
-                return hashed("frame", [self.of_all("labels", value.columns, value.index, value.attrs), *columns])
+                return combine_digests(
+                    "frame", [self.of_all("labels", value.columns, value.index, value.attrs), *columns]
+                )
             case "pandas", "Series":
-                return hashed("series", [self.of_all("", value.name, value.index, value.attrs), self._of_column(value)])
+                return combine_digests(
+                    "series", [self.of_all("", value.name, value.index, value.attrs), self._of_column(value)]
+                )
             case "pandas", name if name.endswith("Index"):
                 labels = self.of_all("labels", [*value.names], getattr(value, "freqstr", None))
-                return hashed("index", [labels, self._of_column(value)])
+                return combine_digests("index", [labels, self._of_column(value)])
             case "polars", "DataFrame":
                 return self.of_all("polars", str(value.schema), [*value.to_dict(as_series=False).items()])
             case "torch", "Tensor" | "Parameter" if str(value.layout) == "torch.strided" and not (
@@ -174,9 +181,11 @@ class Digester(ABC):
                 data = sha256(flat.view(torch.uint8).numpy() if len(flat) else b"").digest()
                 return self.of_all(str(layout), data, value.requires_grad, value.is_leaf and value.grad, vars(value))
             case "builtins", "sentinel":
-                return namesakes.note(value, hashed(f"sentinel {value.__module__}.{value.__name__}", ()))
+                return namesakes.record_class(
+                    value, combine_digests(f"sentinel {value.__module__}.{value.__name__}", ())
+                )
             case "builtins", "lazy_import":  # The import has failed.
-                return hashed(repr(value), ())
+                return combine_digests(repr(value), ())
             case "numba", _ if hasattr(value, "py_func"):
                 return self.of_all("numba", value.py_func, value.targetoptions)
             case "penstock", "ParentValue":  # A parent that is computed again is another job.
@@ -204,9 +213,11 @@ class Digester(ABC):
         constructor, arguments, state, items, pairs = (*reduced, None, None, None)[:5]
         if isinstance(value, set | frozenset):  # A subclass of set lists its items in any order.
             arguments = (frozenset(value),)
-        return self.of_all("object", constructor, arguments, self._in_order(state), [*(items or ())], [*(pairs or ())])
+        return self.of_all(
+            "object", constructor, arguments, self._sort_attributes(state), [*(items or ())], [*(pairs or ())]
+        )
 
-    def _in_order(self, state: Any) -> Any:
+    def _sort_attributes(self, state: Any) -> Any:
         """Return an object's attributes in a form in which their order does not count."""
         is_attributes = type(state) is dict and {str}.issuperset(map(type, state))
         return ("attributes", sorted(state.items())) if is_attributes else state

@@ -7,14 +7,14 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Final
 
-from ..code.statements import dotted, script_texts, value_at
+from ..code.statements import script_texts, split_dotted_name, value_at
 
-SETTING_STATE: Final = frozenset({"seed", "manual_seed", "setstate", "set_state", "state", "__setstate__"})
+STATE_SETTERS: Final = frozenset({"seed", "manual_seed", "setstate", "set_state", "state", "__setstate__"})
 
 
 def is_unseeded(generator: Any) -> bool:
     """Return whether the script has visibly created this global without a seed, and has not set its state."""
-    for name, is_passed in _without_seed(len(script_texts())).items():
+    for name, is_passed in _find_unseeded_names(len(script_texts())).items():
         if value_at(("__main__", name)) is generator:
             bit_generator = getattr(generator, "bit_generator", None)
             if bit_generator is None:  # Only a Generator shows whether some function has given it another stream.
@@ -27,7 +27,7 @@ def is_unseeded(generator: Any) -> bool:
 
 
 @lru_cache(maxsize=1)
-def _without_seed(cell_count: int) -> dict[str, bool]:
+def _find_unseeded_names(cell_count: int) -> dict[str, bool]:
     """Return the names that are only ever assigned a generator without a seed, and whether each is passed on."""
     nodes: list[ast.AST] = []
     for text in script_texts():
@@ -42,11 +42,11 @@ def _without_seed(cell_count: int) -> dict[str, bool]:
             case ast.Assign([ast.Name() as target], value) | ast.AnnAssign(
                 ast.Name() as target, _, ast.Call() as value
             ):
-                if dotted(value)[-2:] in (("default_rng", "()"), ("Random", "()"), ("RandomState", "()")):
+                if split_dotted_name(value)[-2:] in (("default_rng", "()"), ("Random", "()"), ("RandomState", "()")):
                     targets.add(target)
             case ast.Attribute(owner, attribute):
                 owners.add(owner)
-                seeded.update(dotted(node)[:1] if attribute in SETTING_STATE else ())
+                seeded.update(split_dotted_name(node)[:1] if attribute in STATE_SETTERS else ())
 
     other_uses = [
         name_node

@@ -34,7 +34,7 @@ def using(classes: Reached | None) -> Iterator[None]:
         reached.reset(token)
 
 
-def note(cls: Any, digest: bytes) -> bytes:
+def record_class(cls: Any, digest: bytes) -> bytes:
     """Record that a fingerprint has reached a class, and return the class's digest."""
     if (classes := reached.get()) is not None:
         classes.setdefault(_name_of(cls), {}).setdefault(id(cls), (cls, digest[:8].hex()))
@@ -74,7 +74,7 @@ def find(key: str, sent: Any) -> Any:
     matches = (
         [cls for cls, class_digest in candidates.values() if len(candidates) == 1 or class_digest == digest]
         if candidates
-        else _named(name)
+        else _find_global_classes(name)
     )
     if len(matches) == 1:
         return matches[0]
@@ -96,7 +96,7 @@ def _name_of(cls: Any) -> str:
     return f"{cls.__module__}:{getattr(cls, '__qualname__', cls.__name__)}"
 
 
-def _named(name: str) -> list[Any]:
+def _find_global_classes(name: str) -> list[Any]:
     """Return the classes of this name that are globals of their module, or are nested in a global class."""
     module, _, path = name.partition(":")
     home = nested = sys.modules.get(module)

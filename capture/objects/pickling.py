@@ -27,12 +27,12 @@ from importlib import import_module
 from types import BuiltinFunctionType, CellType, CodeType, FunctionType, ModuleType, SimpleNamespace
 from typing import Any, Final, NamedTuple
 
-from ...common.moved import keep_stored_names, stored_name
+from ...common.moved import get_stored_name, keep_stored_names
 from ...common.system.file_system import identify_disk
 from ...common.warnings import warn_once
 from ...protocol.large_values import LARGE_BYTES
 from ...protocol.markers import MISPLACED, BaseHandle, is_task
-from ..code.constants import ATOMS, LOOK_UPS, global_generator, names_in_strings, referenced
+from ..code.constants import ATOMS, LOOK_UPS, find_query_variables, global_generator, names_in_strings
 from ..code.hints import find_hinted_globals
 from ..code.modules import attributes_of, codes_in
 from ..code.statements import CACHE, has_identity, home_of
@@ -614,7 +614,7 @@ def _names_in_queries(function: FunctionType, used: dict[str, Any]) -> set[str]:
         return set()
     values = [*used.values(), function.__defaults__, function.__kwdefaults__, *_contents(function.__closure__)]
     containers = (value.values() if type(value) is dict else value for value in values if type(value) in _CONTAINERS)
-    return referenced(values).union(*map(referenced, containers))
+    return find_query_variables(values).union(*map(find_query_variables, containers))
 
 
 def _contents(cells: tuple[CellType, ...] | None) -> Iterator[object]:
@@ -682,7 +682,7 @@ def _mapped(array: Any, findings: Findings) -> tuple[Any, ...]:
     start = base_array.offset + array.ctypes.data - base_array.ctypes.data
     path = os.fspath(array.filename)
     # A pool before 0.7.0 lacks `own_inode`. It calls `{}.get` instead, which returns the inode unchanged.
-    check = Reduced(getattr, (Reduced(import_module, (stored_name(unpickling.__name__),)), "own_inode", {}.get))
+    check = Reduced(getattr, (Reduced(import_module, (get_stored_name(unpickling.__name__),)), "own_inode", {}.get))
     inode = Reduced(operator.call, (check, (path, identify_disk(path)), os.stat(path).st_ino))
     location = path, inode, start, array.dtype, array.shape, array.strides
     contents = view if findings.sends_mapped and array.nbytes <= MAPPED_BYTES_MAX else None

@@ -18,8 +18,8 @@ from typing import Any, Final
 
 import cloudpickle
 
-from ...common.moved import is_in_new_package, stored_name
-from ..code.modules import LAZY, codes_in, resolved
+from ...common.moved import get_stored_name, is_in_new_package
+from ..code.modules import LAZY, codes_in, resolve_global
 from . import definitions
 from .classes import complete_class
 from .definitions import ALIAS, Unresolved, is_importable
@@ -48,14 +48,14 @@ class PortablePickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle
     """A pickler that names Penstock's own modules so that older pools can import them."""
 
     def reducer_override(self, obj: Any) -> Any:
-        if type(obj) is ModuleType and (name := stored_name(obj.__name__)) != obj.__name__:
+        if type(obj) is ModuleType and (name := get_stored_name(obj.__name__)) != obj.__name__:
             return import_module, (name,)
         return super().reducer_override(obj)
 
     def _dynamic_function_reduce(self, function: FunctionType) -> Any:
         if LAZY:
             for name in [global_name for code in codes_in(function.__code__) for global_name in code.co_names]:
-                resolved(function.__globals__, name)
+                resolve_global(function.__globals__, name)
 
         reduced = super()._dynamic_function_reduce(function)
         if LAZY:  # An import that fails matters only if the call uses it.
@@ -67,7 +67,9 @@ class PortablePickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle
         # cloudpickle would import `penstock.protocol` for any function that has the words "penstock" and "protocol".
         if submodules := reduced[2][1]["_cloudpickle_submodules"]:
             submodules[:] = [
-                module for module in submodules if not is_in_new_package(stored_name(getattr(module, "__name__", "")))
+                module
+                for module in submodules
+                if not is_in_new_package(get_stored_name(getattr(module, "__name__", "")))
             ]
         return reduced
 
@@ -75,7 +77,7 @@ class PortablePickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle
 class Pickler(PortablePickler):
     """A pickler that also sends type aliases, `NewType`, type parameters, generic functions and lazy annotations."""
 
-    _places: dict[int, tuple[Any, int]] = {}  # noqa: RUF012  # the alias and position of type parameters, by `id`
+    _parameter_owners: dict[int, tuple[Any, int]] = {}  # noqa: RUF012  # the alias and position of type parameters, by `id`
 
     def reducer_override(self, obj: Any) -> Any:
         kind = type(obj)
@@ -109,19 +111,19 @@ class Pickler(PortablePickler):
             make = functools.partial(obj.__class__, repr=repr(obj))
             return definitions.define, (definitions.key_of(obj), make, obj.__name__)
         if type(obj) is ALIAS:
-            self._places = self._places | {
+            self._parameter_owners = self._parameter_owners | {
                 id(parameter): (obj, index) for index, parameter in enumerate(obj.__type_params__)
             }
-            return _statement(obj, *definitions.alias_source(obj), definitions.run_statement)
-        if id(obj) in self._places:
-            alias, position = self._places[id(obj)]
+            return _reduce_statement(obj, *definitions.alias_source(obj), definitions.run_statement)
+        if id(obj) in self._parameter_owners:
+            alias, position = self._parameter_owners[id(obj)]
             return operator.getitem, (Reduced(getattr, (alias, "__type_params__")), position)
 
         values: list[Any] = []
         source = definitions.parameter_source(obj, values)
         if obj.__module__ == "typing" and any(map(_must_be_lazy, values)):
-            return _statement(obj, f"type _[{source}] = None", values, definitions.run_parameter)
-        return _parameter(obj)
+            return _reduce_statement(obj, f"type _[{source}] = None", values, definitions.run_parameter)
+        return _reduce_parameter(obj)
 
     def _complete_class(self, cls: type) -> Any:
         reduced = super().reducer_override(cls)
@@ -131,7 +133,7 @@ class Pickler(PortablePickler):
         body = reduced[1][3]
         attributes = reduced[2][0]
         complete_class(cls, body, attributes)
-        if annotations := _annotations(cls):  # cloudpickle sends lazy annotations only if they have been evaluated.
+        if annotations := _get_annotations(cls):  # cloudpickle sends lazy annotations only if they have been evaluated.
             for name in ("__annotate_func__", "__annotations_cache__", "__classdictcell__"):
                 attributes.pop(name, None)
             attributes["__annotations__"] = annotations
@@ -155,7 +157,7 @@ class Pickler(PortablePickler):
         return reduced
 
 
-def _statement(obj: Any, source: str, values: list[Any], run: Callable[..., Any]) -> tuple[Any, ...]:
+def _reduce_statement(obj: Any, source: str, values: list[Any], run: Callable[..., Any]) -> tuple[Any, ...]:
     """Pickle a definition first and its lazy values afterwards, because they may refer to the definition."""
     key = definitions.key_of(obj)
     lazy_values = Reduced(definitions.define, (f"values of {key}", list))
@@ -163,7 +165,7 @@ def _statement(obj: Any, source: str, values: list[Any], run: Callable[..., Any]
     return definitions.define, arguments, (lazy_values, values), None, None, definitions.set_values
 
 
-def _parameter(parameter: Any) -> tuple[Any, ...]:
+def _reduce_parameter(parameter: Any) -> tuple[Any, ...]:
     """Pickle a type parameter with all its options. cloudpickle's registry preserves its identity."""
     names = () if type(parameter) is typing.TypeVarTuple else ("bound", "covariant", "contravariant", "infer_variance")
     options = {name: value for name in names if (value := getattr(parameter, f"__{name}__", None))}
@@ -189,7 +191,7 @@ def _must_be_lazy(value: Any) -> bool:
     return isinstance(value, Unresolved) or any(map(_must_be_lazy, inner))
 
 
-def _annotations(owner: Any) -> dict[str, Any]:
+def _get_annotations(owner: Any) -> dict[str, Any]:
     """Return the annotations of Python 3.14, with forward references for those that cannot be evaluated."""
     if sys.version_info >= (3, 14):
         return annotationlib.get_annotations(owner, format=annotationlib.Format.FORWARDREF)
@@ -200,5 +202,5 @@ def _with_forward_references(function: FunctionType) -> FunctionType:
     copy = FunctionType(function.__code__, function.__globals__, None, function.__defaults__, function.__closure__)
     for name in ("__name__", "__qualname__", "__module__", "__doc__", "__kwdefaults__", "__dict__"):
         setattr(copy, name, getattr(function, name))
-    copy.__annotations__ = _annotations(function)
+    copy.__annotations__ = _get_annotations(function)
     return copy

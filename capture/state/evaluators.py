@@ -16,14 +16,14 @@ from .reach import Reach, uses_of
 
 def reaches_evaluator(function: Any) -> bool:
     """Return whether the user's code that this function may run names one of the `EVALUATORS`."""
-    return _search([*_list_code(function)])
+    return _has_evaluator([*_list_code(function)])
 
 
 class EvaluatorSearch:
     """Remembers the results of `reaches_evaluator` for the calls of one executor."""
 
     def __init__(self) -> None:
-        self._known: dict[frozenset[object], tuple[bool, list[Any]]] = {}  # The roots are kept, so ids stay unique.
+        self._results: dict[frozenset[object], tuple[bool, list[Any]]] = {}  # The roots are kept, so ids stay unique.
 
     def prepare(self, function: Any, roots: Mapping[object, Any]) -> Callable[[], bool]:
         """Return a function that searches when it is called. It keeps no object of the call alive."""
@@ -32,12 +32,12 @@ class EvaluatorSearch:
     def _look_up(self, code: list[Any], roots: Mapping[object, Any]) -> bool:
         # Two methods of one object have the same roots, and differ only in their first code.
         first_code = code[0].__code__ if type(code[0]) is FunctionType else None
-        if (cache_key := frozenset([*roots, first_code])) not in self._known:
-            self._known[cache_key] = _search(code), [*roots.values()]
-        return self._known[cache_key][0]
+        if (cache_key := frozenset([*roots, first_code])) not in self._results:
+            self._results[cache_key] = _has_evaluator(code), [*roots.values()]
+        return self._results[cache_key][0]
 
 
-def _search(code: list[Any]) -> bool:
+def _has_evaluator(code: list[Any]) -> bool:
     return not EVALUATORS.isdisjoint(_CallReach(code, (), is_rough=True).names)
 
 
@@ -50,18 +50,18 @@ class _CallReach(Reach):
     def _visit_class(self, cls: type) -> None:
         if cls.__module__ == "__main__" or is_own_module(cls.__module__):
             self._classes.append(cls)
-            self._waiting += cls.__bases__
+            self._pending += cls.__bases__
 
     def _visit_function(self, function: FunctionType) -> None:
         super()._visit_function(function)
         if function.__module__ == "__main__":  # The function may call a method of a global object.
             for name in uses_of(function.__code__).globals:
-                self._waiting += _list_code(function.__globals__.get(name))
+                self._pending += _list_code(function.__globals__.get(name))
 
     def _add_attributes(self) -> bool:
         for name, value in chain.from_iterable(vars(cls).items() for cls in self._classes):
             if name in self.names or name.startswith("__"):
-                self._waiting += [code for code in _list_code(value) if id(code) not in self._seen]
+                self._pending += [code for code in _list_code(value) if id(code) not in self._seen]
         return super()._add_attributes()
 
 

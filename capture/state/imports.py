@@ -8,7 +8,7 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Any
 
-_waiting: dict[str, list[Callable[[], object]]] = {}
+_pending_actions: dict[str, list[Callable[[], object]]] = {}
 
 
 def when_imported(module: str, action: Callable[[], object]) -> None:
@@ -18,13 +18,13 @@ def when_imported(module: str, action: Callable[[], object]) -> None:
         return
     if _Finder not in sys.meta_path:
         sys.meta_path.insert(0, _Finder)
-    _waiting.setdefault(module, []).append(action)
+    _pending_actions.setdefault(module, []).append(action)
 
 
 class _Finder:
     @classmethod
     def find_spec(cls, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
-        if name not in _waiting:
+        if name not in _pending_actions:
             return None
         finders = (finder for finder in sys.meta_path if finder is not cls and hasattr(finder, "find_spec"))
         spec = next(filter(None, (finder.find_spec(name, path, target) for finder in finders)), None)
@@ -45,5 +45,5 @@ class _Loader:
         module.__loader__ = self._loader
         module.__spec__.loader = self._loader
         self._loader.exec_module(module)
-        for action in _waiting.pop(name, ()):
+        for action in _pending_actions.pop(name, ()):
             action()

@@ -10,7 +10,7 @@ from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from ...common.warnings import warn_once
-from ..code.statements import CALLED, MISSING, SETTER, Key, arguments_of, assigned_keys, setter_calls, value_at
+from ..code.statements import CALLED, MISSING, SETTER, Key, arguments_of, list_assigned_keys, setter_calls, value_at
 from ..objects.contents import Contents, is_own_module
 from .reach import uses_of
 from .settings import COVERED, NOT_REPEATED, SETTINGS, current_settings
@@ -42,13 +42,13 @@ class Change(NamedTuple):
         if self.kind != SETTING:
             return self.package in libraries or is_own_module(self.key[0]) or self.package in sys.stdlib_module_names
         setting = SETTINGS[self.name]
-        if not setting.shows or (setting.default is not None and self.value == setting.default):
+        if not setting.affects_results or (setting.default is not None and self.value == setting.default):
             return False
         # A number of such a library in the arguments is enough for the setting to matter.
-        return self.package in libraries or (setting.decides and setting.default is not None)
+        return self.package in libraries or (setting.affects_numbers and setting.default is not None)
 
 
-def changes() -> Iterator[Change]:
+def list_changes() -> Iterator[Change]:
     """Yield the changes in the order in which a worker repeats them."""
     for key, call in setter_calls():
         if _is_repeated(key) and "seed" not in key[-1]:
@@ -56,9 +56,9 @@ def changes() -> Iterator[Change]:
             text = f"the call of {ast.unparse(call.node.func)}" + (f" in line {line_number}" if line_number else "")
             yield Change(CALL, text, key, arguments_of(call) or MISSING)
         elif is_own_module(key[0]) and type(function := value_at(key)) is FunctionType:
-            yield from _setters_in(function)
+            yield from _find_library_setters(function)
 
-    for key in assigned_keys():
+    for key in list_assigned_keys():
         name = ".".join(key).replace(".()", "()").replace(".[", "[").removeprefix("__main__.")
         if key[0] == "__main__":
             warn_once(f"workers fill their own caches, so they do not see the change to {name}: use a global instead")
@@ -69,7 +69,7 @@ def changes() -> Iterator[Change]:
         yield Change(SETTING, name, (SETTINGS[name].module,), value)
 
 
-def _setters_in(function: FunctionType) -> Iterator[Change]:
+def _find_library_setters(function: FunctionType) -> Iterator[Change]:
     """Yield the setters of libraries that one of the user's own setters calls. Their arguments are unknown."""
     for global_name, *attributes in sorted(uses_of(function.__code__).dotted):
         if (
@@ -89,7 +89,7 @@ def _is_repeated(key: Key) -> bool:
     if CALLED in key or key[0] == "__main__":
         return key[0] != "__main__"
     if is_own_module(key[0]):  # Only an object that cannot be copied needs the statement.
-        return len(key) > 2 and id(owner := value_at(key[:2])) in Contents(key[:2], owner, {}, True).kept
+        return len(key) > 2 and id(owner := value_at(key[:2])) in Contents(key[:2], owner, {}, True).process_objects
     return not is_covered(key)
 
 

@@ -17,8 +17,10 @@ Logger = tuple[str, str, int, bool, list[Any], list[Any]]  # the name, library, 
 # The names of the levels, the loggers, whether warnings are logged, and the factory of records.
 Configuration = tuple[dict[str, int], list[Logger], bool, Any]
 
-_taken: dict[str, bytes] = {}  # in a worker, the digest of the configuration last applied to each logger
-_own: dict[str, bool] = {}  # the loggers that an MPI rank has configured itself, and whether that needs a warning
+_applied_digests: dict[str, bytes] = {}  # in a worker, the digest of the configuration last applied to each logger
+_rank_loggers: dict[
+    str, bool
+] = {}  # the loggers that an MPI rank has configured itself, and whether that needs a warning
 
 
 def configuration(module: object) -> Configuration:
@@ -29,7 +31,7 @@ def configuration(module: object) -> Configuration:
         if isinstance(logger, logging.Logger) and package != "penstock":
             is_users = package == "__main__" or package not in sys.modules or is_own_module(package)
             descriptions = [
-                (_target(handler), handler.level, handler.formatter, [*handler.filters])
+                (_get_target(handler), handler.level, handler.formatter, [*handler.filters])
                 for handler in logger.handlers
                 if is_users
             ]
@@ -46,11 +48,13 @@ def configuration(module: object) -> Configuration:
     return logging.getLevelNamesMapping(), loggers, captures, factory if is_users else None
 
 
-def keep_own(warns: bool) -> None:
+def keep_rank_loggers(warns: bool) -> None:
     """Keep `configure` from changing the loggers that the modules of this MPI rank have configured."""
     for name, _, level, _, handlers, _ in configuration(None)[1]:
-        if name not in _taken and (name or handlers or level != logging.INFO):  # The pool sets the root's level.
-            _own[name] = warns
+        if name not in _applied_digests and (
+            name or handlers or level != logging.INFO
+        ):  # The pool sets the root's level.
+            _rank_loggers[name] = warns
 
 
 def configure(module: object, found: Configuration) -> None:
@@ -60,11 +64,13 @@ def configure(module: object, found: Configuration) -> None:
     logging.setLogRecordFactory(found[3] or logging.getLogRecordFactory())
 
     for entry in found[1]:  # A library may have to create its logger itself, with a class of its own.
-        if _taken.get(entry[0]) != (digest := Contents((), entry, {}).result):  # Calls may have changed the others.
-            _taken[entry[0]] = digest
-            if entry[0] not in _own:
+        if _applied_digests.get(entry[0]) != (
+            digest := Contents((), entry, {}).result
+        ):  # Calls may have changed the others.
+            _applied_digests[entry[0]] = digest
+            if entry[0] not in _rank_loggers:
                 when_imported(entry[1], partial(_configure_logger, entry[0], *entry[2:]))
-            elif _own[entry[0]]:
+            elif _rank_loggers[entry[0]]:
                 name = entry[0] or "root"
                 sys.stderr.write(f"penstock: an MPI rank configures the logger {name} itself, without the script\n")
 
@@ -82,7 +88,7 @@ def _configure_logger(name: str, level: int, propagates: bool, handlers: list[An
     if handlers:
         logger.propagate, logger.handlers = (
             propagates,
-            [existing for existing in logger.handlers if _target(existing) is None],
+            [existing for existing in logger.handlers if _get_target(existing) is None],
         )
 
     for target, handler_level, formatter, filters in handlers:
@@ -97,7 +103,7 @@ def _configure_logger(name: str, level: int, propagates: bool, handlers: list[An
         logger.addHandler(handler)
 
 
-def _target(handler: logging.Handler) -> str | tuple[str, str | None] | None:
+def _get_target(handler: logging.Handler) -> str | tuple[str, str | None] | None:
     """Return the name of a standard stream, or the path and the encoding of a file, or None for other handlers."""
     if isinstance(handler, logging.FileHandler) and type(handler).__module__ in ("logging", "logging.handlers"):
         # Workers append to the file, so this process must not write at its own position. Windows lacks `fcntl`.

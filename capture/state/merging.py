@@ -41,20 +41,20 @@ class Filler:
 
     def fill(self, local: Any, copy: Any) -> Any:
         if type(copy) is Gap:
-            return self._filling(local, copy)
+            return self._fill_gap(local, copy)
         if type(copy) is tuple:
             local_items = local if type(local) is tuple and len(local) == len(copy) else [MISSING] * len(copy)
             return tuple(map(self.fill, local_items, copy))
 
         if id(copy) not in self._seen and not isinstance(copy, type | ModuleType | str | int | float):
             self._seen.add(id(copy))
-            local_parts = _parts(local) if type(local).__qualname__ == type(copy).__qualname__ else {}
-            for position, (value, replace) in _parts(copy).items():
+            local_parts = _list_parts(local) if type(local).__qualname__ == type(copy).__qualname__ else {}
+            for position, (value, replace) in _list_parts(copy).items():
                 if (filled := self.fill(local_parts.get(position, [MISSING])[0], value)) is not value:
                     replace(filled)
         return copy
 
-    def _filling(self, local: Any, gap: Gap) -> Any:
+    def _fill_gap(self, local: Any, gap: Gap) -> Any:
         if gap.filling is MISSING:
             fits = type(local).__qualname__ == gap.kind and not self._is_replaced
             if fits and not (self._is_seeded and is_generator(local)):
@@ -64,7 +64,7 @@ class Filler:
         return gap.filling
 
 
-def _parts(value: Any) -> dict[object, tuple[Any, Callable[[Any], object]]]:
+def _list_parts(value: Any) -> dict[object, tuple[Any, Callable[[Any], object]]]:
     """Return the objects directly inside a value by their positions, each with a function that replaces it."""
     parts: dict[object, tuple[Any, Callable[[Any], object]]] = {}
     if isinstance(value, dict | list):

@@ -43,7 +43,7 @@ def pickled(contents: Contents, findings: Findings) -> Pickled:
     The persistent id of another key's object is that key. For an object that belongs to this process, it is a list of
     its `id`, the name of its type and, if another object can take its place, the pickle of that substitute.
     """
-    has_gaps = contents.references or contents.kept
+    has_gaps = contents.references or contents.process_objects
     return (_WithGaps if has_gaps else _ValuePickler)(contents, findings).pickled(contents.value)
 
 
@@ -78,7 +78,7 @@ class _ValuePickler(_Pickler):
 
 class _WithGaps(_ValuePickler):
     def persistent_id(self, obj: Any) -> Any:
-        if id(obj) in self._contents.kept and not isinstance(obj, logging.Logger):
+        if id(obj) in self._contents.process_objects and not isinstance(obj, logging.Logger):
             return [id(obj), type(obj).__qualname__, _substitute(obj)]
         return self._contents.references.get(id(obj))
 

@@ -22,17 +22,17 @@ from typing import Any
 
 from ...common.errors import InvalidArgument
 from ...common.warnings import warn_once
-from ..code.modules import imports_in, loaded_modules, reachable, sources_of
+from ..code.modules import collect_reachable, find_user_modules, imports_in, sources_of
 from ..code.statements import (
     MISSING,
     Key,
-    assigned_keys,
-    called_keys,
-    dotted,
     has_identity,
+    list_assigned_keys,
+    list_called_keys,
     pairs_in,
     script_texts,
     setter_calls,
+    split_dotted_name,
     top_level,
     value_at,
 )
@@ -40,17 +40,17 @@ from ..objects.contents import has_chosen_seed, is_generator, is_importable, is_
 from .reach import Reach, uses_of
 from .seeds import ON_IMPORT, digest_of_generators, may_seed_own_generators, repetition_warning, seeds_of_program
 
-_OF_TASKS = ("options",), ("submit",), ("submit_many",), ("enqueue",)  # These methods do not call their function.
+_TASK_METHODS = ("options",), ("submit",), ("submit_many",), ("enqueue",)  # These methods do not call their function.
 _DYNAMIC = re.compile(r"\b(setattr|vars|__dict__|exec)\b")  # With these, a script can change any global unseen.
 _SETS_VARIABLE = re.compile(r"^(?:os\.)?environ(?:\[|\.setdefault\()'(\w+)'")
 _READS_RANK = re.compile(
     r"""[(\[]["']((?:PMIX?|OMPI_COMM_WORLD|MV2_COMM_WORLD)_\w*(?:RANK|SIZE)|SLURM_(?:PROC|LOCAL)ID)"""
 )
 _SETS_LOGGING = frozenset({"basicConfig", "addHandler", "setLevel", "dictConfig", "fileConfig"})
-_known: dict[object, _Derived] = {}
+_analyses: dict[object, _RankAnalysis] = {}
 
 
-class _Derived:
+class _RankAnalysis:
     """The `values` of one module that depend on the rank, and the `functions` and classes whose results may."""
 
     def __init__(self, module: str) -> None:
@@ -65,12 +65,14 @@ class _Derived:
             node for statement in tree.body if isinstance(statement, ast.ClassDef) for node in top_level(statement)
         ]
         defaults = [
-            node for node in ast.walk(tree) if isinstance(node, ast.FunctionDef) and self._uses(ast.walk(node.args))
+            node
+            for node in ast.walk(tree)
+            if isinstance(node, ast.FunctionDef) and self._uses_communicator(ast.walk(node.args))
         ]
-        if not defaults and not self._uses(nodes):
+        if not defaults and not self._uses_communicator(nodes):
             return
 
-        self.example = self._examples_in(nodes) or "a default argument"
+        self.example = self._format_examples(nodes) or "a default argument"
         assignments = (node for node in nodes if isinstance(node, ast.Assign) and node in tree.body)
         pairs = (
             pair
@@ -83,15 +85,17 @@ class _Derived:
         )
         constants = {target for target in literal_targets if isinstance(target, ast.Name)}
 
-        callees = (value_at((self._module, *dotted(node.func))) for node in nodes if isinstance(node, ast.Call))
+        callees = (
+            value_at((self._module, *split_dotted_name(node.func))) for node in nodes if isinstance(node, ast.Call)
+        )
         self.suspects |= Reach(
             [callee for callee in callees if isinstance(callee, type | FunctionType)], (), True
         ).names
-        self.suspects |= {name for node in nodes if node not in constants for name in dotted(node)}
+        self.suspects |= {name for node in nodes if node not in constants for name in split_dotted_name(node)}
         self.suspects |= {function.name for function in defaults}
 
-    def _examples_in(self, nodes: list[ast.AST]) -> str:
-        texts = dict.fromkeys(ast.unparse(node) for node in nodes if self._uses([node]))
+    def _format_examples(self, nodes: list[ast.AST]) -> str:
+        texts = dict.fromkeys(ast.unparse(node) for node in nodes if self._uses_communicator([node]))
         outer = [
             f"`{text[:60]}`"
             for text in texts
@@ -99,19 +103,21 @@ class _Derived:
         ]
         return " or ".join(outer[:4] + ["a later statement"] * (len(outer) > 4))
 
-    def _uses(self, nodes: Iterable[ast.AST]) -> bool:
+    def _uses_communicator(self, nodes: Iterable[ast.AST]) -> bool:
         """Return whether some nodes do more with a communicator than to give it a name."""
         candidates = (node for node in nodes if isinstance(node, ast.Call | ast.Attribute | ast.Name))
-        candidates = (node for node in candidates if not _is_communicator(value_at((self._module, *dotted(node)))))
-        return any(map(self._depends, candidates))
+        candidates = (
+            node for node in candidates if not _is_communicator(value_at((self._module, *split_dotted_name(node))))
+        )
+        return any(map(self._depends_on_rank, candidates))
 
     def read(self, statements: Iterable[ast.AST], is_derived: bool = False, owner: Key = ()) -> None:
         """Follow some statements. `is_derived` says that only some ranks run them, and `owner` names their class."""
         for node in statements:
-            if isinstance(node, ast.Assign | ast.Expr) and self._depends(node):
+            if isinstance(node, ast.Assign | ast.Expr) and self._depends_on_rank(node):
                 self.variables.update(_SETS_VARIABLE.findall(ast.unparse(node)))
             match node:
-                case ast.FunctionDef() | ast.ClassDef() if self._depends(node):
+                case ast.FunctionDef() | ast.ClassDef() if self._depends_on_rank(node):
                     self.functions.add(node.name)
                     earlier_values = {*self.values}
                     self.read(node.body, False, (*owner, node.name) if isinstance(node, ast.ClassDef) else ())
@@ -120,7 +126,7 @@ class _Derived:
                         self.values &= earlier_values | {(name,) for names in shared for name in names}
                 case ast.ImportFrom(name, aliases, level):
                     parents = str(value_at((self._module, "__package__"))).rsplit(".", level - 1)[:1] if level else []
-                    source = _derived(".".join([*parents, *filter(None, [name])]))
+                    source = _analyze_module(".".join([*parents, *filter(None, [name])]))
                     all_names = {
                         exported: exported for exported in (*source.functions, *(key[0] for key in source.values))
                     }
@@ -133,14 +139,14 @@ class _Derived:
                     self.functions |= {names[function] for function in source.functions & names.keys()}
                 case ast.Assign(targets, value):
                     for target, assigned in (pair for full_target in targets for pair in pairs_in(full_target, value)):
-                        self._store(target, owner, is_derived or self._depends(assigned))
+                        self._store(target, owner, is_derived or self._depends_on_rank(assigned))
                 case ast.AugAssign(target, _, value) | ast.AnnAssign(target, _, ast.expr() as value):
-                    self._store(target, owner, is_derived or self._depends(value))
+                    self._store(target, owner, is_derived or self._depends_on_rank(value))
                 case ast.Expr(ast.Call(ast.Attribute(target, method), arguments)):
-                    self._store(target, owner, is_derived or self._depends(node))
+                    self._store(target, owner, is_derived or self._depends_on_rank(node))
                     if method[0].isupper():
                         for argument in arguments:  # `Bcast` and the like fill their buffers.
-                            self._store(argument, owner, self._depends(target))
+                            self._store(argument, owner, self._depends_on_rank(target))
                 case (
                     ast.If(test)
                     | ast.While(test)
@@ -148,7 +154,7 @@ class _Derived:
                     | ast.Match(test)
                     | ast.With([ast.withitem(test), *_])
                 ):
-                    self.read(ast.iter_child_nodes(node), is_derived or self._depends(test), owner)
+                    self.read(ast.iter_child_nodes(node), is_derived or self._depends_on_rank(test), owner)
                 case ast.Try() | ast.ExceptHandler() | ast.match_case():
                     self.read(ast.iter_child_nodes(node), is_derived, owner)
 
@@ -162,9 +168,9 @@ class _Derived:
             case ast.Attribute(inner) | ast.Subscript(inner) | ast.Starred(inner):
                 self._store(inner, owner, is_derived)
 
-    def _depends(self, node: ast.AST) -> bool:
+    def _depends_on_rank(self, node: ast.AST) -> bool:
         for child in (node, *top_level(node)) if isinstance(node, ast.Call) else ast.walk(node):
-            names = dotted(child.func if isinstance(child, ast.Call) else child)
+            names = split_dotted_name(child.func if isinstance(child, ast.Call) else child)
             module = self._module
             while len(names) > 1 and isinstance(inner := value_at((module, names[0])), ModuleType):
                 names = names[1:]
@@ -173,10 +179,10 @@ class _Derived:
             if isinstance(child, ast.alias) and child.name == "COMM_WORLD":
                 return True
             if names:
-                home = self if module == self._module else _derived(module)
+                home = self if module == self._module else _analyze_module(module)
                 if "COMM_WORLD" in names or _is_communicator(value_at((module, names[0]))) or names in home.values:
                     return True
-                if isinstance(child, ast.Call) and names[0] in home.functions and names[1:2] not in _OF_TASKS:
+                if isinstance(child, ast.Call) and names[0] in home.functions and names[1:2] not in _TASK_METHODS:
                     return True
         return False
 
@@ -185,38 +191,38 @@ def _is_communicator(value: object) -> bool:
     return type(value).__module__ == "mpi4py.MPI" and hasattr(value, "Get_rank")
 
 
-def _derived(module: str) -> _Derived:
+def _analyze_module(module: str) -> _RankAnalysis:
     loaded = sys.modules.get(module)
     cache_key = module, id(getattr(loaded, "__spec__", None)), len(script_texts())
-    if cache_key not in _known:
-        analysis = _known[cache_key] = _Derived(module)  # Modules may import each other.
+    if cache_key not in _analyses:
+        analysis = _analyses[cache_key] = _RankAnalysis(module)  # Modules may import each other.
         sources = sources_of({module: loaded}).values() if loaded is not None and is_own_module(module) else ()
         # The second pass finds the functions that use a later definition.
         for text in 2 * (script_texts() if module == "__main__" else [source.text for source in sources]):
             with suppress(SyntaxError, ValueError):
                 analysis.read((tree := ast.parse(text)).body)
                 analysis.find_suspects(tree)
-    return _known[cache_key]
+    return _analyses[cache_key]
 
 
 def is_of_rank(key: Key) -> bool:
     """Return whether a global or a class attribute would have another value on another MPI rank."""
-    return "mpi4py.MPI" in sys.modules and key[1:] in _derived(key[0]).values
+    return "mpi4py.MPI" in sys.modules and key[1:] in _analyze_module(key[0]).values
 
 
-def kept_by_ranks(keys: Iterable[Key]) -> dict[Key, bool]:
+def find_rank_keys(keys: Iterable[Key]) -> dict[Key, bool]:
     """Return the keys whose values a rank does not take from the program, each with whether that is certainly right."""
     if "mpi4py.MPI" not in sys.modules:
         return {}
 
-    suspects = _suspects()
-    changed = _changed()
-    assigned = assigned_keys()
+    suspects = _find_suspects()
+    changed = _find_changed_objects()
+    assigned = list_assigned_keys()
     user_keys = (key for key in keys if is_own_module(key[0]) and (has_identity(value_at(key)) or key not in assigned))
 
     text = "\n".join(map(os.fsdecode, script_texts()))
     called = Reach(
-        [callee for callee in map(value_at, called_keys()) if isinstance(callee, type | FunctionType)], (), True
+        [callee for callee in map(value_at, list_called_keys()) if isinstance(callee, type | FunctionType)], (), True
     )
     script_names = {*re.findall(r"\w+\b(?!\()", text), *called.names}
 
@@ -228,35 +234,35 @@ def kept_by_ranks(keys: Iterable[Key]) -> dict[Key, bool]:
     return {key: is_of_rank(key) and not may_be_changed(key) for key in rank_keys}
 
 
-def changed_by_script(keys: Iterable[Key]) -> list[Key]:
+def find_script_changes(keys: Iterable[Key]) -> list[Key]:
     """Return the keys whose values the script visibly changes."""
-    changed = _changed() | {key[:2] for key in assigned_keys()}
+    changed = _find_changed_objects() | {key[:2] for key in list_assigned_keys()}
     return [key for key in keys if key[:2] in changed]
 
 
 def surroundings_of_ranks() -> dict[str, Any]:
     """Describe which environment variables and settings of libraries a rank may set for itself on import."""
-    if not (suspects := _suspects()):
+    if not (suspects := _find_suspects()):
         return {}
     return {
         "variables": sorted(
-            name for module in filter(is_importable, loaded_modules()) for name in _derived(module).variables
+            name for module in filter(is_importable, find_user_modules()) for name in _analyze_module(module).variables
         ),
         "has_logging": bool(suspects & _SETS_LOGGING),
         "script_has_logging": any(setter in os.fsdecode(text) for setter in _SETS_LOGGING for text in script_texts()),
-        "configured": sorted({key[0].partition(".")[0] for key in (*assigned_keys(), *dict(setter_calls()))}),
+        "configured": sorted({key[0].partition(".")[0] for key in (*list_assigned_keys(), *dict(setter_calls()))}),
     }
 
 
-def _suspects() -> set[str]:
-    modules = filter(is_importable, loaded_modules()) if "mpi4py.MPI" in sys.modules else ()
-    return {name for module in modules for name in _derived(module).suspects}
+def _find_suspects() -> set[str]:
+    modules = filter(is_importable, find_user_modules()) if "mpi4py.MPI" in sys.modules else ()
+    return {name for module in modules for name in _analyze_module(module).suspects}
 
 
-def _changed() -> set[Key]:
+def _find_changed_objects() -> set[Key]:
     """Return the objects that the script visibly changes, and the globals that its calls of functions change."""
-    changed = {key[:2] for key in (*assigned_keys(), *called_keys()) if has_identity(value_at(key[:2]))}
-    for function in (callee for callee in map(value_at, called_keys()) if type(callee) is FunctionType):
+    changed = {key[:2] for key in (*list_assigned_keys(), *list_called_keys()) if has_identity(value_at(key[:2]))}
+    for function in (callee for callee in map(value_at, list_called_keys()) if type(callee) is FunctionType):
         changed |= {(function.__module__, name) for name in uses_of(function.__code__).written}
     return changed
 
@@ -264,7 +270,7 @@ def _changed() -> set[Key]:
 def check_mpi_call(roots: Collection[Any], are_draws_watched: bool) -> None:
     """Raise InvalidArgument or warn if a call would see other values on its ranks than under `mpiexec`."""
     reach = Reach([root[:2] if type(root) is tuple else root for root in roots], (), is_rough=True)
-    read_keys: set[Key] = {("__main__", name) for name in reach.of_script}
+    read_keys: set[Key] = {("__main__", name) for name in reach.script_globals}
     for key in sorted(filter(is_of_rank, read_keys | {(*key, name) for key in read_keys for name in reach.names})):
         # A global that has no value yet is set by the initializer or the call, which do run on each rank.
         if (value := value_at(key)) is not MISSING and not _is_communicator(value):
@@ -273,15 +279,15 @@ def check_mpi_call(roots: Collection[Any], are_draws_watched: bool) -> None:
                 "compute it inside the function, as in `rank = MPI.COMM_WORLD.rank`, or move both into a module",
             )
 
-    if "mpi4py.MPI" in sys.modules and (example := _derived("__main__").example):
+    if "mpi4py.MPI" in sys.modules and (example := _analyze_module("__main__").example):
         warn_once(
             f"the script uses MPI as a single rank, and the ranks of a call do not repeat that: if {example} "
             "depends on the rank or on the number of ranks, move it into the call"
         )
 
-    suspects = _suspects()
-    changed = {key for key in _changed() if not _is_communicator(value_at(key))}
-    for key in changed | {key[:2] for key in assigned_keys()}:
+    suspects = _find_suspects()
+    changed = {key for key in _find_changed_objects() if not _is_communicator(value_at(key))}
+    for key in changed | {key[:2] for key in list_assigned_keys()}:
         name = ".".join(key)
         if key in changed and is_of_rank(key):
             warn_once(f"each MPI rank has its own {name}, without the script's changes: make them in the call")
@@ -291,18 +297,18 @@ def check_mpi_call(roots: Collection[Any], are_draws_watched: bool) -> None:
                 "other values than under mpiexec: change it and import that module inside the call"
             )
 
-    if any("atexit" in imports_in(source.text) for source in reachable({}, reach.modules).values()):
+    if any("atexit" in imports_in(source.text) for source in collect_reachable({}, reach.modules).values()):
         warn_once(
             "exit handlers get only a few seconds on MPI ranks, and those from an import run again in the script as "
             "rank 0 of 1: write the output at the end of the call instead"
         )
 
     used = {str(root.__qualname__).partition(".")[0] for root in roots if isinstance(root, type | FunctionType)}
-    for name in _READS_RANK.findall("\n".join(_outside_calls(used))):
+    for name in _READS_RANK.findall("\n".join(_list_other_statements(used))):
         warn_once(f"the script reads {name}, but the ranks of a call do not run the script: read it inside the call")
 
     for module, source in sources_of(
-        {module_name: sys.modules[module_name] for module_name in filter(is_importable, loaded_modules())}
+        {module_name: sys.modules[module_name] for module_name in filter(is_importable, find_user_modules())}
     ).items():
         if match := _READS_RANK.search(os.fsdecode(source.text)):
             warn_once(
@@ -310,7 +316,7 @@ def check_mpi_call(roots: Collection[Any], are_draws_watched: bool) -> None:
                 "the same on all ranks, so compute that inside the call"
             )
             for name in sorted(
-                global_name for global_name in reach.of_script if not callable(value_at(("__main__", global_name)))
+                global_name for global_name in reach.script_globals if not callable(value_at(("__main__", global_name)))
             ):
                 if (value := value_at((module, name))) is not MISSING and not isinstance(value, ModuleType):
                     warn_once(f"all ranks get the script's {name}: if it depends on {match[1]}, write {module}.{name}")
@@ -318,7 +324,7 @@ def check_mpi_call(roots: Collection[Any], are_draws_watched: bool) -> None:
     _check_generators(reach, are_draws_watched)
 
 
-def _outside_calls(used: set[str]) -> Iterator[str]:
+def _list_other_statements(used: set[str]) -> Iterator[str]:
     """Yield the statements of the script, except the definitions that a call uses."""
     for text in filter(_READS_RANK.search, map(os.fsdecode, script_texts())):
         with suppress(SyntaxError, ValueError):
@@ -332,7 +338,9 @@ def _outside_calls(used: set[str]) -> Iterator[str]:
 def _check_generators(reach: Reach, are_draws_watched: bool) -> None:
     for key, contents in reach.values.items():
         generators = (
-            value for value in contents.kept.values() if is_generator(value) and has_chosen_seed(value) is not False
+            value
+            for value in contents.process_objects.values()
+            if is_generator(value) and has_chosen_seed(value) is not False
         )
         if digest_of_generators(generators) and may_seed_own_generators(ON_IMPORT):
             warn_once(repetition_warning(f"the random generator in {'.'.join(key)}"))

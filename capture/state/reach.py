@@ -20,8 +20,26 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from ..code.constants import names_in_strings
-from ..code.modules import attributes_of, codes_in, imports_in, loaded_modules, reachable, resolved, sources_of
-from ..code.statements import CACHE, MISSING, Key, dotted, has_identity, imported_modules, pairs_in, top_level, value_at
+from ..code.modules import (
+    attributes_of,
+    codes_in,
+    collect_reachable,
+    find_user_modules,
+    imports_in,
+    resolve_global,
+    sources_of,
+)
+from ..code.statements import (
+    CACHE,
+    MISSING,
+    Key,
+    has_identity,
+    list_imported_modules,
+    pairs_in,
+    split_dotted_name,
+    top_level,
+    value_at,
+)
 from ..code.surroundings import imports_of
 from ..objects.contents import (
     CONTAINERS,
@@ -41,11 +59,13 @@ _UNPICKLERS: Final = frozenset({"pickle", "cloudpickle", "dill", "joblib", "torc
 _MUTATORS: Final = frozenset({"setdefault", "append", "add", "update", "extend", "pop", "popleft", "insert", "clear"})
 _METHODS: Final = (FunctionType, staticmethod, classmethod, property, cached_property, CACHE)
 # A value that a module computes on import from one of these functions is meant to differ between processes.
-_OF_PROCESS: Final = re.compile(
+_PROCESS_FUNCTIONS: Final = re.compile(
     r"getp?pid|gethostname|getfqdn|uname|node|mk[ds]temp|(Named)?Temporary\w+|uuid[14]|urandom|token_\w+|get_ident"
     r"|current_(process|thread)|Get_(rank|size)|perf_counter|monotonic|process_time|isatty|get_terminal_size"
 )
-_OF_MOMENT: Final = re.compile(r"time|time_ns|now|utcnow|today|strftime|ctime|localtime|gmtime|getcwd|cwd|cpu_count")
+_MOMENT_FUNCTIONS: Final = re.compile(
+    r"time|time_ns|now|utcnow|today|strftime|ctime|localtime|gmtime|getcwd|cwd|cpu_count"
+)
 
 
 class _Uses(NamedTuple):
@@ -74,19 +94,21 @@ class Reach:
         self.values: dict[Key, Contents] = {}
         self.names: set[str] = set()
         self.written: set[str] = set()
-        self.of_script: set[str] = set()  # the globals of the script that the reached code reads and does not assign
+        self.script_globals: set[str] = (
+            set()
+        )  # the globals of the script that the reached code reads and does not assign
         self.libraries: set[str] = set()  # the top-level packages that the reached code uses, apart from the user's
-        self.remembering: list[FunctionType] = []  # the functions that keep something from one call to the next
+        self.stateful_functions: list[FunctionType] = []  # the functions that keep something from one call to the next
         self.subclasses: list[type] = []
         self._homes = homes_in(homes)
         self._is_rough = is_rough
-        self._waiting, self._seen = deque(roots), dict[object, object]()
-        self._objects: set[str] = set()  # the modules whose attributes the code may read
-        self._whole: set[str] = set()
+        self._pending, self._seen = deque(roots), dict[object, object]()
+        self._module_objects: set[str] = set()  # the modules whose attributes the code may read
+        self._whole_modules: set[str] = set()
         self._classes: list[type] = []
 
-        while self._waiting or self._add_attributes():
-            item = self._waiting.popleft()
+        while self._pending or self._add_attributes():
+            item = self._pending.popleft()
             if (identity := item if type(item) is tuple else id(item)) not in self._seen:
                 self._seen[identity] = item
                 self._visit(item)
@@ -94,32 +116,32 @@ class Reach:
     @property
     def modules(self) -> list[str]:
         """The reached modules, in the order in which the program has finished importing them."""
-        reached = {key[0] for key in self.values} | self._objects
+        reached = {key[0] for key in self.values} | self._module_objects
         return [name for name in [*sys.modules] if name in reached]
 
     def _visit(self, item: Any) -> None:
         if type(item) is tuple:
             contents = self.values[item] = Contents(item, value_at(item), self._homes, self._is_rough)
-            self._waiting += [*contents.code, *contents.references.values()]
+            self._pending += [*contents.code, *contents.references.values()]
             self.libraries.add(type(contents.value).__module__.partition(".")[0])
         elif isinstance(item, ModuleType):
             self._visit_module(str(attributes_of(item).get("__name__")))
         elif isinstance(item, type):
             self._visit_class(item)
         elif type(item) is CACHE:
-            self.remembering += [item.__wrapped__] if type(item.__wrapped__) is FunctionType else []
-            self._waiting.append(item.__wrapped__)
+            self.stateful_functions += [item.__wrapped__] if type(item.__wrapped__) is FunctionType else []
+            self._pending.append(item.__wrapped__)
         elif type(item) is FunctionType:
             self._visit_function(item)
 
         if (type(item) is CACHE or type(item) is FunctionType) and (key := key_by_name(item)) and is_importable(key[0]):
-            self._waiting.append(key)
+            self._pending.append(key)
 
     def _visit_module(self, name: str) -> None:
         namespace = attributes_of(sys.modules.get(name))
         is_namespace_package = "__path__" in namespace and not namespace.get("__file__")
         if is_importable(name) or is_namespace_package:
-            self._objects.add(name)
+            self._module_objects.add(name)
         else:
             self.libraries.add(name.partition(".")[0])
 
@@ -129,19 +151,19 @@ class Reach:
             return
 
         self._classes.append(cls)
-        self._waiting += [type(cls), *cls.__bases__]
+        self._pending += [type(cls), *cls.__bases__]
         key = key_by_name(cls) if is_importable(cls.__module__) else None
         for name, value in [*vars(cls).items()]:
             if key is not None and _is_setting(cls, name, value):
-                self._waiting.append((*key, name))
+                self._pending.append((*key, name))
             elif isinstance(value, _METHODS):
-                self._waiting += Contents((), value, {}, is_rough=True).code
+                self._pending += Contents((), value, {}, is_rough=True).code
 
     def _visit_function(self, function: FunctionType) -> None:
         namespace = function.__globals__
         module = str(function.__globals__.get("__name__"))
         inner = (*map(cell_value, function.__closure__ or ()), vars(function).get("__wrapped__"))
-        self._waiting += [value for value in inner if type(value) in (FunctionType, CACHE)]
+        self._pending += [value for value in inner if type(value) in (FunctionType, CACHE)]
         if module != "__main__" and not is_own_module(module):
             self.libraries.add(module.partition(".")[0])
             return
@@ -149,28 +171,28 @@ class Reach:
         uses = uses_of(function.__code__)
         self.names |= uses.names | names_in_strings(function.__code__)
         self.written |= uses.written
-        self.remembering += [function] if uses.written else []
+        self.stateful_functions += [function] if uses.written else []
 
         if is_importable(module) and attributes_of(sys.modules[module]) is namespace:
             names = namespace.keys() if _ANY_GLOBAL & uses.names else uses.globals
             defined = namespace.keys() | assignments_in(module).names
-            self._waiting += [(module, name) for name in sorted(names & defined) if not name.startswith("__")]
+            self._pending += [(module, name) for name in sorted(names & defined) if not name.startswith("__")]
         else:  # The function travels with its globals, so only the code among them has to be followed.
-            self.of_script |= uses.globals - uses.rebound if module == "__main__" else set()
-            values = [resolved(namespace, name) for name in sorted(uses.globals)]
+            self.script_globals |= uses.globals - uses.rebound if module == "__main__" else set()
+            values = [resolve_global(namespace, name) for name in sorted(uses.globals)]
             values += [value.py_func for value in values if type(value).__name__ == "CPUDispatcher"]
-            self._waiting += [
+            self._pending += [
                 value for value in values if issubclass(type(value), (type, ModuleType, FunctionType, CACHE))
             ]
 
         # Code that receives a whole module, such as `str.format`, may read any of its attributes.
-        whole_values = (resolved(namespace, names[0]) for names in uses.dotted if len(names) == 1)
-        self._whole.update(value.__name__ for value in whole_values if type(value) is ModuleType)
+        whole_values = (resolve_global(namespace, names[0]) for names in uses.dotted if len(names) == 1)
+        self._whole_modules.update(value.__name__ for value in whole_values if type(value) is ModuleType)
         if "read_pickle" in uses.names or (uses.names & _UNPICKLERS and uses.names & {"load", "loads"}):
             # The pickle may also name a module that the program lacks, and that reads any of the program's modules.
-            self._whole.update(imported_by_script := [*filter(is_importable, imported_modules()[0])])
-            self._objects.update(imported_by_script)
-            self._waiting += _own_classes()
+            self._whole_modules.update(imported_by_script := [*filter(is_importable, list_imported_modules()[0])])
+            self._module_objects.update(imported_by_script)
+            self._pending += _list_user_classes()
 
         if imported := imports_of(function.__code__):
             self._add_imports(imported, {part for name in uses.names for part in name.split(".")})
@@ -178,33 +200,35 @@ class Reach:
     def _add_imports(self, imported: Collection[str], identifiers: set[str]) -> None:
         """Reach the modules that a function imports when it runs. The program may not have imported them."""
         self.libraries.update(name.partition(".")[0] for name in imported)
-        loaded = loaded_modules()
-        for name, source in reachable({}, imported).items():
+        loaded = find_user_modules()
+        for name, source in collect_reachable({}, imported).items():
             if name not in loaded:
                 self.libraries |= imports_in(source.text)
                 identifiers |= (source_identifiers := {*re.findall(r"\w+", source.text.decode(errors="replace"))})
                 self.names |= source_identifiers
         loaded_matches = [module for name, module in loaded.items() if name.rpartition(".")[2] in identifiers]
-        self._waiting += loaded_matches
+        self._pending += loaded_matches
 
     def _add_attributes(self) -> bool:
         """Reach what the names so far may refer to, and return whether any of it is new."""
         if self.names & _ANY_MODULE or {"sys", "modules"} <= self.names:
-            self._objects.update(filter(is_importable, loaded_modules()))
+            self._module_objects.update(filter(is_importable, find_user_modules()))
 
         keys: list[Any] = []
-        for module in sorted(self._objects):
+        for module in sorted(self._module_objects):
             names = attributes_of(sys.modules.get(module)).keys() | assignments_in(module).names
             names = (
-                names if self.names & _ANY_ATTRIBUTE or module in self._whole else names & {*self.names, "__getattr__"}
+                names
+                if self.names & _ANY_ATTRIBUTE or module in self._whole_modules
+                else names & {*self.names, "__getattr__"}
             )
             keys += [(module, name) for name in sorted(names) if name[:2] != "__" or name == "__getattr__"]
 
         if "__subclasses__" in self.names:
             self.subclasses = [*chain.from_iterable(map(type.__subclasses__, self._classes))]
-        self._waiting += [key for key in keys if key not in self._seen]
-        self._waiting += [subclass for subclass in self.subclasses if id(subclass) not in self._seen]
-        return bool(self._waiting)
+        self._pending += [key for key in keys if key not in self._seen]
+        self._pending += [subclass for subclass in self.subclasses if id(subclass) not in self._seen]
+        return bool(self._pending)
 
 
 def reach_of(roots: Collection[Any], modules: list[str]) -> Reach:
@@ -213,10 +237,10 @@ def reach_of(roots: Collection[Any], modules: list[str]) -> Reach:
     return reach if reach.modules == modules else Reach(roots, reach.modules)
 
 
-def _own_classes() -> list[type]:
+def _list_user_classes() -> list[type]:
     """Return the classes in the user's modules. A pickle that a call loads may name any of them."""
     values = (
-        value for name, module in loaded_modules().items() if is_importable(name) for value in vars(module).values()
+        value for name, module in find_user_modules().items() if is_importable(name) for value in vars(module).values()
     )
     return [value for value in values if issubclass(type(value), type)]
 
@@ -267,11 +291,11 @@ def uses_of(code: CodeType) -> _Uses:
 def assignments_in(module: str) -> Assignments:
     """Return what the top-level statements of one of the user's modules assign."""
     loaded = sys.modules.get(module, MISSING)
-    return _assignments(module, id(loaded), id(attributes_of(loaded).get("__spec__")))
+    return _read_assignments(module, id(loaded), id(attributes_of(loaded).get("__spec__")))
 
 
 @lru_cache(maxsize=10_000)
-def _assignments(module: str, *identity: int) -> Assignments:
+def _read_assignments(module: str, *identity: int) -> Assignments:
     names = set[str]()
     of_process = set[str]()
     of_moment = set[str]()
@@ -285,16 +309,16 @@ def _assignments(module: str, *identity: int) -> Assignments:
                     stored = {name_node.id for name_node in ast.walk(target) if isinstance(name_node, ast.Name)}
                     stored = set() if isinstance(target, ast.Attribute | ast.Subscript) else stored
                     names |= stored
-                    for derived_names, pattern in ((of_process, _OF_PROCESS), (of_moment, _OF_MOMENT)):
-                        derived_names.update(stored if _depends(value, derived_names, pattern) else ())
+                    for derived_names, pattern in ((of_process, _PROCESS_FUNCTIONS), (of_moment, _MOMENT_FUNCTIONS)):
+                        derived_names.update(stored if _depends_on(value, derived_names, pattern) else ())
 
     return Assignments(frozenset(names), frozenset(of_process), frozenset(of_moment))
 
 
-def _depends(value: ast.expr, names: Collection[str], functions: re.Pattern[str]) -> bool:
+def _depends_on(value: ast.expr, names: Collection[str], functions: re.Pattern[str]) -> bool:
     """Return whether an expression uses one of the names or functions. A container's other items still count."""
-    if isinstance(value, ast.Dict | ast.List | ast.Set | ast.Lambda) and functions is _OF_PROCESS:
+    if isinstance(value, ast.Dict | ast.List | ast.Set | ast.Lambda) and functions is _PROCESS_FUNCTIONS:
         return False
-    called = (dotted(node.func)[-1:] for node in ast.walk(value) if isinstance(node, ast.Call))
+    called = (split_dotted_name(node.func)[-1:] for node in ast.walk(value) if isinstance(node, ast.Call))
     is_derived = any(isinstance(node, ast.Name) and node.id in names for node in ast.walk(value))
     return is_derived or any(functions.fullmatch("".join(name)) for name in called)

@@ -28,10 +28,10 @@ from .seeds import digest_of_generators
 from .settings import SETTINGS, current_settings
 
 SEEDED: Final = "seeded"  # The first worker of a private pool creates a file with this name.
-_KEEPS: Final = (
+_KEEPS_WARNING: Final = (
     "an MPI rank keeps its own {}, as under mpiexec. If the script has changed that value, pass it as an argument."
 )
-_TAKES: Final = (
+_REPLACES_WARNING: Final = (
     "an MPI rank replaces its own {} with the script's value. If each rank needs a value of its own, compute it "
     "inside the call."
 )
@@ -40,7 +40,7 @@ _TAKES: Final = (
 class _Value(NamedTuple):
     key: Key
     digest: bytes
-    place: Any  # the hash of a list of pickles and an index in it, or the reason why there is no pickle
+    location: Any  # the hash of a list of pickles and an index in it, or the reason why there is no pickle
     references: tuple[Key, ...] = ()
     is_replaced: bool = False
     is_seeded: bool = False
@@ -70,7 +70,7 @@ def _warnings_of_setup(keys: Iterable[Key]) -> Iterator[str]:
                 )
 
 
-def _contested_variables(early: Mapping[str, str], late: Mapping[str, str | None]) -> Iterator[str]:
+def _find_variable_conflicts(early: Mapping[str, str], late: Mapping[str, str | None]) -> Iterator[str]:
     """Name the variables of `setup` that the script has also set, before or after it created the executor."""
     for name, value in {**early, **late}.items():
         node_value = os.environ.get(name)
@@ -99,29 +99,29 @@ class Comparison:
 
     def __init__(self, description: Mapping[str, Any], may_see_libraries: bool) -> None:
         self.differing: list[str] = []
-        self._waiting = dict(description["digests"])
+        self._pending = dict(description["digests"])
         self._modules = description["modules"]
-        self._sees = may_see_libraries
-        self._imported = 0
+        self._may_see_libraries = may_see_libraries
+        self._module_count = 0
         if is_on_ranks():
             for key, _ in description.get("of_ranks", ()):
-                del self._waiting[key]
+                del self._pending[key]
 
     def advance(self) -> None:
         """Compare the values whose modules have been imported since the last call."""
-        if not self._waiting or self._imported == len(sys.modules):
+        if not self._pending or self._module_count == len(sys.modules):
             return
 
-        self._imported, homes = len(sys.modules), homes_in(self._modules)
-        for key, digest in [*self._waiting.items()]:
+        self._module_count, homes = len(sys.modules), homes_in(self._modules)
+        for key, digest in [*self._pending.items()]:
             setting = SETTINGS.get(key)
             if (module := setting.module if setting else key[0]) not in sys.modules:
                 continue
 
-            del self._waiting[key]
+            del self._pending[key]
             if setting is not None:
                 contents = Contents((module,), setting.read(sys.modules[module]), {})
-            elif self._sees or is_own_module(module):
+            elif self._may_see_libraries or is_own_module(module):
                 contents = Contents(key, value_at(key), homes if is_own_module(module) else {})
             else:
                 continue
@@ -142,10 +142,10 @@ class Receiver:
         self._namespace = namespace
         self._fetch = fetch
         self._directory = directory
-        self._taken: dict[object, Any] = {}
+        self._versions: dict[object, Any] = {}
         self._pickles = lru_cache(maxsize=16)(lambda digest: msgpack.unpackb(fetch(digest)))
         self._homes: dict[int, Key] = {}
-        self._waiting: dict[Key, _Value] = {}
+        self._pending: dict[Key, _Value] = {}
         self._replaced: dict[Key, Any] = {}  # the earlier objects of the keys that have a new one
         self._is_first: bool | None = None
         self._values: dict[Key, _Value] = {}  # the latest description of each value
@@ -160,7 +160,7 @@ class Receiver:
         values = {fields[0]: _Value(*fields) for fields in description["values"]}
         rank_keys = description.get("of_ranks", ()) if is_on_ranks() else ()
         rank_values = [(value, is_certain) for key, is_certain in rank_keys if (value := values.pop(key, None))]
-        new_values = {key: value for key, value in values.items() if self._taken.get(key) != value.digest}
+        new_values = {key: value for key, value in values.items() if self._versions.get(key) != value.digest}
 
         self._take_changes(
             [change for change in description["changes"] if change[0] == "call" and change[2][0].startswith("django")]
@@ -173,34 +173,34 @@ class Receiver:
         if rank_surroundings:
             self._warn_of_settings(description["changes"], rank_surroundings["configured"])
             if rank_surroundings["has_logging"]:
-                loggers.keep_own(warns=rank_surroundings["script_has_logging"])
+                loggers.keep_rank_loggers(warns=rank_surroundings["script_has_logging"])
 
         # The settings come before the values, because a constant such as `mpmath.pi` follows them.
         self._take_changes([change for change in description["changes"] if change[0] == "setting"])
 
         self._homes = homes_in(description["modules"])
-        self._taken |= {key: value.digest for key, value in new_values.items()}
-        self._waiting = {
+        self._versions |= {key: value.digest for key, value in new_values.items()}
+        self._pending = {
             key: value for key, value in new_values.items() if key not in self._initialized and self._differs(value)
         }
         if is_on_ranks():
             self._warn_on_rank(rank_values, description.get("of_script", ()))
         if OF_SETUP in os.environ:
             self.warnings += _warnings_of_setup(
-                [key for key in self._waiting if key not in self._values and not new_values[key].is_replaced]
+                [key for key in self._pending if key not in self._values and not new_values[key].is_replaced]
             )
 
         for _ in range(3):  # A value that refers to a replaced object is taken again.
             self._replaced = {}
-            while self._waiting:
-                self._take_value(next(iter(self._waiting)))
+            while self._pending:
+                self._take_value(next(iter(self._pending)))
             aliases = unpickling.replacements_for((old, value_at(key)) for key, old in self._replaced.items())
             unpickling.replace_inside([vars(self._namespace.module)] if aliases else [], aliases)
-            self._waiting = {key: value for key, value in values.items() if self._replaced.keys() & value.references}
+            self._pending = {key: value for key, value in values.items() if self._replaced.keys() & value.references}
         self._values |= values
 
         if self._is_new("subclasses", location := description["subclasses"]):
-            self._guarded("the subclasses", lambda: self._taken.update(classes=self._load(location)))
+            self._try_action("the subclasses", lambda: self._versions.update(classes=self._load(location)))
         self._take_changes(description["changes"])
 
         for module, restore, state in description.get("seeds", ()):
@@ -211,7 +211,7 @@ class Receiver:
 
     def _warn_of_generators(self, states: Iterable[tuple[Key, bytes]]) -> None:
         for key, digest in (state for state in states if self._is_new(("generators", state[0]), state[1])):
-            if digest != digest_of_generators(Contents(key, value_at(key), self._homes).kept.values()):
+            if digest != digest_of_generators(Contents(key, value_at(key), self._homes).process_objects.values()):
                 self.warnings.append(
                     f"calls do not get the script's state of the random generator in {'.'.join(key)}: if they rely on "
                     "its seed, pass the seed as an argument, and set it inside the function"
@@ -224,44 +224,44 @@ class Receiver:
             is_hidden = kind == "setting" and key[0].partition(".")[0] not in (*configured, *sys.stdlib_module_names)
             if (
                 is_hidden
-                and name in local_settings.keys() - self._taken.keys()
+                and name in local_settings.keys() - self._versions.keys()
                 and Contents(key, local_settings[name], {}).result != digest
             ):
-                self.warnings.append(_TAKES.format(name.removeprefix("the ")))
+                self.warnings.append(_REPLACES_WARNING.format(name.removeprefix("the ")))
 
     def _warn_on_rank(self, rank_values: list[tuple[_Value, bool]], script_keys: Collection[Key]) -> None:
         """Name the values about which this MPI rank and the program disagree, unless the reason is known."""
         retained_keys = []
         for value, is_certain in rank_values:
-            is_doubtful = not is_certain or value.key in self._taken  # A second version is a change by the program.
+            is_doubtful = not is_certain or value.key in self._versions  # A second version is a change by the program.
             retained_keys += (
                 [value.key] if self._is_new(value.key, value.digest) and is_doubtful and self._differs(value) else []
             )
 
         replaced_keys = [
             pending_key
-            for pending_key in self._waiting
+            for pending_key in self._pending
             if pending_key not in self._values and pending_key not in script_keys and is_own_module(pending_key[0])
         ]
-        for keys, text in (retained_keys, _KEEPS), (replaced_keys, _TAKES):
+        for keys, text in (retained_keys, _KEEPS_WARNING), (replaced_keys, _REPLACES_WARNING):
             if keys:
                 self.warnings.append(text.format(", ".join(".".join(key) for key in keys)))
 
     @contextmanager
     def initializing(self) -> Iterator[None]:
         """Record the values that the initializer changes in this block. They override the program's values for good."""
-        old_digests = self._own_digests()
+        old_digests = self._compute_digests()
         old_globals = vars(self._namespace.module).copy()
         yield
         self._initialized = {
-            key for key, digest in self._own_digests().items() if digest != old_digests.get(key, digest)
+            key for key, digest in self._compute_digests().items() if digest != old_digests.get(key, digest)
         }
         new_globals = vars(self._namespace.module).items()
         self._namespace.initialized = {
             name for name, value in new_globals if old_globals.get(name, MISSING) is not value
         }
 
-    def _own_digests(self) -> dict[object, bytes]:
+    def _compute_digests(self) -> dict[object, bytes]:
         values: dict[object, Any] = {**{key: value_at(key) for key in self._values}, **dict(current_settings())}
         return {
             name: Contents(name if type(name) is tuple else (), values[name], self._homes, True).result
@@ -271,25 +271,27 @@ class Receiver:
     def _take_changes(self, changes: Iterable[tuple[str, str, Key, bytes, Any]]) -> None:
         for kind, name, key, digest, location in changes:
             if self._is_new(name, digest) and name not in self._initialized:
-                repeat = partial(self._guarded, name, partial(self._repeat, kind, name, key, digest, location))
+                repeat = partial(
+                    self._try_action, name, partial(self._repeat_change, kind, name, key, digest, location)
+                )
                 # Django must be set up before models are imported, and other code uses Python's modules unseen.
                 if kind != "setting" and key[0].partition(".")[0] in ("django", *sys.stdlib_module_names):
                     self._import(key[0], [])
                 when_imported(key[0], repeat)
 
     def _is_new(self, name: object, version: object) -> bool:
-        is_new = self._taken.get(name) != version
-        self._taken[name] = version
+        is_new = self._versions.get(name) != version
+        self._versions[name] = version
         return is_new
 
     def _take_surroundings(self, description: Mapping[str, Any]) -> None:
         if self._is_new("argv", description["argv"]):
             sys.argv[:] = description["argv"]
 
-        originals = self._taken.setdefault("originals", {})
+        originals = self._versions.setdefault("originals", {})
         variables = description.get("variables", {})
         if OF_SETUP in os.environ:
-            self.warnings += _contested_variables(description.get("early_variables", {}), variables)
+            self.warnings += _find_variable_conflicts(description.get("early_variables", {}), variables)
         for name in variables.keys() - originals.keys():
             originals[name] = os.environ.get(name)
         for name, value in {**originals, **variables}.items():
@@ -309,7 +311,7 @@ class Receiver:
             import_module(name)
             for value in early_values:
                 if len(value.key) == 2 and not value.references and value.digest != ABSENT:
-                    setattr(sys.modules[name], value.key[1], self._load(value.place))
+                    setattr(sys.modules[name], value.key[1], self._load(value.location))
 
     def _may_seed(self) -> bool:
         """Return whether this is the one worker that continues the program's random numbers. Others would repeat it."""
@@ -323,16 +325,16 @@ class Receiver:
 
     def _differs(self, value: _Value) -> bool:
         contents = Contents(value.key, value_at(value.key), self._homes)
-        is_doubtful = bool(contents.kept) and (value.is_replaced or (value.is_seeded and self._may_seed()))
+        is_doubtful = bool(contents.process_objects) and (value.is_replaced or (value.is_seeded and self._may_seed()))
         return contents.result != value.digest or (is_doubtful and not value.is_cache)
 
     def _take_value(self, key: Key) -> None:
-        if (value := self._waiting.pop(key, None)) is not None:
+        if (value := self._pending.pop(key, None)) is not None:
             for reference in value.references:
                 self._take_value(reference)
-            self._guarded(".".join(key), partial(self._set, value), is_quiet=value.is_cache)
+            self._try_action(".".join(key), partial(self._set_value, value), is_quiet=value.is_cache)
 
-    def _guarded(self, name: str, action: Callable[[], object], is_quiet: bool = False) -> None:
+    def _try_action(self, name: str, action: Callable[[], object], is_quiet: bool = False) -> None:
         self.failures.pop(name, None)
         try:
             action()
@@ -349,31 +351,33 @@ class Receiver:
             self._pickles(location[0])[location[1]], self._namespace, self._fetch, persistent_objects
         )
 
-    def _copy(self, value: _Value, local: Any) -> Any:
+    def _load_copy(self, value: _Value, local: Any) -> Any:
         """Return the program's version of a value, with the worker's objects where parts of it could not travel."""
-        resolver = _Given(self._namespace)
-        copy = self._load(value.place, resolver)
+        resolver = _IdResolver(self._namespace)
+        copy = self._load(value.location, resolver)
         if resolver.gaps:
-            copy = Filler(resolver.whole, value.is_replaced, value.is_seeded and self._may_seed()).fill(local, copy)
+            copy = Filler(resolver.shared_ids, value.is_replaced, value.is_seeded and self._may_seed()).fill(
+                local, copy
+            )
         if unfilled := [gap.kind for gap in resolver.gaps.values() if gap.filling is MISSING]:
             raise _Unfilled(f"its {unfilled[0]} cannot be pickled")
         return copy
 
-    def _set(self, value: _Value, is_assigned: bool = False) -> None:
+    def _set_value(self, value: _Value, is_assigned: bool = False) -> None:
         key = value.key
         owner = value_at(value.key[:-1], True)
         local = value_at(value.key, True)
 
         if key[0] not in sys.modules:
             with suppress(Exception):  # The call gets the error of the import if it needs this value.
-                self._namespace.orphans[key] = self._copy(value, local)
+                self._namespace.orphans[key] = self._load_copy(value, local)
         elif value.digest == ABSENT:
             if local is not MISSING:
                 delattr(owner, key[-1])
         else:
-            copy = self._copy(value, local)
+            copy = self._load_copy(value, local)
             is_library = not is_own_module(key[0])
-            if value.is_cache and key in self._values and self._joins(value, local, copy):
+            if value.is_cache and key in self._values and self._merge_cache(value, local, copy):
                 return
 
             is_home = self._homes.get(id(local), key) == key and not any(
@@ -398,7 +402,7 @@ class Receiver:
             if is_home:
                 self._replaced[key] = local
 
-    def _joins(self, value: _Value, local: Any, copy: Any) -> bool:
+    def _merge_cache(self, value: _Value, local: Any, copy: Any) -> bool:
         """Handle a value that both the calls and the program change, and return whether nothing is left to do.
 
         A dictionary takes only the items that the program has changed. A list or a set stays as the calls have left it,
@@ -408,7 +412,7 @@ class Receiver:
             return isinstance(local, list | set) and not value.is_replaced
 
         previous = self._values[value.key]
-        previous_copy = {} if previous.digest == ABSENT else self._copy(previous, local)
+        previous_copy = {} if previous.digest == ABSENT else self._load_copy(previous, local)
         if isinstance(previous_copy, dict):
             for name in {**previous_copy, **copy}:
                 if (
@@ -418,24 +422,24 @@ class Receiver:
                     local.update({name: copy[name]}) if name in copy else local.pop(name, None)
         return isinstance(previous_copy, dict)
 
-    def _repeat(self, kind: str, name: str, key: Key, digest: bytes, location: Any) -> None:
+    def _repeat_change(self, kind: str, name: str, key: Key, digest: bytes, location: Any) -> None:
         if kind == "setting":
             SETTINGS[name].restore(sys.modules[key[0]], self._load(location))
         elif kind == "call":
-            args, kwargs, decorated = self._copy(_Value(key, digest, location), MISSING)
+            args, kwargs, decorated = self._load_copy(_Value(key, digest, location), MISSING)
             result = getattr(value_at(key[:-1], True), key[-1])(*args, **kwargs)
-            self._taken[key, digest] = args, kwargs, decorated  # A library may hold only weak references to them.
+            self._versions[key, digest] = args, kwargs, decorated  # A library may hold only weak references to them.
             for function in decorated:
                 result(function)
         elif Contents(key, value_at(key, True), {}).result != digest:
-            self._set(_Value(key, digest, location), is_assigned=True)
+            self._set_value(_Value(key, digest, location), is_assigned=True)
 
 
-class _Given:
+class _IdResolver:
     """Maps the persistent ids that `packing.pickled` has written to the worker's objects, or to gaps."""
 
     def __init__(self, namespace: Namespace) -> None:
-        self.whole: set[int] = set()
+        self.shared_ids: set[int] = set()
         self.gaps: dict[int, Gap] = {}
         self._namespace = namespace
 
@@ -447,5 +451,5 @@ class _Given:
             import_module(pid[0])
         if (value := self._namespace.orphans.get(pid, value_at(pid))) is MISSING:
             raise _Unfilled(f"the worker lacks {'.'.join(pid)}")
-        self.whole.add(id(value))
+        self.shared_ids.add(id(value))
         return value

@@ -19,7 +19,7 @@ from os import fsencode
 from typing import Any, Final
 
 from ..code.constants import GLOBAL_GENERATORS, global_generator
-from ..code.modules import loaded_modules, sources_of
+from ..code.modules import find_user_modules, sources_of
 from ..code.statements import script_texts
 from ..objects.contents import is_generator, is_own_module
 
@@ -45,21 +45,25 @@ def repetition_warning(generator: str) -> str:
 def seeds_of_program() -> dict[str, int]:
     """Return when this program may have seeded each global generator, by package. Unseeded ones are left out."""
     seed_times = {
-        name: _when(_SEEDING) or LATER
-        for name, generator in _generators()
+        name: _find_call_time(_SEEDING) or LATER
+        for name, generator in _list_generators()
         if name != "random" and _is_seeded(name, generator)
     }
     # Python's generator does not show whether it has had a seed.
-    return seed_times | ({"random": when} if (when := _when(rb"(?<!\.random\.)(?<!manual_)" + _SEEDING)) else {})
+    return seed_times | (
+        {"random": when} if (when := _find_call_time(rb"(?<!\.random\.)(?<!manual_)" + _SEEDING)) else {}
+    )
 
 
 def may_seed_own_generators(when: int = LATER) -> bool:
-    return _when(_OWN_SEEDING) >= when
+    return _find_call_time(_OWN_SEEDING) >= when
 
 
 def digest_of_generators(objects: Iterable[Any]) -> bytes:
     """Return the digest of the states of the user's own generators among some objects, or b"" if there are none."""
-    states = [_state(candidate) for candidate in objects if is_generator(candidate) and not global_generator(candidate)]
+    states = [
+        _dump_state(candidate) for candidate in objects if is_generator(candidate) and not global_generator(candidate)
+    ]
     return sha256(b"".join(states)).digest()[:8] if states else b""
 
 
@@ -68,16 +72,18 @@ class Draws:
 
     def __init__(self) -> None:
         self._is_new = True  # true until the first call has finished
-        self._before: dict[str, bytes] = {}
-        self._prepared: dict[str, bool] = {}  # whether each generator has had a seed outside the calls
+        self._states_before: dict[str, bytes] = {}
+        self._has_prior_seed: dict[str, bool] = {}  # whether each generator has had a seed outside the calls
         # `random.seed` is a bound method, so only a class behind `Random` sees all its calls.
         members = {"__module__": "random", "__reduce__": lambda generator: (random.Random, (), generator.getstate())}
-        vars(random)["_inst"].__class__ = type("Random", (random.Random, _NotingSeeds), members)
+        vars(random)["_inst"].__class__ = type("Random", (random.Random, _SeedTracker), members)
 
     def begin(self) -> None:
-        for name, generator in _generators():
-            self._prepared[name] = self._prepared.get(name, False) or (self._is_new and _is_seeded(name, generator))
-            self._before[name] = _state(generator)
+        for name, generator in _list_generators():
+            self._has_prior_seed[name] = self._has_prior_seed.get(name, False) or (
+                self._is_new and _is_seeded(name, generator)
+            )
+            self._states_before[name] = _dump_state(generator)
             if name == "random":
                 generator.is_seeded = False
             elif name == "numpy" and _is_seeded(name, generator):
@@ -85,26 +91,28 @@ class Draws:
                     bit_generator = generator._bit_generator
                     bit_generator.__setstate__((bit_generator.state, sys.modules["numpy.random"].SeedSequence(0)))
 
-    def note_imports(self) -> None:
+    def record_import_seeds(self) -> None:
         """Count the seeds since `begin` as those of the modules that this worker has imported."""
-        self._prepared |= {name: True for name, generator in _generators() if _is_seeded(name, generator)}
+        self._has_prior_seed |= {name: True for name, generator in _list_generators() if _is_seeded(name, generator)}
 
-    def unseeded(self) -> Iterator[tuple[str, int]]:
+    def find_unseeded(self) -> Iterator[tuple[str, int]]:
         """Yield each generator that was used but not seeded since `begin`, and when this worker has seeded it."""
         self._is_new = False
-        for name, generator in _generators():
-            self._prepared.setdefault(name, is_seeded := _is_seeded(name, generator))
-            if not is_seeded and _state(generator) != (self._before.get(name) or _first_state(name, generator)):
-                yield name, ON_IMPORT if self._prepared[name] else NEVER
+        for name, generator in _list_generators():
+            self._has_prior_seed.setdefault(name, is_seeded := _is_seeded(name, generator))
+            if not is_seeded and _dump_state(generator) != (
+                self._states_before.get(name) or _first_state(name, generator)
+            ):
+                yield name, ON_IMPORT if self._has_prior_seed[name] else NEVER
 
 
-class _NotingSeeds(_random.Random):
+class _SeedTracker(_random.Random):
     def seed(self, value: Any = None, /) -> None:
         self.is_seeded = True
         super().seed(value)
 
 
-def _generators() -> Iterator[tuple[str, Any]]:
+def _list_generators() -> Iterator[tuple[str, Any]]:
     for module, name in GLOBAL_GENERATORS:
         if (generator := getattr(sys.modules.get(module), name, None)) is not None:
             yield module.partition(".")[0], generator
@@ -119,11 +127,11 @@ def _is_seeded(package: str, generator: Any) -> bool:
 def _first_state(package: str, generator: Any) -> bytes:
     """Return the state that an unseeded generator had when a call imported NumPy or PyTorch."""
     if package == "torch":
-        return _state(type(generator)().manual_seed(generator.initial_seed()))
-    return _state(type(generator._bit_generator)(generator._bit_generator._seed_seq))
+        return _dump_state(type(generator)().manual_seed(generator.initial_seed()))
+    return _dump_state(type(generator._bit_generator)(generator._bit_generator._seed_seq))
 
 
-def _state(generator: Any) -> bytes:
+def _dump_state(generator: Any) -> bytes:
     if isinstance(generator, random.Random):
         return b"" if isinstance(generator, random.SystemRandom) else pickle.dumps(generator.getstate())
     if hasattr(generator, "initial_seed"):
@@ -131,15 +139,15 @@ def _state(generator: Any) -> bytes:
     return pickle.dumps(getattr(generator, "_bit_generator", generator).state)
 
 
-def _when(pattern: bytes) -> int:
-    return _search(pattern, len(sys.modules), len(script_texts()))
+def _find_call_time(pattern: bytes) -> int:
+    return _search_sources(pattern, len(sys.modules), len(script_texts()))
 
 
 @lru_cache(maxsize=10)
-def _search(pattern: bytes, module_count: int, cell_count: int) -> int:
+def _search_sources(pattern: bytes, module_count: int, cell_count: int) -> int:
     """Return the latest time at which the user's sources may make a matching call. The counts only renew the cache."""
     sources = sources_of(
-        {name: module for name, module in loaded_modules().items() if name != "__main__" and is_own_module(name)}
+        {name: module for name, module in find_user_modules().items() if name != "__main__" and is_own_module(name)}
     )
 
     latest = NEVER

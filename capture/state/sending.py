@@ -20,19 +20,19 @@ import msgpack
 
 from ...common.warnings import warn_once
 from ...protocol.large_values import LARGE_BYTES
-from ..code.modules import imports_in, loaded_modules, sources_of
+from ..code.modules import find_user_modules, imports_in, sources_of
 from ..code.statements import (
     CALLED,
     MISSING,
     Key,
-    assigned_keys,
-    called_keys,
-    imported_modules,
+    list_assigned_keys,
+    list_called_keys,
+    list_imported_modules,
     seeds_at_top_level,
     setter_calls,
     value_at,
 )
-from ..code.surroundings import changed_since_start
+from ..code.surroundings import select_changed_variables
 from ..objects.contents import (
     ABSENT,
     WATCHED_MAX,
@@ -43,18 +43,20 @@ from ..objects.contents import (
     is_importable,
     is_own_module,
 )
-from .libraries import CALL, SETTING, VALUE, Change, changes, is_covered
-from .ranks import changed_by_script, is_of_rank, kept_by_ranks, surroundings_of_ranks
+from .libraries import CALL, SETTING, VALUE, Change, is_covered, list_changes
+from .ranks import find_rank_keys, find_script_changes, is_of_rank, surroundings_of_ranks
 from .reach import Reach, assignments_in, reach_of, uses_of
 from .seeds import digest_of_generators, may_seed_own_generators, seeds_of_program
 from .settings import NOT_REPEATED, SETTINGS, current_settings
 from .unrepeated import warn_of_statements
 
-SHORT: Final = 3  # A shared pool gets only this many bytes of each digest, because a value may be a password.
+SHORT_DIGEST_BYTES: Final = (
+    3  # A shared pool gets only this many bytes of each digest, because a value may be a password.
+)
 # A full search is repeated for this many calls after each new function and after each change that only such a search
 # has found. Later it is repeated only after `SEARCH_PAUSE_FACTOR` times its own duration.
-EAGER = 8
-REST = 50
+EAGER_SEARCHES = 8
+SEARCH_PAUSE_FACTOR = 50
 _COMMAND_LINE: Final = frozenset({"argv", "parse_args", "parse_known_args"})
 _PLUGIN: Final = re.compile(rb"^@?[\w.]*regist|^(?!self\.)\w+\.[\w.]+ *= ", re.MULTILINE)
 _GLOBAL_STATES: Final = (
@@ -78,38 +80,42 @@ class StateSender:
         self.reuses = False  # true if the results of the calls may be reused
         # The variables that the program has ever changed. They stay here, because a node may start with other values.
         self.variables: set[str] = set()
-        self._early_variables = changed_since_start(inherited or {})
+        self._early_variables = select_changed_variables(inherited or {})
         self._has_mpi_calls = False
         self._store = store
         self._is_sent = is_sent
         self._inherited = inherited
         self._roots: dict[object, Any] = {}
-        self._described: dict[str, Any] = {}
+        self._description: dict[str, Any] = {}
         self._changes: dict[str, tuple[Change, Contents]] = {}
         self._pickles: dict[tuple[object, bytes], Any] = {}  # where each version of a value is stored, or an error
-        self._kept: dict[Key, tuple[dict[int, object], int]] = {}  # for `_version`
+        self._process_objects: dict[Key, tuple[dict[int, object], int]] = {}  # for `_update_version`
         self._unstored: list[Any] = []
         self._watched: list[Any] = []
         self._copies: list[Any] = []
         self._arrays: list[tuple[Any, bytes]] = []
-        self._eager = 0
-        self._search_s = 0.0
+        self._eager_searches = 0
+        self._next_search_s = 0.0
         self._parts: tuple[tuple[object, str], dict[str, bytes], frozenset[str]] = (None, ""), {}, frozenset()
         drivers.update(
-            name for name, module in loaded_modules().items() if getattr(module.__spec__, "_initializing", False)
+            name for name, module in find_user_modules().items() if getattr(module.__spec__, "_initializing", False)
         )
 
     def update(self, roots: Mapping[object, Any], is_forced: bool = False) -> None:
         """Add the roots of a call, and describe the state again if it may have changed."""
         if not roots.keys() <= self._roots.keys():
             self._roots.update({identity: root for identity, root in roots.items() if identity not in self._roots})
-            self._eager = EAGER
-        elif not is_forced and self._search_s and self._looks_unchanged():  # `_search_s` is 0 before the first search.
-            if not self._eager and time.monotonic() < self._search_s:
+            self._eager_searches = EAGER_SEARCHES
+        elif (
+            not is_forced and self._next_search_s and self._looks_unchanged()
+        ):  # `_next_search_s` is 0 before the first search.
+            if not self._eager_searches and time.monotonic() < self._next_search_s:
                 return
             old_digest = self.digest
             self._search()
-            self._eager = max(self._eager - 1, 0) if self.digest == old_digest else EAGER * REST
+            self._eager_searches = (
+                max(self._eager_searches - 1, 0) if self.digest == old_digest else EAGER_SEARCHES * SEARCH_PAUSE_FACTOR
+            )
             return
         self._search()
 
@@ -122,7 +128,7 @@ class StateSender:
     def store_again(self) -> None:
         """Store the whole state again, because the broker has lost a part of it."""
         self._pickles = {}
-        self._described = {}
+        self._description = {}
         self._search()
 
     def parts_of(self, functions: list[Any], fingerprint: object) -> tuple[dict[str, bytes], frozenset[str]]:
@@ -144,10 +150,10 @@ class StateSender:
 
         if is_changed or self._parts[0] != (fingerprint, self.digest):
             reach = reach_of(roots, [])
-            libraries = _with_implied(reach)
+            libraries = _list_libraries(reach)
             sent_changes = self._changes.values() if self._is_sent else ()
             parts = {
-                _label(change, contents): contents.result
+                _format_label(change, contents): contents.result
                 for change, contents in sent_changes
                 if change.counts_for(libraries)
             }
@@ -156,16 +162,16 @@ class StateSender:
                     parts[f"the value of {'.'.join(key[1:])} in {key[0]}"] = contents.result
 
             if self._is_sent:
-                for name in _unseen_modules(reach):
+                for name in _find_unseen_modules(reach):
                     parts[f"the plugin {name}"] = _digest_of_syntax(sources_of({name: sys.modules[name]})[name].text)
             if script_classes := [cls for cls in reach.subclasses if cls.__module__ == "__main__"]:
                 parts["the subclasses in the script"] = Contents((), script_classes, {}).result
-            self._parts = (fingerprint, self.digest), parts, frozenset(Reach(reach.remembering, (), True).names)
+            self._parts = (fingerprint, self.digest), parts, frozenset(Reach(reach.stateful_functions, (), True).names)
         return self._parts[1:]
 
     def _has_same_settings(self) -> bool:
         with suppress(Exception):  # A setting may be new, and comparing values can raise anything.
-            return all(self._changes[name][0].value == value for name, value in current_settings(only_shown=True))
+            return all(self._changes[name][0].value == value for name, value in current_settings(only_relevant=True))
         return False
 
     def _looks_unchanged(self) -> bool:
@@ -178,32 +184,34 @@ class StateSender:
 
     def _search(self) -> None:
         start_s = time.monotonic()
-        assigned = _assigned()
+        assigned = _find_assigned_keys()
         for _ in range(2):  # The arguments of setters refer to the objects of the reached modules.
             self._find_changes()
             old_modules = self.modules
-            self.modules = (reach := self._reach(assigned)).modules
+            self.modules = (reach := self._compute_reach(assigned)).modules
             if old_modules == self.modules or not any(change.kind == CALL for change, _ in self._changes.values()):
                 break
 
-        description = self._with_values(reach, assigned) if self._is_sent else self._with_digests(reach, assigned)
+        description = (
+            self._describe_values(reach, assigned) if self._is_sent else self._describe_digests(reach, assigned)
+        )
         if self._unstored:
             digest = self._store(msgpack.packb([packed for _, packed in self._unstored]))
             for index, (location, _) in enumerate(self._unstored):
                 location += digest, index
             self._unstored = []
 
-        if description != self._described:
+        if description != self._description:
             self.digest = (
                 self._store(msgpack.packb(description, unicode_errors="surrogateescape")) if description else ""
             )
-            self._described = description
+            self._description = description
 
         self._watch(reach)
         warn_of_statements(reach.names | {getattr(root, "__name__", "") for root in self._roots.values()})
-        self._search_s = (now_s := time.monotonic()) + REST * (now_s - start_s)
+        self._next_search_s = (now_s := time.monotonic()) + SEARCH_PAUSE_FACTOR * (now_s - start_s)
 
-    def _reach(self, assigned: set[Key]) -> Reach:
+    def _compute_reach(self, assigned: set[Key]) -> Reach:
         roots = [root[:2] if type(root) is tuple else root for root in self._roots.values()]
         roots = [root for root in roots if type(root) is not tuple or not is_covered(root)]
         roots += [code for _, contents in self._changes.values() for code in contents.code] if self._is_sent else []
@@ -224,7 +232,7 @@ class StateSender:
     def _find_changes(self) -> None:
         old_changes = self._changes
         self._changes = {}
-        for change in changes():
+        for change in list_changes():
             contents = None
             homes = homes_in(self.modules) if change.kind == CALL else {}
             with suppress(Exception):  # Comparing values can raise anything.
@@ -261,7 +269,7 @@ class StateSender:
             for container in self._watched
         ]
 
-    def _with_digests(self, reach: Reach, assigned: set[Key]) -> dict[str, Any]:
+    def _describe_digests(self, reach: Reach, assigned: set[Key]) -> dict[str, Any]:
         if len(sys.argv) > 1 and (reach.names & _COMMAND_LINE or ("sys", "argv") in self._roots):
             warn_once(
                 "calls on a shared pool see no command-line arguments in sys.argv: pass the values as arguments, "
@@ -270,27 +278,29 @@ class StateSender:
 
         keys = [key for key in reach.values if is_own_module(key[0]) and key[-1] not in reach.written]
         keys = [key for key in keys if key in assigned or not _varies(key)]
-        values = [[key, reach.values[key].result[:SHORT]] for key in keys]
+        values = [[key, reach.values[key].result[:SHORT_DIGEST_BYTES]] for key in keys]
 
-        libraries = _with_implied(reach)
-        configured = {key[0].partition(".")[0] for key in (*assigned_keys(), *(key for key, _ in setter_calls()))}
+        libraries = _list_libraries(reach)
+        configured = {key[0].partition(".")[0] for key in (*list_assigned_keys(), *(key for key, _ in setter_calls()))}
         for change, contents in self._changes.values():
             if (change.kind == CALL or CALLED in change.key) and change.package in {*libraries, *reach.modules}:
                 warn_once(f"a shared pool does not repeat {change.name}: use an initializer, or Executor(state=True)")
-            is_set = change.kind == SETTING and (SETTINGS[change.name].decides or change.package in configured)
+            is_set = change.kind == SETTING and (SETTINGS[change.name].affects_numbers or change.package in configured)
             is_compared = is_set or (change.kind == VALUE and CALLED not in change.key)
             if is_compared and change.counts_for(libraries):
-                values.append([change.key if change.kind == VALUE else change.name, contents.result[:SHORT]])
+                values.append(
+                    [change.key if change.kind == VALUE else change.name, contents.result[:SHORT_DIGEST_BYTES]]
+                )
 
         rank_keys = [(key, True) for key in keys if key not in assigned and is_of_rank(key)]
         description = {"digests": values, "of_ranks": rank_keys, "modules": reach.modules, "reuses": self.reuses}
         return description if values else {}
 
-    def _with_values(self, reach: Reach, assigned: set[Key]) -> dict[str, Any]:
+    def _describe_values(self, reach: Reach, assigned: set[Key]) -> dict[str, Any]:
         seeded = set() if self.reuses else seeds_at_top_level()
         values = []
         for key, contents in reach.values.items():
-            if key not in assigned and any(map(_is_new_file, contents.kept.values())):
+            if key not in assigned and any(map(_is_new_file, contents.process_objects.values())):
                 warn_once(
                     f"each worker opens {'.'.join(key)} again, so they may overwrite each other's output: "
                     "return the values and write them in the script"
@@ -298,18 +308,20 @@ class StateSender:
 
             is_assigned = any(assigned_key[: len(key)] == key for assigned_key in assigned)
             if is_assigned or key[1] not in assignments_in(key[0]).of_process:
-                is_seeded = key[0].partition(".")[0] in seeded and any(map(is_generator, contents.kept.values()))
+                is_seeded = key[0].partition(".")[0] in seeded and any(
+                    map(is_generator, contents.process_objects.values())
+                )
                 is_cache = key[-1] in reach.written
                 flags = [key in assigned and is_own_module(key[0]), is_seeded, is_cache]
-                version = self._version(key, contents) if is_assigned and not is_cache else b""
+                version = self._update_version(key, contents) if is_assigned and not is_cache else b""
                 location = self._pickle((key, version), contents)
                 values.append([key, contents.result + version, location, [*contents.references.values()], *flags])
 
         description = {
             "values": values,
-            "changes": [*self._pickled_changes(reach)],
+            "changes": [*self._pickle_changes(reach)],
             "modules": reach.modules,
-            "plugins": _plugins(),
+            "plugins": _find_plugins(),
             "subclasses": self._pickle("subclasses", Contents((), reach.subclasses, {})),
             "argv": [*map(str, sys.argv)],
             "reuses": self.reuses,
@@ -317,11 +329,13 @@ class StateSender:
 
         if self.reuses or self._has_mpi_calls:
             description["seeded"] = seeds_of_program()
-            states = ((key, digest_of_generators(contents.kept.values())) for key, contents in reach.values.items())
+            states = (
+                (key, digest_of_generators(contents.process_objects.values())) for key, contents in reach.values.items()
+            )
             description["generators"] = [state for state in states if state[1] and may_seed_own_generators()]
         if self._has_mpi_calls:
-            description["of_ranks"] = [*kept_by_ranks(reach.values).items()]
-            description["of_script"] = changed_by_script(reach.values)
+            description["of_ranks"] = [*find_rank_keys(reach.values).items()]
+            description["of_script"] = find_script_changes(reach.values)
             description["around_ranks"] = surroundings_of_ranks()
 
         if self._inherited is not None:
@@ -332,22 +346,25 @@ class StateSender:
             )
             description["variables"] = {name: environment.get(name) for name in sorted(self.variables)}
             description["early_variables"] = self._early_variables
-            description["seeds"] = self._described.get("seeds") or _global_seeds(seeded)
+            description["seeds"] = self._description.get("seeds") or _dump_global_seeds(seeded)
             if (process := sys.modules.get("multiprocessing.process")) is not None:
                 description["authkey"] = bytes(process.current_process().authkey)
         return description
 
-    def _version(self, key: Key, contents: Contents) -> bytes:
+    def _update_version(self, key: Key, contents: Contents) -> bytes:
         """Return bytes that change when the script replaces a generator or a connection, which no digest shows."""
-        old_objects, count = self._kept.get(key, (contents.kept, 0))
-        self._kept[key] = contents.kept, count + (old_objects.keys() != contents.kept.keys())
-        return b"%d" % self._kept[key][1] if self._kept[key][1] else b""
+        old_objects, count = self._process_objects.get(key, (contents.process_objects, 0))
+        self._process_objects[key] = (
+            contents.process_objects,
+            count + (old_objects.keys() != contents.process_objects.keys()),
+        )
+        return b"%d" % self._process_objects[key][1] if self._process_objects[key][1] else b""
 
-    def _pickled_changes(self, reach: Reach) -> Iterable[list[Any]]:
+    def _pickle_changes(self, reach: Reach) -> Iterable[list[Any]]:
         for name, (change, contents) in self._changes.items():
             if change.kind != CALL or change.value is not MISSING:
                 yield [change.kind, name, change.key, contents.result, self._pickle(name, contents)]
-            elif change.package in _with_implied(reach) or change.key[0] in reach.modules:
+            elif change.package in _list_libraries(reach) or change.key[0] in reach.modules:
                 warn_once(f"the workers do not repeat {name}: if the calls need it, move it into an initializer")
 
     def _pickle(self, name: object, contents: Contents) -> Any:
@@ -383,16 +400,16 @@ def _size(container: Any) -> int:
     return int(container.size if _is_array(container) else len(container))
 
 
-def _label(change: Change, contents: Contents) -> str:
+def _format_label(change: Change, contents: Contents) -> str:
     """Return a name for a change that does not depend on the line of its statement."""
     suffix = f" ({contents.result[:2].hex()})" if change.kind == CALL else ""
     return change.name.partition(" in line ")[0] + suffix
 
 
-def _assigned() -> set[Key]:
+def _find_assigned_keys() -> set[Key]:
     """Return the keys that the script assigns to, directly or through a function of one of the user's modules."""
-    keys = {key for key in assigned_keys() if is_importable(key[0])}
-    for key in called_keys():
+    keys = {key for key in list_assigned_keys() if is_importable(key[0])}
+    for key in list_called_keys():
         if is_importable(key[0]) and type(function := value_at(key)) is FunctionType:
             keys.update((function.__globals__["__name__"], name) for name in uses_of(function.__code__).rebound)
     return keys
@@ -404,7 +421,7 @@ def _varies(key: Key) -> bool:
     return key[1] in assignments.of_process | assignments.of_moment
 
 
-def _with_implied(reach: Reach) -> set[str]:
+def _list_libraries(reach: Reach) -> set[str]:
     """Return the libraries that the reached code uses, with those that these libraries are known to use for it."""
     sources = sources_of({name: sys.modules[name] for name in reach.modules if is_own_module(name)})
     imported = {name for source in sources.values() for name in imports_in(source.text)}
@@ -412,9 +429,9 @@ def _with_implied(reach: Reach) -> set[str]:
     return reach.libraries | imported | ({"matplotlib"} if has_plots else set())
 
 
-def _plugins() -> list[str]:
+def _find_plugins() -> list[str]:
     """Return the modules that the script imports for what they register or patch."""
-    imported, unused = imported_modules()
+    imported, unused = list_imported_modules()
     sources = sources_of({name: sys.modules[name] for name in imported if is_importable(name)})
     return [
         name
@@ -425,9 +442,9 @@ def _plugins() -> list[str]:
     ]
 
 
-def _unseen_modules(reach: Reach) -> list[str]:
+def _find_unseen_modules(reach: Reach) -> list[str]:
     """Return the user's modules that can affect a call although no code names them."""
-    names = {*(cls.__module__ for cls in reach.subclasses), *imported_modules()[1].intersection(_plugins())}
+    names = {*(cls.__module__ for cls in reach.subclasses), *list_imported_modules()[1].intersection(_find_plugins())}
     return [*sources_of({name: sys.modules[name] for name in sorted(names) if is_importable(name)})]
 
 
@@ -443,19 +460,19 @@ def _is_new_file(value: object) -> bool:
     return is_file and isinstance(name := getattr(value, "name", None), str) and os.path.isfile(name)
 
 
-def _seeds(module: str, package: str) -> bool:
+def _has_seed_call(module: str, package: str) -> bool:
     """Return whether one of the user's modules has a function that seeds the global generator of a package."""
     source = sources_of({module: sys.modules[module]}).get(module) if is_own_module(module) else None
     call = rb"n(p|umpy)\.random\.seed\(\w" if package == "numpy" else rb"torch\.manual_seed\("
     return source is not None and re.search(call, source.text) is not None
 
 
-def _global_seeds(seeded: set[str]) -> list[list[Any]]:
+def _dump_global_seeds(seeded: set[str]) -> list[list[Any]]:
     """Return the states of the global generators that the script has seeded."""
     states = []
     for package, module, read, restore in _GLOBAL_STATES:
         if module in sys.modules and (
-            package in seeded or any(_seeds(seeded_module, package) for seeded_module in seeded)
+            package in seeded or any(_has_seed_call(seeded_module, package) for seeded_module in seeded)
         ):
             states.append([module, restore, pickle.dumps(getattr(sys.modules[module], read)())])
     return states

@@ -27,8 +27,8 @@ class Setting(NamedTuple):
     module: str
     read: Callable[[Any], Any]
     restore: Callable[[Any, Any], object]
-    shows: bool = True
-    decides: bool = False
+    affects_results: bool = True
+    affects_numbers: bool = False
     default: Any = None
 
 
@@ -134,7 +134,7 @@ def _restore_torch(torch: Any, values: tuple[Any, ...]) -> None:
             getattr(torch, name)(value)
 
 
-def _call(module: str, read: str, restore: str) -> Setting:
+def _make_setting(module: str, read: str, restore: str) -> Setting:
     return Setting(
         module, lambda library: getattr(library, read)(), lambda library, value: getattr(library, restore)(value), False
     )
@@ -165,17 +165,17 @@ SETTINGS: Final[dict[str, Setting]] = {
         "sklearn",
         lambda sklearn: sklearn.get_config(),
         lambda sklearn, config: sklearn.set_config(**config),
-        decides=True,
+        affects_numbers=True,
     ),
-    "the settings of PyTorch": Setting("torch", _torch_settings, _restore_torch, decides=True),
+    "the settings of PyTorch": Setting("torch", _torch_settings, _restore_torch, affects_numbers=True),
     "the locale": Setting(
         "locale",
         lambda locale: locale.setlocale(locale.LC_ALL),
         lambda locale, name: locale.setlocale(locale.LC_ALL, name),
     ),
-    "the field size limit of csv": _call("csv", "field_size_limit", "field_size_limit"),
-    "the default timeout of sockets": _call("socket", "getdefaulttimeout", "setdefaulttimeout"),
-    "the limit on digits of integers": _call("sys", "get_int_max_str_digits", "set_int_max_str_digits"),
+    "the field size limit of csv": _make_setting("csv", "field_size_limit", "field_size_limit"),
+    "the default timeout of sockets": _make_setting("socket", "getdefaulttimeout", "setdefaulttimeout"),
+    "the limit on digits of integers": _make_setting("sys", "get_int_max_str_digits", "set_int_max_str_digits"),
     "the recursion limit": Setting(  # The worker's own functions are on the stack too.
         "sys", lambda sys: sys.getrecursionlimit(), lambda sys, limit: sys.setrecursionlimit(max(limit, 1_000)), False
     ),
@@ -200,7 +200,7 @@ COVERED: Final = frozenset({
 def current_settings(only_relevant: bool = False) -> Iterator[tuple[str, Any]]:
     """Yield the name and value of each setting whose module has been imported, or only of those that affect results."""
     for name, setting in SETTINGS.items():
-        module = sys.modules.get(setting.module) if setting.shows or not only_relevant else None
+        module = sys.modules.get(setting.module) if setting.affects_results or not only_relevant else None
         if module is not None and not getattr(module.__spec__, "_initializing", False):
             try:
                 yield name, setting.read(module)

@@ -18,13 +18,13 @@ from typing import Final
 from ...common.warnings import warn
 from ..code.constants import ATOMS
 from ..code.modules import attributes_of
-from ..code.statements import SETTER, Key, dotted, key_of, script_texts, top_level, value_at
+from ..code.statements import SETTER, Key, key_of, script_texts, split_dotted_name, top_level, value_at
 from ..objects.contents import is_own_module
 from .libraries import is_covered
 from .settings import SETTINGS
 
 # These modules and functions act on the world outside the process, or only on the script's own flow of control.
-_ACTING: Final = frozenset({
+_IGNORED_PACKAGES: Final = frozenset({
     "builtins", "concurrent", "contextlib", "dask", "dotenv", "gc", "importlib", "joblib", "mpi4py", "pathlib",
     "_pytest", "pytest", "seaborn", "shutil", "subprocess", "time", "traceback",
 })  # fmt: skip
@@ -45,7 +45,7 @@ def warn_of_statements(repeated: Collection[str]) -> None:
             positions.append((texts[-1], frame.f_code.co_name, frame.f_lineno or 0))
         frame = frame.f_back
 
-    for key, call in (statement for position in positions for statement in _statements(*position)):
+    for key, call in (statement for position in positions for statement in _find_configuring_calls(*position)):
         if (package := key[0].partition(".")[0]) not in _warned and key[-1] not in repeated:
             _warned.add(package)
             warn(
@@ -55,7 +55,7 @@ def warn_of_statements(repeated: Collection[str]) -> None:
 
 
 @lru_cache(maxsize=10_000)
-def _statements(text: str | bytes, function: str, line: int) -> list[tuple[Key, ast.Call]]:
+def _find_configuring_calls(text: str | bytes, function: str, line: int) -> list[tuple[Key, ast.Call]]:
     try:
         scope: ast.AST = ast.parse(text)
     except (SyntaxError, ValueError):  # A cell with a mistake has not run.
@@ -64,33 +64,36 @@ def _statements(text: str | bytes, function: str, line: int) -> list[tuple[Key, 
     if function != "<module>":
         functions = (node for node in ast.walk(scope) if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef))
         scope = next(
-            (node for node in functions if node.name == function and node.lineno <= line <= _end(node)), ast.Pass()
+            (node for node in functions if node.name == function and node.lineno <= line <= _last_line(node)),
+            ast.Pass(),
         )
-    return [(key, call) for call in _calls(scope, line) if (key := _configured(call))]
+    return [(key, call) for call in _find_dropped_calls(scope, line) if (key := _find_configured_key(call))]
 
 
-def _end(node: ast.stmt) -> int:
+def _last_line(node: ast.stmt) -> int:
     return node.end_lineno or node.lineno
 
 
-def _calls(scope: ast.AST, line: int) -> Iterator[ast.Call]:
+def _find_dropped_calls(scope: ast.AST, line: int) -> Iterator[ast.Call]:
     """Yield the calls before a line whose values are dropped, apart from the setters that `changes` handles."""
     for node in top_level(scope):
-        if isinstance(node, ast.Expr) and isinstance(node.value, ast.Call) and _end(node) < line:
-            if not (isinstance(scope, ast.Module) and SETTER.fullmatch("".join(dotted(node.value.func)[-1:]))):
+        if isinstance(node, ast.Expr) and isinstance(node.value, ast.Call) and _last_line(node) < line:
+            if not (
+                isinstance(scope, ast.Module) and SETTER.fullmatch("".join(split_dotted_name(node.value.func)[-1:]))
+            ):
                 yield node.value
-        elif isinstance(node, ast.With) and node.lineno < line <= _end(node):
+        elif isinstance(node, ast.With) and node.lineno < line <= _last_line(node):
             contexts = (item.context_expr for item in node.items if item.optional_vars is None)
             yield from (context for context in contexts if isinstance(context, ast.Call))
 
 
-def _configured(call: ast.Call) -> Key | None:
+def _find_configured_key(call: ast.Call) -> Key | None:
     """Return the key of a library's function if this call may configure that library."""
-    names = dotted(call.func)
+    names = split_dotted_name(call.func)
     key = key_of(names) if names and issubclass(type(value_at(("__main__", names[0]))), _IMPORTED) else None
     if key is None or is_own_module(key[0]) or is_covered(key) or "seed" in key[-1]:
         return None
-    if (package := key[0].partition(".")[0]) in _ACTING or _OUTPUT.match(key[-1]) or key[-1] == "seterr":
+    if (package := key[0].partition(".")[0]) in _IGNORED_PACKAGES or _OUTPUT.match(key[-1]) or key[-1] == "seterr":
         return None
     if SETTER.fullmatch(key[-1]):
         return key

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 Amounts = tuple[int, int | None, float | None]
 
 WITH_USERS: Final = "[security]\nauth = true\n"  # With this configuration, all client connections are encrypted.
-LOGIN_S: Final = 10.0  # Seconds to wait for a new broker to create its first user.
+LOGIN_TIMEOUT_S: Final = 10.0  # Seconds to wait for a new broker to create its first user.
 COLUMNS: Final = (
     "case",
     "nodes",
@@ -148,12 +148,12 @@ def bench(
     """
     system.require_linux("`penstock bench`")
     _check_options(options, nodes, secure, rounds)
-    selected_cases, columns = _chosen(cases, nodes, secure, own=not options.endpoint)
+    selected_cases, columns = _select_cases(cases, nodes, secure, has_private_broker=not options.endpoint)
     if rounds > 1:
         columns.insert(columns.index("rate") + 1, "worst_rate")
     amounts = size, messages, seconds
     rows = _compare(selected_cases, amounts) if secure else _measure(selected_cases, options, nodes, amounts, rounds)
-    output.rows(rows, columns, options.json)
+    output.print_rows(rows, columns, options.json)
 
 
 def _check_options(options: Options, nodes: int, secure: bool, rounds: int) -> None:
@@ -165,7 +165,9 @@ def _check_options(options: Options, nodes: int, secure: bool, rounds: int) -> N
         raise InvalidArgument("--secure compares single rounds", "leave out --rounds")
 
 
-def _chosen(cases: str | None, nodes: int, secure: bool, has_private_broker: bool) -> tuple[dict[str, Case], list[str]]:
+def _select_cases(
+    cases: str | None, nodes: int, secure: bool, has_private_broker: bool
+) -> tuple[dict[str, Case], list[str]]:
     """Return the benchmarks that `--cases` selects, by name, and their output columns.
 
     `has_private_broker` is true if the command starts its own brokers, so that it can also measure their disk.
@@ -180,7 +182,7 @@ def _chosen(cases: str | None, nodes: int, secure: bool, has_private_broker: boo
     from . import table_cases as tables
 
     all_cases = usual.CASES | scale.SCALE_CASES | delayed.DELAYED_CASES | tables.TABLE_CASES | jobs.JOB_CASES
-    all_cases |= {"study": studies.study, "reuse": reuse_case.reuse}
+    all_cases |= {"study": studies.measure_study, "reuse": reuse_case.measure_reuse}
     extra_columns = usual.COLUMNS | scale.COLUMNS | delayed.COLUMNS | tables.COLUMNS | jobs.COLUMNS | studies.COLUMNS
     extra_columns |= reuse_case.COLUMNS
 
@@ -190,15 +192,15 @@ def _chosen(cases: str | None, nodes: int, secure: bool, has_private_broker: boo
     names = list(default_names) if cases is None else [name.strip() for name in cases.split(",")]
     names = [case_name for name in names for case_name in (jobs.JOB_CASES if name == "jobs" else [name])]
 
-    _check(names, [*all_cases, "jobs"], "there is no case {!r}")
+    _check_names(names, [*all_cases, "jobs"], "there is no case {!r}")
     if secure:
-        _check(names, usual.DEFAULT_CASES, "the case {!r} does not support --secure")
+        _check_names(names, usual.DEFAULT_CASES, "the case {!r} does not support --secure")
 
     columns = [*COLUMNS, *["encrypted"] * secure, *(column for name in names for column in extra_columns.get(name, ()))]
     return {name: all_cases[name] for name in names}, list(dict.fromkeys(columns))
 
 
-def _check(names: Sequence[str], choices: Sequence[str], error_template: str) -> None:
+def _check_names(names: Sequence[str], choices: Sequence[str], error_template: str) -> None:
     for name in names:
         if name not in choices:
             raise InvalidArgument(error_template.format(name), "choose from " + ", ".join(choices))
@@ -207,14 +209,14 @@ def _check(names: Sequence[str], choices: Sequence[str], error_template: str) ->
 def _compare(cases: Mapping[str, Case], amounts: Amounts) -> Iterator[Row]:
     """Run each benchmark twice, first without users and then with users and encryption, and yield both rows."""
     for name, case in cases.items():
-        output.note(f"{name} ...")
-        with PrivateDaemon() as daemon, _client_of(daemon, amounts) as setting:
+        output.print_note(f"{name} ...")
+        with PrivateDaemon() as daemon, _connect_setting(daemon, amounts) as setting:
             unencrypted = case(setting) | {"encrypted": False}
         yield unencrypted
 
         with PrivateDaemon(WITH_USERS) as daemon:
             _log_in(daemon)
-            with _client_of(daemon, amounts) as setting:
+            with _connect_setting(daemon, amounts) as setting:
                 encrypted = case(setting) | {"encrypted": True}
         # Remove the token, because the next broker has no users and may get the same port.
         del os.environ["PENSTOCK_TOKEN"]
@@ -222,7 +224,7 @@ def _compare(cases: Mapping[str, Case], amounts: Amounts) -> Iterator[Row]:
 
         metric = "rate" if unencrypted["p50_ms"] is None else "p50_ms"
         ratio = encrypted[metric] / unencrypted[metric]
-        output.note(f"{name}: with encrypted connections, {metric} is {ratio:.2f} times that without")
+        output.print_note(f"{name}: with encrypted connections, {metric} is {ratio:.2f} times that without")
 
 
 def _log_in(daemon: PrivateDaemon) -> None:
@@ -234,10 +236,10 @@ def _log_in(daemon: PrivateDaemon) -> None:
         os.environ["PENSTOCK_TOKEN"] = str(token or "")
         return token is not None
 
-    wait_until(try_set_token, LOGIN_S, "the broker to make its first user")
+    wait_until(try_set_token, LOGIN_TIMEOUT_S, "the broker to make its first user")
 
 
-def _summary(rows: Sequence[Row]) -> Row:
+def _summarize_rounds(rows: Sequence[Row]) -> Row:
     """Combine repeated runs of a benchmark into one row with the medians, the worst rate and the worst latency."""
     row = {
         name: median_low(row[name] for row in rows) if _is_number(first) else first for name, first in rows[0].items()
@@ -252,16 +254,16 @@ def _is_number(value: object) -> bool:
 
 def _measure(cases: Mapping[str, Case], options: Options, nodes: int, amounts: Amounts, rounds: int) -> Iterator[Row]:
     for name, case in cases.items():
-        output.note(f"{name} ...")
+        output.print_note(f"{name} ...")
         round_rows = []
         for _ in range(rounds):
-            with _setting(options, nodes, amounts) as setting:
+            with _open_setting(options, nodes, amounts) as setting:
                 round_rows.append(case(setting))
 
-        row = round_rows[0] if rounds == 1 else _summary(round_rows)
+        row = round_rows[0] if rounds == 1 else _summarize_rounds(round_rows)
         yield row
         if "floor_ms" in row:
-            output.note(
+            output.print_note(
                 f"latency: the median message took {row['p50_ms']} ms, {row['p50_over_floor']} times the floor of "
                 f"{row['floor_ms']} ms. The floor is what this machine needs without Penstock: one bare ZeroMQ "
                 f"round trip ({row['zmq_round_trip_ms']} ms) plus one bare LMDB commit with fsync "
@@ -270,31 +272,33 @@ def _measure(cases: Mapping[str, Case], options: Options, nodes: int, amounts: A
 
 
 @contextmanager
-def _setting(options: Options, nodes: int, amounts: Amounts) -> Iterator[Setting]:
+def _open_setting(options: Options, nodes: int, amounts: Amounts) -> Iterator[Setting]:
     """Yield the `Setting` for one benchmark, using a new broker or the broker at --endpoint."""
     from ...client import connect
 
     if options.endpoint:
         with options.connect() as client:
-            yield _describe(client, list(options.endpoint), amounts)
+            yield _make_setting(client, list(options.endpoint), amounts)
     elif nodes > 1:
         # Disable encryption between the nodes, so that the results can be compared with other brokers.
         with PrivateCluster(nodes, curve=False) as cluster, connect(cluster.endpoints) as client:
-            yield _describe(client, cluster.endpoints, amounts)
+            yield _make_setting(client, cluster.endpoints, amounts)
     else:
-        with PrivateDaemon() as daemon, _client_of(daemon, amounts) as setting:
+        with PrivateDaemon() as daemon, _connect_setting(daemon, amounts) as setting:
             yield setting
 
 
 @contextmanager
-def _client_of(daemon: PrivateDaemon, amounts: Amounts) -> Iterator[Setting]:
+def _connect_setting(daemon: PrivateDaemon, amounts: Amounts) -> Iterator[Setting]:
     from ...client import connect
 
     with connect(daemon.endpoint) as client:
-        yield _describe(client, [daemon.endpoint], amounts, daemon)
+        yield _make_setting(client, [daemon.endpoint], amounts, daemon)
 
 
-def _describe(client: Client, endpoints: list[str], amounts: Amounts, daemon: PrivateDaemon | None = None) -> Setting:
+def _make_setting(
+    client: Client, endpoints: list[str], amounts: Amounts, daemon: PrivateDaemon | None = None
+) -> Setting:
     from .cases import Setting
 
     size, messages, seconds = amounts

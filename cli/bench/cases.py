@@ -17,14 +17,14 @@ from ...client import Client, connect
 from ..common.exit_codes import Refused
 from ..local.private_daemon import PrivateDaemon
 from . import clients as work
-from .clients import Measured
-from .floor import bare_commits, send_and_compare
+from .clients import Measurement
+from .floor import measure_bare_commits, send_and_compare
 from .processes import run_processes
 
 BATCH: Final = 1000
 SENDERS: Final = 16
-PER_SECOND: Final = 100  # The send rate of the `delivery` benchmark, in messages per second.
-PATIENCE_S: Final = 300.0
+DELIVERY_RATE: Final = 100  # The send rate of the `delivery` benchmark, in messages per second.
+TIMEOUT_S: Final = 300.0
 SMALL_BACKLOG: Final = 100_000
 # How often the consume rate with a small backlog is measured. Each run is short and noisy, so the median is used.
 SMALL_RUNS: Final = 3
@@ -50,7 +50,7 @@ class Setting:
     # The single-node broker that the benchmark started. None for a replicated broker or a broker at --endpoint.
     daemon: PrivateDaemon | None = None
 
-    def queue(self, case: str) -> str:
+    def create_queue(self, case: str) -> str:
         name = f"{self.prefix}.{case}"
         self.client.create_queue(name)
         return name
@@ -67,16 +67,16 @@ class Setting:
         """
         return round(self.client.describe(queue).next / max(1, self.commits - commits_before), 1)
 
-    def row(
+    def make_row(
         self,
         case: str,
         clients: int,
-        measurements: list[Measured],
+        measurements: list[Measurement],
         rate: float,
         batch: int | None = None,
         per_commit: float | None = None,
     ) -> Row:
-        latencies_s = sorted(chain.from_iterable(measurement.took_s for measurement in measurements))
+        latencies_s = sorted(chain.from_iterable(measurement.latencies_s for measurement in measurements))
         return {
             "case": case,
             "nodes": self.nodes,
@@ -92,79 +92,81 @@ class Setting:
         }
 
 
-def disk(setting: Setting) -> Row:
+def measure_disk(setting: Setting) -> Row:
     """Measure how many messages per second this disk can commit one at a time, without a broker."""
     if setting.daemon is None:
         raise Refused("the case disk measures the disk of a broker of its own", "leave out --endpoint and --nodes")
-    measurements = [bare_commits(setting.size, setting.seconds or 3.0, setting.daemon.folder)]
-    return setting.row("disk", 0, measurements, _rate(measurements), 1) | {"durability": "fsync"}
+    measurements = [measure_bare_commits(setting.size, setting.seconds or 3.0, setting.daemon.folder)]
+    return setting.make_row("disk", 0, measurements, _compute_rate(measurements), 1) | {"durability": "fsync"}
 
 
-def publish(setting: Setting) -> Row:
-    queue = setting.queue("publish")
+def measure_publish(setting: Setting) -> Row:
+    queue = setting.create_queue("publish")
     messages = setting.messages or 1_000_000
     commits_before = setting.commits
-    measurements = run_processes([(work.publish, (setting.endpoints, queue, setting.size, messages))], PATIENCE_S)
+    measurements = run_processes([(work.publish, (setting.endpoints, queue, setting.size, messages))], TIMEOUT_S)
     per_commit = setting.per_commit(queue, commits_before)
-    _expect(setting, queue, next=messages, ready=messages)
-    return setting.row("publish", 1, measurements, _rate(measurements), per_commit=per_commit)
+    _check_and_delete(setting, queue, next=messages, ready=messages)
+    return setting.make_row("publish", 1, measurements, _compute_rate(measurements), per_commit=per_commit)
 
 
-def publish_batches(setting: Setting) -> Row:
-    queue = setting.queue("publish_batches")
-    messages = _whole_batches(setting.messages or 2_000_000)
+def measure_publish_batches(setting: Setting) -> Row:
+    queue = setting.create_queue("publish_batches")
+    messages = _round_to_batches(setting.messages or 2_000_000)
     commits_before = setting.commits
-    measurements = run_processes([_fill(setting, queue, messages)], PATIENCE_S)
+    measurements = run_processes([_make_publisher(setting, queue, messages)], TIMEOUT_S)
     per_commit = setting.per_commit(queue, commits_before)
-    _expect(setting, queue, next=messages, ready=messages)
-    return setting.row("publish_batches", 1, measurements, _rate(measurements), BATCH, per_commit)
+    _check_and_delete(setting, queue, next=messages, ready=messages)
+    return setting.make_row("publish_batches", 1, measurements, _compute_rate(measurements), BATCH, per_commit)
 
 
-def consume(setting: Setting) -> Row:
-    queue = setting.queue("consume")
-    messages = _whole_batches(setting.messages or 1_000_000)
-    run_processes([_fill(setting, queue, messages)], PATIENCE_S)
-    measurements = run_processes([(work.consume, (setting.endpoints, queue, messages))], PATIENCE_S)
-    _expect(setting, queue, next=messages, done=messages, ready=0, leased=0)
-    return setting.row("consume", 1, measurements, _rate(measurements))
+def measure_consume(setting: Setting) -> Row:
+    queue = setting.create_queue("consume")
+    messages = _round_to_batches(setting.messages or 1_000_000)
+    run_processes([_make_publisher(setting, queue, messages)], TIMEOUT_S)
+    measurements = run_processes([(work.consume, (setting.endpoints, queue, messages))], TIMEOUT_S)
+    _check_and_delete(setting, queue, next=messages, done=messages, ready=0, leased=0)
+    return setting.make_row("consume", 1, measurements, _compute_rate(measurements))
 
 
-def pipeline(setting: Setting) -> Row:
-    queue = setting.queue("pipeline")
-    messages = _whole_batches(setting.messages or 1_000_000)
+def measure_pipeline(setting: Setting) -> Row:
+    queue = setting.create_queue("pipeline")
+    messages = _round_to_batches(setting.messages or 1_000_000)
     sent, received = run_processes(
-        [_fill(setting, queue, messages), (work.consume, (setting.endpoints, queue, messages))], PATIENCE_S
+        [_make_publisher(setting, queue, messages), (work.consume, (setting.endpoints, queue, messages))], TIMEOUT_S
     )
-    _expect(setting, queue, next=messages, done=messages, ready=0, leased=0)
-    return setting.row("pipeline", 2, [], received.count / (received.last_s - sent.first_s), BATCH)
+    _check_and_delete(setting, queue, next=messages, done=messages, ready=0, leased=0)
+    return setting.make_row("pipeline", 2, [], received.count / (received.last_s - sent.first_s), BATCH)
 
 
-def senders(setting: Setting) -> Row:
-    queue = setting.queue("senders")
+def measure_senders(setting: Setting) -> Row:
+    queue = setting.create_queue("senders")
     sender = (work.send_each, (setting.endpoints, queue, setting.size, setting.seconds or 3.0))
     commits_before = setting.commits
-    measurements = run_processes([sender] * SENDERS, PATIENCE_S)
+    measurements = run_processes([sender] * SENDERS, TIMEOUT_S)
     per_commit = setting.per_commit(queue, commits_before)
-    _expect(setting, queue, next=sum(measurement.count for measurement in measurements) + SENDERS * work.WARM_UP)
-    return setting.row("senders", SENDERS, measurements, _rate(measurements), 1, per_commit)
+    _check_and_delete(
+        setting, queue, next=sum(measurement.count for measurement in measurements) + SENDERS * work.WARM_UP
+    )
+    return setting.make_row("senders", SENDERS, measurements, _compute_rate(measurements), 1, per_commit)
 
 
-def latency(setting: Setting) -> Row:
+def measure_latency(setting: Setting) -> Row:
     """Measure one client that sends a message and waits for its receipt, and compare it with the machine's minimum.
 
     The comparison needs a private single-node broker. With replication a message also waits for replicas, and a broker
     at --endpoint may use another machine's disk.
     """
-    queue = setting.queue("latency")
+    queue = setting.create_queue("latency")
     seconds = setting.seconds or 3.0
     if setting.daemon is None:
-        measurements = run_processes([(work.send_each, (setting.endpoints, queue, setting.size, seconds))], PATIENCE_S)
+        measurements = run_processes([(work.send_each, (setting.endpoints, queue, setting.size, seconds))], TIMEOUT_S)
     else:
         directory = setting.daemon.folder
-        measurements = [send_and_compare(setting.endpoints[0], queue, setting.size, seconds, directory, PATIENCE_S)]
-    _expect(setting, queue, next=measurements[0].count + work.WARM_UP)
+        measurements = [send_and_compare(setting.endpoints[0], queue, setting.size, seconds, directory, TIMEOUT_S)]
+    _check_and_delete(setting, queue, next=measurements[0].count + work.WARM_UP)
 
-    row = setting.row("latency", 1, measurements, _rate(measurements), 1)
+    row = setting.make_row("latency", 1, measurements, _compute_rate(measurements), 1)
     if not measurements[0].extra:
         return row
 
@@ -179,21 +181,21 @@ def latency(setting: Setting) -> Row:
     }
 
 
-def delivery(setting: Setting) -> Row:
-    queue = setting.queue("delivery")
-    messages = max(1, round((setting.seconds or 5.0) * PER_SECOND))
+def measure_delivery(setting: Setting) -> Row:
+    queue = setting.create_queue("delivery")
+    messages = max(1, round((setting.seconds or 5.0) * DELIVERY_RATE))
     sent, received = run_processes(
         [
-            (work.send_paced, (setting.endpoints, queue, setting.size, messages, 1 / PER_SECOND)),
+            (work.send_paced, (setting.endpoints, queue, setting.size, messages, 1 / DELIVERY_RATE)),
             (work.receive_stamped, (setting.endpoints, queue, messages)),
         ],
-        PATIENCE_S,
+        TIMEOUT_S,
     )
-    _expect(setting, queue, next=messages, done=messages)
-    return setting.row("delivery", 2, [received], _rate([sent]), 1)
+    _check_and_delete(setting, queue, next=messages, done=messages)
+    return setting.make_row("delivery", 2, [received], _compute_rate([sent]), 1)
 
 
-def backlog(setting: Setting) -> Row:
+def measure_backlog(setting: Setting) -> Row:
     """Measure a broker that has a large backlog of messages.
 
     The results are its memory use, the time from a restart to the first delivery, and the consume rate compared with a
@@ -203,11 +205,11 @@ def backlog(setting: Setting) -> Row:
     if daemon is None:
         raise Refused("the case backlog restarts the broker", "leave out --endpoint: it starts a broker of its own")
 
-    small_rate = median(_small_rate(setting, number) for number in range(SMALL_RUNS))
-    queue = setting.queue("backlog")
-    messages = _whole_batches(setting.messages or 5_000_000)
-    run_processes([_fill(setting, queue, messages)], PATIENCE_S)
-    _expect_of(setting.client, queue, next=messages, ready=messages)
+    small_rate = median(_measure_small_rate(setting, number) for number in range(SMALL_RUNS))
+    queue = setting.create_queue("backlog")
+    messages = _round_to_batches(setting.messages or 5_000_000)
+    run_processes([_make_publisher(setting, queue, messages)], TIMEOUT_S)
+    _check_counts(setting.client, queue, next=messages, ready=messages)
     rss_full = rss_anon_bytes(daemon.pid)
 
     setting.client.close()
@@ -216,32 +218,32 @@ def backlog(setting: Setting) -> Row:
     daemon.start()
     restart_s = work.receive_first([daemon.endpoint], queue) - started_s
 
-    measurements = run_processes([(work.consume, ([daemon.endpoint], queue, messages))], PATIENCE_S)
+    measurements = run_processes([(work.consume, ([daemon.endpoint], queue, messages))], TIMEOUT_S)
     rss_drained = rss_anon_bytes(daemon.pid)
     with connect(daemon.endpoint) as client:
-        _expect_of(client, queue, next=messages, done=messages, ready=0, leased=0)
+        _check_counts(client, queue, next=messages, done=messages, ready=0, leased=0)
 
-    row = setting.row("backlog", 1, measurements, _rate(measurements))
+    row = setting.make_row("backlog", 1, measurements, _compute_rate(measurements))
     return row | {
         "backlog": messages,
         "rss_anon_mb": round(max(rss_full, rss_drained) / 1e6, 1),
         "restart_s": round(restart_s, 3),
         "small_rate": round(small_rate),
-        "consume_ratio": round(_rate(measurements) / small_rate, 3),
+        "consume_ratio": round(_compute_rate(measurements) / small_rate, 3),
     }
 
 
 Case = Callable[[Setting], Row]
 CASES: Final[dict[str, Case]] = {
-    "disk": disk,
-    "publish": publish,
-    "publish_batches": publish_batches,
-    "consume": consume,
-    "pipeline": pipeline,
-    "senders": senders,
-    "latency": latency,
-    "delivery": delivery,
-    "backlog": backlog,
+    "disk": measure_disk,
+    "publish": measure_publish,
+    "publish_batches": measure_publish_batches,
+    "consume": measure_consume,
+    "pipeline": measure_pipeline,
+    "senders": measure_senders,
+    "latency": measure_latency,
+    "delivery": measure_delivery,
+    "backlog": measure_backlog,
 }
 CLUSTER_CASES: Final = ("publish", "publish_batches", "consume", "pipeline", "latency")
 DEFAULT_CASES: Final = tuple(name for name in CASES if name not in ("disk", "backlog"))  # `backlog` takes minutes.
@@ -260,21 +262,21 @@ def rss_anon_bytes(pid: int) -> int:
     raise Refused(f"/proc/{pid}/status has no line RssAnon")
 
 
-def _small_rate(setting: Setting, number: int) -> float:
-    queue = setting.queue(f"small-{number}")
-    run_processes([_fill(setting, queue, SMALL_BACKLOG)], PATIENCE_S)
-    return _rate(run_processes([(work.consume, (setting.endpoints, queue, SMALL_BACKLOG))], PATIENCE_S))
+def _measure_small_rate(setting: Setting, number: int) -> float:
+    queue = setting.create_queue(f"small-{number}")
+    run_processes([_make_publisher(setting, queue, SMALL_BACKLOG)], TIMEOUT_S)
+    return _compute_rate(run_processes([(work.consume, (setting.endpoints, queue, SMALL_BACKLOG))], TIMEOUT_S))
 
 
-def _fill(setting: Setting, queue: str, messages: int) -> tuple[Callable[..., Measured], tuple[Any, ...]]:
+def _make_publisher(setting: Setting, queue: str, messages: int) -> tuple[Callable[..., Measurement], tuple[Any, ...]]:
     return work.publish_batches, (setting.endpoints, queue, setting.size, messages, BATCH)
 
 
-def _whole_batches(messages: int) -> int:
+def _round_to_batches(messages: int) -> int:
     return max(1, messages // BATCH) * BATCH
 
 
-def _rate(measurements: list[Measured]) -> float:
+def _compute_rate(measurements: list[Measurement]) -> float:
     """Return the messages per second between the earliest start and the latest finish."""
     span_s = max(measurement.last_s for measurement in measurements) - min(
         measurement.first_s for measurement in measurements
@@ -290,13 +292,13 @@ def _percentile_ms(latencies_s: list[float], fraction: float) -> float | None:
     )
 
 
-def _expect(setting: Setting, queue: str, **counts: int) -> None:
+def _check_and_delete(setting: Setting, queue: str, **counts: int) -> None:
     """Check that the queue has the expected message counts, then delete it so that it does not stay on the broker."""
-    _expect_of(setting.client, queue, **counts)
+    _check_counts(setting.client, queue, **counts)
     setting.client.delete(queue)
 
 
-def _expect_of(client: Client, queue: str, **counts: int) -> None:
+def _check_counts(client: Client, queue: str, **counts: int) -> None:
     """Raise Refused if the broker's counts differ from the confirmations that the clients received."""
     info = client.describe(queue)
     for name, expected in counts.items():

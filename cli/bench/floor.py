@@ -24,17 +24,17 @@ import zmq
 
 from ...client import connect
 from ..local.ports import ReservedPorts
-from .clients import QUIET_S, WARM_UP, Measured
+from .clients import IDLE_TIMEOUT_S, WARM_UP, Measurement
 from .processes import Ready, run_processes
 
 MAP_BYTES = 1 << 30
 
-Act = Callable[[], object]
+Action = Callable[[], object]
 
 
 def send_and_compare(
     endpoint: str, queue: str, size: int, seconds: float, directory: Path, timeout_s: float
-) -> Measured:
+) -> Measurement:
     """Time single messages for `seconds`, alternating with bare ZeroMQ round trips and bare LMDB commits.
 
     `directory` must be on the broker's disk. The result's `extra` holds `round_trip_s` and `commit_s`, the median
@@ -42,25 +42,25 @@ def send_and_compare(
     """
     with closing(ReservedPorts()) as ports:
         echo_endpoint = ports.endpoint()
-        sender = (_take_turns, (endpoint, queue, size, seconds, str(directory), echo_endpoint))
-        measurement: Measured = run_processes([(_answer, (echo_endpoint,)), sender], timeout_s)[1]
+        sender = (_measure_alternately, (endpoint, queue, size, seconds, str(directory), echo_endpoint))
+        measurement: Measurement = run_processes([(_serve_echo, (echo_endpoint,)), sender], timeout_s)[1]
     return measurement
 
 
-def _take_turns(
+def _measure_alternately(
     ready: Ready, endpoint: str, queue: str, size: int, seconds: float, directory: str, echo_endpoint: str
-) -> Measured:
+) -> Measurement:
     body = os.urandom(size)
     with (
         connect(endpoint) as client,
         client.producer(queue) as producer,
-        _round_trip(echo_endpoint, body) as round_trip,
-        _commit(directory, body) as commit,
+        _open_echo_client(echo_endpoint, body) as round_trip,
+        _open_bare_lmdb(directory, body) as commit,
     ):
         ready()
 
         def send() -> None:
-            producer.send(body).wait(timeout=QUIET_S)
+            producer.send(body).wait(timeout=IDLE_TIMEOUT_S)
 
         for action in (send, round_trip, commit):
             for _ in range(WARM_UP):
@@ -76,13 +76,13 @@ def _take_turns(
                 durations_s.append(monotonic() - start_s)
 
     medians_s = {"round_trip_s": median(round_trips_s), "commit_s": median(commits_s)}
-    return Measured(len(sent_s), 0.0, sum(sent_s), sent_s, medians_s)
+    return Measurement(len(sent_s), 0.0, sum(sent_s), sent_s, medians_s)
 
 
-def bare_commits(size: int, seconds: float, directory: Path) -> Measured:
+def measure_bare_commits(size: int, seconds: float, directory: Path) -> Measurement:
     """Commit messages one at a time to an LMDB file in `directory`, to measure the limit of its disk."""
     durations_s: list[float] = []
-    with _commit(str(directory), os.urandom(size)) as commit:
+    with _open_bare_lmdb(str(directory), os.urandom(size)) as commit:
         for _ in range(WARM_UP):
             commit()
         first_s = last_s = monotonic()
@@ -91,10 +91,10 @@ def bare_commits(size: int, seconds: float, directory: Path) -> Measured:
             commit()
             last_s = monotonic()
             durations_s.append(last_s - start_s)
-    return Measured(len(durations_s), first_s, last_s, durations_s)
+    return Measurement(len(durations_s), first_s, last_s, durations_s)
 
 
-def _answer(ready: Ready, endpoint: str) -> None:
+def _serve_echo(ready: Ready, endpoint: str) -> None:
     """Echo each request back to its sender until an empty request arrives."""
     with zmq.Context() as context, context.socket(zmq.ROUTER) as socket:
         socket.bind(endpoint)
@@ -107,7 +107,7 @@ def _answer(ready: Ready, endpoint: str) -> None:
 
 
 @contextmanager
-def _round_trip(endpoint: str, body: bytes) -> Iterator[Act]:
+def _open_echo_client(endpoint: str, body: bytes) -> Iterator[Action]:
     """Yield a function that sends `body` to the echo process and waits for the reply."""
     with zmq.Context() as context, context.socket(zmq.DEALER) as socket:
         socket.connect(endpoint)
@@ -122,7 +122,7 @@ def _round_trip(endpoint: str, body: bytes) -> Iterator[Act]:
 
 
 @contextmanager
-def _commit(directory: str, body: bytes) -> Iterator[Act]:
+def _open_bare_lmdb(directory: str, body: bytes) -> Iterator[Action]:
     """Yield a function that commits `body` to an LMDB file in a temporary directory inside `directory`."""
     with (
         tempfile.TemporaryDirectory(dir=directory) as temporary,

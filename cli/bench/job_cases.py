@@ -30,8 +30,8 @@ from ...compute.process.lone_mpi import ON_THIS_HOST
 from ...protocol import values
 from ..common.exit_codes import Refused
 from . import clients as work
-from .cases import PATIENCE_S, Case, Row, Setting
-from .clients import Measured
+from .cases import TIMEOUT_S, Case, Row, Setting
+from .clients import Measurement
 from .job_tasks import QUEUE
 from .processes import Ready, run_processes
 
@@ -42,14 +42,14 @@ QUICK_JOBS: Final = 3_000  # The number of quick jobs that `mixed_jobs` submits 
 MILLISECOND_JOBS: Final = 2_000
 COLLECTIVE_JOBS: Final = 1_000
 LAUNCHES: Final = 3  # How often each repetition of `collective_jobs` runs mpiexec.
-TURNS: Final = 3  # How many times the cases that compare two methods repeat their measurements.
+REPETITIONS: Final = 3  # How many times the cases that compare two methods repeat their measurements.
 LONG_S: Final = 2.0
 ROUND_S: Final = 3.0  # The duration of a long job in `long_jobs` and `wide_jobs`, in seconds.
 SAMPLES: Final = 1_000
-CRASH_EACH: Final = 50  # In the `crashes` benchmark, one in this many jobs kills its process.
+CRASH_EVERY: Final = 50  # In the `crashes` benchmark, one in this many jobs kills its process.
 # The queue that an ordinary consumer, rather than a pool, serves in the `calls` benchmark.
-CONSUMED: Final = f"{QUEUE}.consumer"
-LOOK_S: Final = 0.01  # Seconds between checks of whether all jobs have finished.
+CONSUMER_QUEUE: Final = f"{QUEUE}.consumer"
+POLL_INTERVAL_S: Final = 0.01  # Seconds between checks of whether all jobs have finished.
 
 
 class Pools:
@@ -82,7 +82,7 @@ class Pools:
         started_s = monotonic()
         self._client.resume(QUEUE)
         # Wait for the last job first, because polling the count would take CPU time from the ranks.
-        jobs[-1].result(PATIENCE_S)
+        jobs[-1].result(TIMEOUT_S)
         return self.await_jobs(done_before + len(arguments)) - started_s
 
     def await_jobs(self, done: int, dead: int = 0) -> float:
@@ -90,11 +90,11 @@ class Pools:
 
         Raise Refused if the jobs do not finish, or finish with different counts.
         """
-        deadline_s = monotonic() + PATIENCE_S
+        deadline_s = monotonic() + TIMEOUT_S
         while (info := self._client.describe(QUEUE)).done + info.dead < done + dead:
             if monotonic() > deadline_s or any(pool.poll() is not None for pool in self._pools):
                 break
-            time.sleep(LOOK_S)
+            time.sleep(POLL_INTERVAL_S)
 
         if (info.done, info.dead) != (done, dead):
             log_tail = "; ".join(self._log.read_text(errors="replace").splitlines()[-3:])
@@ -103,7 +103,7 @@ class Pools:
 
 
 @contextmanager
-def _pools(setting: Setting, count: int, tasks_module: str = "job_tasks", ranks: int = RANKS) -> Iterator[Pools]:
+def _start_pools(setting: Setting, count: int, tasks_module: str = "job_tasks", ranks: int = RANKS) -> Iterator[Pools]:
     setting.client.create_queue(QUEUE, max_failures=1)
     try:
         with tempfile.TemporaryDirectory(prefix="penstock-bench-") as directory:
@@ -119,23 +119,23 @@ def _pools(setting: Setting, count: int, tasks_module: str = "job_tasks", ranks:
             setting.client.delete(f"{QUEUE}.dead")
 
 
-def plain_jobs(setting: Setting) -> Row:
-    return _tiny_jobs(setting, "plain_jobs", "plain")
+def measure_plain_jobs(setting: Setting) -> Row:
+    return _measure_tiny_jobs(setting, "plain_jobs", "plain")
 
 
-def batch_jobs(setting: Setting) -> Row:
-    return _tiny_jobs(setting, "batch_jobs", "batch")
+def measure_batch_jobs(setting: Setting) -> Row:
+    return _measure_tiny_jobs(setting, "batch_jobs", "batch")
 
 
-def _tiny_jobs(setting: Setting, case: str, task: str) -> Row:
+def _measure_tiny_jobs(setting: Setting, case: str, task: str) -> Row:
     jobs = setting.messages or TINY_JOBS
-    with _pools(setting, 1) as pools:
+    with _start_pools(setting, 1) as pools:
         started_s = _submit_at_once(setting.client, [(task, [{"n": n} for n in range(jobs)])])
         took_s = pools.await_jobs(jobs) - started_s
-    return _row(setting, case, jobs) | {"rate": round(jobs / took_s)}
+    return _make_row(setting, case, jobs) | {"rate": round(jobs / took_s)}
 
 
-def fair_jobs(setting: Setting) -> Row:
+def measure_fair_jobs(setting: Setting) -> Row:
     """Compare the tiny jobs of many tenants in a fair queue with as many jobs in a plain queue, alternating."""
     client = setting.client
     jobs_per_tenant = max(1, (setting.messages or TINY_JOBS) // TENANTS)
@@ -143,8 +143,8 @@ def fair_jobs(setting: Setting) -> Row:
     plain_s = 0.0
     fair_s = 0.0
 
-    with _pools(setting, 1) as pools:
-        for _ in range(TURNS):
+    with _start_pools(setting, 1) as pools:
+        for _ in range(REPETITIONS):
             client.configure(QUEUE, fair_by=None)
             plain_s += pools.time_jobs("plain", arguments * TENANTS)
 
@@ -153,76 +153,79 @@ def fair_jobs(setting: Setting) -> Row:
             arrays = [client.submit_many(QUEUE, arguments, task="plain", tenant=tenant) for tenant in range(TENANTS)]
             started_s = monotonic()
             client.resume(QUEUE)
-            arrays[-1][-1].result(PATIENCE_S)
+            arrays[-1][-1].result(TIMEOUT_S)
             fair_s += pools.await_jobs(done_before + jobs_per_tenant * TENANTS) - started_s
 
-    jobs = TURNS * TENANTS * jobs_per_tenant
-    return _row(setting, "fair_jobs", jobs) | {"rate": round(jobs / fair_s), "over_plain": round(plain_s / fair_s, 3)}
+    jobs = REPETITIONS * TENANTS * jobs_per_tenant
+    return _make_row(setting, "fair_jobs", jobs) | {
+        "rate": round(jobs / fair_s),
+        "over_plain": round(plain_s / fair_s, 3),
+    }
 
 
-def millisecond_jobs(setting: Setting) -> Row:
+def measure_millisecond_jobs(setting: Setting) -> Row:
     """Compare jobs that sleep for 1 ms with a bare MPI loop that does the same work, alternating between the two."""
     jobs = setting.messages or MILLISECOND_JOBS
     took_s = 0.0
     loop_s = 0.0
-    with _pools(setting, 1, "mpi_tasks") as pools:
-        for repetition in range(1, TURNS + 1):
-            loop_s += setting.client.call(QUEUE, {"jobs": jobs, "seconds": 0.001}, task="loop", timeout=PATIENCE_S)
-            started_s = _submit_at_once(setting.client, [_sleeps(jobs, 0.001)])
+    with _start_pools(setting, 1, "mpi_tasks") as pools:
+        for repetition in range(1, REPETITIONS + 1):
+            loop_s += setting.client.call(QUEUE, {"jobs": jobs, "seconds": 0.001}, task="loop", timeout=TIMEOUT_S)
+            started_s = _submit_at_once(setting.client, [_make_sleep_jobs(jobs, 0.001)])
             # Each repetition adds one extra job: the call of the `loop` task.
             took_s += pools.await_jobs(repetition * (jobs + 1)) - started_s
 
-    row = _row(setting, "millisecond_jobs", TURNS * jobs)
-    return row | {"rate": round(TURNS * jobs / took_s), "over_loop": round(loop_s / took_s, 3)}
+    row = _make_row(setting, "millisecond_jobs", REPETITIONS * jobs)
+    return row | {"rate": round(REPETITIONS * jobs / took_s), "over_loop": round(loop_s / took_s, 3)}
 
 
-def mpi_batches(setting: Setting) -> Row:
+def measure_mpi_batches(setting: Setting) -> Row:
     """Compare an MPI batch task with a plain batch task, a bare MPI loop and `mpi4py.futures`."""
     tiny_jobs = [{"n": n} for n in range(setting.messages or TINY_JOBS)]
     count = min(len(tiny_jobs), MILLISECOND_JOBS)
     # The total seconds for each way of running the jobs, over all repetitions.
     took_s: defaultdict[str, float] = defaultdict(float)
 
-    with _pools(setting, 1, "mpi_tasks") as pools:
-        for _ in range(TURNS):
+    with _start_pools(setting, 1, "mpi_tasks") as pools:
+        for _ in range(REPETITIONS):
             for name, is_busy in (("sleep", False), ("busy", True)):
                 job = {"seconds": 0.001, "is_busy": is_busy}
                 loop_arguments = job | {"jobs": count}
-                took_s[f"{name} loop"] += setting.client.call(QUEUE, loop_arguments, task="loop", timeout=PATIENCE_S)
+                took_s[f"{name} loop"] += setting.client.call(QUEUE, loop_arguments, task="loop", timeout=TIMEOUT_S)
                 took_s[name] += pools.time_jobs("mpi_work", [job] * count)
         # Run the tiny jobs last, because the broker is still storing their results afterwards.
-        for task in ("batch", "mpi_batch") * TURNS:
+        for task in ("batch", "mpi_batch") * REPETITIONS:
             took_s[task] += pools.time_jobs(task, tiny_jobs)
 
-    return _row(setting, "mpi_batches", TURNS * len(tiny_jobs)) | {
-        "rate": round(TURNS * len(tiny_jobs) / took_s["mpi_batch"]),
-        "batch_rate": round(TURNS * len(tiny_jobs) / took_s["batch"]),
+    return _make_row(setting, "mpi_batches", REPETITIONS * len(tiny_jobs)) | {
+        "rate": round(REPETITIONS * len(tiny_jobs) / took_s["mpi_batch"]),
+        "batch_rate": round(REPETITIONS * len(tiny_jobs) / took_s["batch"]),
         "over_batch": round(took_s["batch"] / took_s["mpi_batch"], 3),
-        "ms_rate": round(TURNS * count / took_s["sleep"]),
+        "ms_rate": round(REPETITIONS * count / took_s["sleep"]),
         "over_loop": round(took_s["sleep loop"] / took_s["sleep"], 3),
         "over_busy_loop": round(took_s["busy loop"] / took_s["busy"], 3),
-        **_futures_rates(len(tiny_jobs), count),
+        **_measure_futures(len(tiny_jobs), count),
     }
 
 
-def _futures_rates(tiny_jobs: int, millisecond_jobs: int) -> Row:
+def _measure_futures(tiny_jobs: int, millisecond_jobs: int) -> Row:
     """Measure `mpi4py.futures` with as many workers as a pool has ranks. Raise Refused if it fails."""
     with tempfile.TemporaryDirectory(prefix="penstock-bench-") as directory:
         file = Path(directory, "rates.json")
         program = ["-m", "mpi4py.futures", "-m", f"{__package__}.mpi_futures"]
-        _mpiexec("mpi4py.futures", RANKS + 1, *program, str(tiny_jobs), str(millisecond_jobs), str(file))
+        _run_mpiexec("mpi4py.futures", RANKS + 1, *program, str(tiny_jobs), str(millisecond_jobs), str(file))
         rates: Row = json.loads(file.read_text())
     return rates
 
 
-def _mpiexec(name: str, ranks: int, *arguments: str) -> None:
+def _run_mpiexec(name: str, ranks: int, *arguments: str) -> None:
     """Run Python with these arguments under mpiexec. Raise Refused, with `name` in the message, if it fails."""
     launcher, *_ = command_of(None, ranks)
     command = [launcher, "-n", str(ranks), sys.executable, "-P", *arguments]
     with tempfile.TemporaryFile() as log:
         with start_mpi(command, environment(ON_THIS_HOST, RANKS), log.fileno()) as process:
             child_end = ChildEnd(process.pid)  # `process.wait` polls if it has a timeout, which would add up to 50 ms.
-            if not child_end.wait(PATIENCE_S):
+            if not child_end.wait(TIMEOUT_S):
                 process.kill()
             child_end.close()
 
@@ -232,38 +235,38 @@ def _mpiexec(name: str, ranks: int, *arguments: str) -> None:
             raise Refused(f"{name} has failed with exit code {process.returncode}", log_tail)
 
 
-def collective_jobs(setting: Setting) -> Row:
+def measure_collective_jobs(setting: Setting) -> Row:
     """Compare short collective jobs with one mpiexec for each job, alternating between the two.
 
     The pool has one rank more than a job, so the time includes the start of a smaller world.
     """
     jobs = [{"n": n} for n in range(setting.messages or COLLECTIVE_JOBS)]
     took_s = mpiexec_s = 0.0
-    with _pools(setting, 1, "mpi_tasks", RANKS + 1) as pools:
-        for _ in range(TURNS):
+    with _start_pools(setting, 1, "mpi_tasks", RANKS + 1) as pools:
+        for _ in range(REPETITIONS):
             took_s += pools.time_jobs("total", jobs)
             started_s = monotonic()
             for n in range(LAUNCHES):
-                _mpiexec("mpiexec", RANKS, "-c", f"from mpi4py import MPI; MPI.COMM_WORLD.allreduce({n})")
+                _run_mpiexec("mpiexec", RANKS, "-c", f"from mpi4py import MPI; MPI.COMM_WORLD.allreduce({n})")
             mpiexec_s += monotonic() - started_s
 
-    rate = TURNS * len(jobs) / took_s
-    mpiexec_rate = TURNS * LAUNCHES / mpiexec_s
-    row = _row(setting, "collective_jobs", TURNS * len(jobs))
+    rate = REPETITIONS * len(jobs) / took_s
+    mpiexec_rate = REPETITIONS * LAUNCHES / mpiexec_s
+    row = _make_row(setting, "collective_jobs", REPETITIONS * len(jobs))
     return row | {"rate": round(rate), "over_mpiexec": round(rate / mpiexec_rate, 1)}
 
 
-def calls(setting: Setting) -> Row:
+def measure_calls(setting: Setting) -> Row:
     """Measure the latency of `client.call`, when an idle pool answers and when an ordinary consumer answers."""
-    setting.client.create_queue(CONSUMED)
+    setting.client.create_queue(CONSUMER_QUEUE)
     try:
-        with _pools(setting, 1):
+        with _start_pools(setting, 1):
             caller = (call_both, (setting.endpoints, setting.seconds or 3.0))
-            measurement, _ = run_processes([caller, (answer, (setting.endpoints,))], PATIENCE_S)
+            measurement, _ = run_processes([caller, (serve_calls, (setting.endpoints,))], TIMEOUT_S)
     finally:
-        setting.client.delete(CONSUMED)
+        setting.client.delete(CONSUMER_QUEUE)
 
-    row = setting.row("calls", 1, [measurement], measurement.count / sum(measurement.took_s), 1)
+    row = setting.make_row("calls", 1, [measurement], measurement.count / sum(measurement.latencies_s), 1)
     consumer_p50_ms = measurement.extra["consumer_p50_s"] * 1000
     return row | {
         "jobs": measurement.count,
@@ -272,28 +275,32 @@ def calls(setting: Setting) -> Row:
     }
 
 
-def long_jobs(setting: Setting) -> Row:
+def measure_long_jobs(setting: Setting) -> Row:
     """Measure how long two pools take for 16 long jobs, which ideally run in four rounds."""
     seconds = setting.seconds or ROUND_S
     jobs = 16
-    with _pools(setting, 2) as pools:
-        started_s = _submit_at_once(setting.client, [_sleeps(jobs, seconds)])
+    with _start_pools(setting, 2) as pools:
+        started_s = _submit_at_once(setting.client, [_make_sleep_jobs(jobs, seconds)])
         makespan_s = pools.await_jobs(jobs) - started_s
-    return _row(setting, "long_jobs", jobs) | _makespan(makespan_s, ideal_s(jobs, seconds, [0.0] * 2 * RANKS))
+    return _make_row(setting, "long_jobs", jobs) | _make_makespan_columns(
+        makespan_s, compute_ideal_s(jobs, seconds, [0.0] * 2 * RANKS)
+    )
 
 
-def mixed_jobs(setting: Setting) -> Row:
+def measure_mixed_jobs(setting: Setting) -> Row:
     """Measure long jobs that follow quick jobs of the same task, so that the pools wrongly expect them to be quick."""
     seconds = setting.seconds or LONG_S
     jobs = 40
-    with _pools(setting, 2) as pools:
-        started_s = _submit_at_once(setting.client, [_sleeps(QUICK_JOBS, 0.0), _sleeps(jobs, seconds)])
+    with _start_pools(setting, 2) as pools:
+        started_s = _submit_at_once(
+            setting.client, [_make_sleep_jobs(QUICK_JOBS, 0.0), _make_sleep_jobs(jobs, seconds)]
+        )
         makespan_s = pools.await_jobs(QUICK_JOBS + jobs) - started_s
-    best_s = ideal_s(jobs, seconds, [0.0] * 2 * RANKS)
-    return _row(setting, "mixed_jobs", QUICK_JOBS + jobs) | _makespan(makespan_s, best_s)
+    best_s = compute_ideal_s(jobs, seconds, [0.0] * 2 * RANKS)
+    return _make_row(setting, "mixed_jobs", QUICK_JOBS + jobs) | _make_makespan_columns(makespan_s, best_s)
 
 
-def wide_jobs(setting: Setting) -> Row:
+def measure_wide_jobs(setting: Setting) -> Row:
     """Measure long jobs that need two or four ranks, mixed with shorter single-rank jobs, on two pools of four ranks.
 
     Each rank is given one byte of memory, so a job that requests n bytes occupies n ranks. This makes the benchmark
@@ -303,7 +310,7 @@ def wide_jobs(setting: Setting) -> Row:
     ranks = 4
     jobs = [(ranks, seconds), *[(1, seconds / 3)] * 4, *[(2, seconds), *[(1, seconds / 3)] * 4] * 2] * 4
 
-    with _pools(setting, 2, ranks=ranks) as pools:
+    with _start_pools(setting, 2, ranks=ranks) as pools:
         setting.client.pause(QUEUE)
         for width, duration_s in jobs:
             setting.client.submit(QUEUE, {"seconds": duration_s}, task="sleep", memory=width)
@@ -312,34 +319,34 @@ def wide_jobs(setting: Setting) -> Row:
         makespan_s = pools.await_jobs(len(jobs)) - started_s
 
     best_s = sum(width * duration_s for width, duration_s in jobs) / (2 * ranks)
-    return _row(setting, "wide_jobs", len(jobs)) | _makespan(makespan_s, best_s)
+    return _make_row(setting, "wide_jobs", len(jobs)) | _make_makespan_columns(makespan_s, best_s)
 
 
-def late_pool(setting: Setting) -> Row:
+def measure_late_pool(setting: Setting) -> Row:
     """Measure how a second pool shares the work when it starts after the first pool has leased many long jobs."""
     seconds = setting.seconds or LONG_S
     jobs = 12
-    with _pools(setting, 1) as pools:
-        _submit_at_once(setting.client, [_sleeps(QUICK_JOBS, 0.0)])
+    with _start_pools(setting, 1) as pools:
+        _submit_at_once(setting.client, [_make_sleep_jobs(QUICK_JOBS, 0.0)])
         pools.await_jobs(QUICK_JOBS)
 
-        task, arguments = _sleeps(jobs, seconds)
+        task, arguments = _make_sleep_jobs(jobs, seconds)
         started_s = monotonic()
         setting.client.submit_many(QUEUE, arguments, task=task)
         pools.start()
         ready_s = monotonic() - started_s
         makespan_s = pools.await_jobs(QUICK_JOBS + jobs) - started_s
 
-    best_s = ideal_s(jobs, seconds, [0.0] * RANKS + [ready_s] * RANKS)
-    return _row(setting, "late_pool", jobs) | _makespan(makespan_s, best_s)
+    best_s = compute_ideal_s(jobs, seconds, [0.0] * RANKS + [ready_s] * RANKS)
+    return _make_row(setting, "late_pool", jobs) | _make_makespan_columns(makespan_s, best_s)
 
 
-def crashes(setting: Setting) -> Row:
+def measure_crashes(setting: Setting) -> Row:
     """Run jobs that draw random samples, some of which kill their process. No other job may fail or repeat a sample."""
-    jobs = max(CRASH_EACH, setting.messages or SAMPLES)
-    arguments = [{"crash": number % CRASH_EACH == CRASH_EACH // 2} for number in range(jobs)]
+    jobs = max(CRASH_EVERY, setting.messages or SAMPLES)
+    arguments = [{"crash": number % CRASH_EVERY == CRASH_EVERY // 2} for number in range(jobs)]
     expected = sum(not job["crash"] for job in arguments)
-    with _pools(setting, 1) as pools:
+    with _start_pools(setting, 1) as pools:
         started_s = _submit_at_once(setting.client, [("sample", arguments)])
         took_s = pools.await_jobs(expected, jobs - expected) - started_s
         samples = [outcome.value for outcome in setting.client.drain(QUEUE) if outcome.status == "done"]
@@ -347,24 +354,28 @@ def crashes(setting: Setting) -> Row:
     distinct = len(set(samples))
     if not distinct == len(samples) == expected:
         raise Refused(f"only {distinct} of {len(samples)} random samples are distinct")
-    return _row(setting, "crashes", jobs) | {"rate": round(jobs / took_s), "done": len(samples), "distinct": distinct}
+    return _make_row(setting, "crashes", jobs) | {
+        "rate": round(jobs / took_s),
+        "done": len(samples),
+        "distinct": distinct,
+    }
 
 
 JOB_CASES: Final[dict[str, Case]] = {
-    "plain_jobs": plain_jobs,
-    "batch_jobs": batch_jobs,
-    "fair_jobs": fair_jobs,
-    "millisecond_jobs": millisecond_jobs,
-    "mpi_batches": mpi_batches,
-    "collective_jobs": collective_jobs,
-    "calls": calls,
-    "long_jobs": long_jobs,
-    "wide_jobs": wide_jobs,
-    "mixed_jobs": mixed_jobs,
-    "late_pool": late_pool,
-    "crashes": crashes,
+    "plain_jobs": measure_plain_jobs,
+    "batch_jobs": measure_batch_jobs,
+    "fair_jobs": measure_fair_jobs,
+    "millisecond_jobs": measure_millisecond_jobs,
+    "mpi_batches": measure_mpi_batches,
+    "collective_jobs": measure_collective_jobs,
+    "calls": measure_calls,
+    "long_jobs": measure_long_jobs,
+    "wide_jobs": measure_wide_jobs,
+    "mixed_jobs": measure_mixed_jobs,
+    "late_pool": measure_late_pool,
+    "crashes": measure_crashes,
 }
-MAKESPAN: Final = ("jobs", "makespan_s", "ideal_s", "over_ideal")
+MAKESPAN_COLUMNS: Final = ("jobs", "makespan_s", "ideal_s", "over_ideal")
 COLUMNS: Final[dict[str, tuple[str, ...]]] = {
     "plain_jobs": ("jobs",),
     "batch_jobs": ("jobs",),
@@ -376,15 +387,15 @@ COLUMNS: Final[dict[str, tuple[str, ...]]] = {
         "over_busy_loop",
     ),
     "calls": ("jobs", "consumer_p50_ms", "p50_over_consumer"),
-    "long_jobs": MAKESPAN,
-    "wide_jobs": MAKESPAN,
-    "mixed_jobs": MAKESPAN,
-    "late_pool": MAKESPAN,
+    "long_jobs": MAKESPAN_COLUMNS,
+    "wide_jobs": MAKESPAN_COLUMNS,
+    "mixed_jobs": MAKESPAN_COLUMNS,
+    "late_pool": MAKESPAN_COLUMNS,
     "crashes": ("jobs", "done", "distinct"),
 }  # fmt: skip
 
 
-def ideal_s(jobs: int, seconds: float, ready_s: list[float]) -> float:
+def compute_ideal_s(jobs: int, seconds: float, ready_s: list[float]) -> float:
     """Return the time at which the last job would finish if no rank were ever idle.
 
     All jobs take `seconds`, and `ready_s` holds the time at which each rank becomes available.
@@ -394,14 +405,14 @@ def ideal_s(jobs: int, seconds: float, ready_s: list[float]) -> float:
     return max(ends_s)
 
 
-def call_both(ready: Ready, endpoints: list[str], seconds: float) -> Measured:
+def call_both(ready: Ready, endpoints: list[str], seconds: float) -> Measurement:
     """Time `client.call` on a pool and on an ordinary consumer, alternating so that other load affects both equally."""
-    latencies_s: dict[str, list[float]] = {QUEUE: [], CONSUMED: []}
+    latencies_s: dict[str, list[float]] = {QUEUE: [], CONSUMER_QUEUE: []}
     with connect(endpoints) as client:
 
         def call(queue: str, n: int) -> float:
             started_s = monotonic()
-            result = client.call(queue, {"n": n}, task="plain", timeout=work.QUIET_S)
+            result = client.call(queue, {"n": n}, task="plain", timeout=work.IDLE_TIMEOUT_S)
             if result != n + 1:
                 raise ValueError(f"{queue} answered {result!r} for {n}")
             return monotonic() - started_s
@@ -414,14 +425,14 @@ def call_both(ready: Ready, endpoints: list[str], seconds: float) -> Measured:
         while monotonic() < first_s + seconds:
             for queue, queue_latencies_s in latencies_s.items():
                 queue_latencies_s.append(call(queue, len(queue_latencies_s)))
-        call(CONSUMED, -1)
-        extra = {"consumer_p50_s": median(latencies_s[CONSUMED])}
-        return Measured(len(latencies_s[QUEUE]), first_s, monotonic(), latencies_s[QUEUE], extra)
+        call(CONSUMER_QUEUE, -1)
+        extra = {"consumer_p50_s": median(latencies_s[CONSUMER_QUEUE])}
+        return Measurement(len(latencies_s[QUEUE]), first_s, monotonic(), latencies_s[QUEUE], extra)
 
 
-def answer(ready: Ready, endpoints: list[str]) -> None:
+def serve_calls(ready: Ready, endpoints: list[str]) -> None:
     """Complete each job with n + 1, using an ordinary consumer instead of a pool, until a job has n = -1."""
-    with connect(endpoints) as client, client.consumer(CONSUMED) as consumer:
+    with connect(endpoints) as client, client.consumer(CONSUMER_QUEUE) as consumer:
         ready()
         for message in consumer:
             n = values.unpack(message.body)["n"]
@@ -440,15 +451,15 @@ def _submit_at_once(client: Client, jobs: list[tuple[str, list[dict[str, Any]]]]
     return started_s
 
 
-def _sleeps(jobs: int, seconds: float) -> tuple[str, list[dict[str, Any]]]:
+def _make_sleep_jobs(jobs: int, seconds: float) -> tuple[str, list[dict[str, Any]]]:
     return "sleep", [{"seconds": seconds}] * jobs
 
 
-def _row(setting: Setting, case: str, jobs: int) -> Row:
+def _make_row(setting: Setting, case: str, jobs: int) -> Row:
     return {"case": case, "nodes": setting.nodes, "durability": setting.durability, "jobs": jobs}
 
 
-def _makespan(makespan_s: float, best_s: float) -> Row:
+def _make_makespan_columns(makespan_s: float, best_s: float) -> Row:
     return {
         "makespan_s": round(makespan_s, 2),
         "ideal_s": round(best_s, 2),

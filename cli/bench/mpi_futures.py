@@ -28,7 +28,9 @@ def millisecond(job: Job) -> None:
     sleep(job["seconds"])
 
 
-def best_rate(executor: Any, function: Callable[[Job], Any], jobs: list[Job], chunks: Sequence[int]) -> tuple[int, int]:
+def measure_best_rate(
+    executor: Any, function: Callable[[Job], Any], jobs: list[Job], chunks: Sequence[int]
+) -> tuple[int, int]:
     """Return the highest number of jobs per second, and the chunk size that reached it."""
     rates = []
     for chunk in chunks:
@@ -44,8 +46,10 @@ def main(tiny_jobs: int, millisecond_jobs: int, file: Path) -> None:
     with MPIPoolExecutor() as executor:
         # Warm up, so that the workers import this module before the measurement.
         list(executor.map(tiny, [{"n": 0}] * 10))
-        rate, chunk = best_rate(executor, tiny, [{"n": n} for n in range(tiny_jobs)], TINY_CHUNKS)
-        ms_rate, _ = best_rate(executor, millisecond, [{"seconds": 0.001}] * millisecond_jobs, MILLISECOND_CHUNKS)
+        rate, chunk = measure_best_rate(executor, tiny, [{"n": n} for n in range(tiny_jobs)], TINY_CHUNKS)
+        ms_rate, _ = measure_best_rate(
+            executor, millisecond, [{"seconds": 0.001}] * millisecond_jobs, MILLISECOND_CHUNKS
+        )
     file.write_text(json.dumps({"futures_rate": rate, "futures_chunk": chunk, "futures_ms_rate": ms_rate}))
 
 

@@ -17,7 +17,7 @@ from ..local.processes import end_with_parent
 
 # Do not use "fork": this process has threads and sockets, and a forked copy could hang.
 _CONTEXT: Final = multiprocessing.get_context("spawn")
-READY_S: Final = 120.0  # Seconds to allow for 16 interpreters to start on a slow machine.
+START_TIMEOUT_S: Final = 120.0  # Seconds to allow for 16 interpreters to start on a slow machine.
 
 Ready = Callable[[], object]
 # What one benchmark process runs: `function(ready, *arguments)`. The function calls `ready()` once it is connected.
@@ -40,7 +40,7 @@ def run_processes(workloads: Sequence[Work], timeout_s: float) -> list[Any]:
             process.start()
             writer.close()
             children.append((process, reader))
-        return _gather([reader for _, reader in children], monotonic() + READY_S + timeout_s)
+        return _gather([reader for _, reader in children], monotonic() + START_TIMEOUT_S + timeout_s)
     finally:
         for process, reader in children:
             reader.close()
@@ -87,7 +87,7 @@ def _run(
 
     end_with_parent(parent_pid)
     try:
-        writer.send((True, function(lambda: barrier.wait(READY_S), *arguments)))
+        writer.send((True, function(lambda: barrier.wait(START_TIMEOUT_S), *arguments)))
     except BrokenBarrierError:
         writer.send((False, None))
     except Exception as error:  # Send any error to the parent, which raises it as Refused.

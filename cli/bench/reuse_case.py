@@ -25,7 +25,7 @@ def price(number: int) -> dict[str, float]:
     return {"mean": number / 2, "error": 1 / (number + 1)}
 
 
-def reuse(setting: Setting) -> Row:
+def measure_reuse(setting: Setting) -> Row:
     """Compute the calls once. Then time a `map` of the same calls, reading their results by job id, and joblib."""
     calls = setting.messages or CALLS
     level = log.level

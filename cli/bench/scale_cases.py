@@ -17,8 +17,8 @@ from ...protocol.headers import TASK
 from ..common.exit_codes import Refused
 from ..local.private_daemon import PrivateDaemon
 from . import clients as work
-from .cases import PATIENCE_S, Row, Setting, rss_anon_bytes
-from .clients import Measured
+from .cases import TIMEOUT_S, Row, Setting, rss_anon_bytes
+from .clients import Measurement
 from .processes import Ready, run_processes
 
 QUEUES: Final = 10_000
@@ -29,15 +29,15 @@ GROUPS: Final = 1_000
 KINDS: Final = 60  # The number of distinct tasks in the `demand` benchmark.
 KINDS_BATCH: Final = 10_000  # The number of jobs that the `demand` benchmark publishes in each request.
 KINDS_BATCHES: Final = 100
-ASKED: Final = 20  # How many times the `demand` benchmark repeats its query.
+DEMAND_QUERIES: Final = 20  # How many times the `demand` benchmark repeats its query.
 PARKED: Final = 1_000
 SESSIONS: Final = 20
-PER_SECOND: Final = 100  # The send rate of the benchmark with many waiting consumers, in messages per second.
+SEND_RATE: Final = 100  # The send rate of the benchmark with many waiting consumers, in messages per second.
 RUNS: Final = 3  # Each result is the median of this many runs.
 MESSAGES: Final = 200_000  # The number of messages in a run that measures a rate.
-EACH_S: Final = 2.0  # The duration of a run that measures a latency, in seconds.
+LATENCY_RUN_S: Final = 2.0  # The duration of a run that measures a latency, in seconds.
 WAIT_MS: Final = 600_000
-STAMP: Final = struct.Struct("<d")
+TIMESTAMP: Final = struct.Struct("<d")
 COLUMNS: Final = dict.fromkeys(
     ("queues", "groups"),
     ("made", "create_rate", "rss_growth_mb", "lone_rate", "ratio", "lone_p50_ms", "lone_p99_ms"),
@@ -48,20 +48,20 @@ COLUMNS: Final = dict.fromkeys(
 }
 
 
-def queues(setting: Setting) -> Row:
+def measure_queues(setting: Setting) -> Row:
     """Compare publishing to one of 10,000 queues with publishing to the only queue of another broker."""
-    name = setting.queue("queues")
+    name = setting.create_queue("queues")
     client = setting.client
 
     def create_queue(number: int) -> None:
         client.create_queue(f"{setting.prefix}.q{number}")
 
-    return _against_alone(
+    return _compare_with_lone(
         setting, "queues", name, lambda lone_client: lone_client.create_queue(name), QUEUES, create_queue
     )
 
 
-def groups(setting: Setting) -> Row:
+def measure_groups(setting: Setting) -> Row:
     """Compare publishing to a topic with 1,000 groups with publishing to another broker's topic without groups."""
     name = f"{setting.prefix}.groups"
     client = setting.client
@@ -70,31 +70,31 @@ def groups(setting: Setting) -> Row:
     def create_group(number: int) -> None:
         client.create_group(name, f"g{number}", "latest")
 
-    return _against_alone(
+    return _compare_with_lone(
         setting, "groups", name, lambda lone_client: lone_client.create_topic(name), GROUPS, create_group
     )
 
 
-def parked(setting: Setting) -> Row:
+def measure_parked(setting: Setting) -> Row:
     """Measure the time from publish to delivery while 1,000 pulls from 20 sessions are waiting."""
-    queue = setting.queue("parked")
-    messages = max(1, round((setting.seconds or 10.0) * PER_SECOND))
+    queue = setting.create_queue("parked")
+    messages = max(1, round((setting.seconds or 10.0) * SEND_RATE))
     _, received = run_processes(
         [
-            (work.send_paced, (setting.endpoints, queue, setting.size, messages, 1 / PER_SECOND)),
+            (work.send_paced, (setting.endpoints, queue, setting.size, messages, 1 / SEND_RATE)),
             (wait_parked, (setting.endpoints, queue, PARKED, SESSIONS, messages)),
         ],
-        PATIENCE_S,
+        TIMEOUT_S,
     )
 
     info = setting.client.describe(queue)
     if (info.next, info.done) != (messages, messages):
         raise Refused(f"{queue}: only {info.done} of {messages} messages are done")
     setting.client.delete(queue)
-    return setting.row("parked", PARKED, [received], received.count / (received.last_s - received.first_s), 1)
+    return setting.make_row("parked", PARKED, [received], received.count / (received.last_s - received.first_s), 1)
 
 
-def restarts(setting: Setting) -> Row:
+def measure_restarts(setting: Setting) -> Row:
     """Measure the broker's restart time with few and with many idle queues, as the median of RUNS restarts."""
     restart_times_s: list[float] = []
     with PrivateDaemon(f"[limits]\nqueues = {IDLE_QUEUES[-1]}\n") as daemon:
@@ -102,7 +102,7 @@ def restarts(setting: Setting) -> Row:
         for count in IDLE_QUEUES:
             _create_queues(daemon.endpoint, range(created_count, count))
             created_count = count
-            restart_times_s.append(median(_restart_s(daemon) for _ in range(RUNS)))
+            restart_times_s.append(median(_time_restart(daemon) for _ in range(RUNS)))
         rss_bytes = rss_anon_bytes(daemon.pid)
 
     few, many = IDLE_QUEUES
@@ -113,7 +113,7 @@ def restarts(setting: Setting) -> Row:
     }  # fmt: skip
 
 
-def overview(setting: Setting) -> Row:
+def measure_overview(setting: Setting) -> Row:
     """Measure the broker's CPU time for `client.overview()` with 10,000 queues.
 
     The benchmark measures the first overview, a refresh after one queue has changed, a refresh after all have changed,
@@ -125,9 +125,9 @@ def overview(setting: Setting) -> Row:
 
         def measure(column: str, action: Callable[[], Any]) -> Any:
             client.snapshot_node()  # Write a checkpoint now, so that none happens during the measurement.
-            before_s = cpu_s(daemon.pid)
+            before_s = read_cpu_s(daemon.pid)
             result = action()
-            row[column] = round((cpu_s(daemon.pid) - before_s) * 1000, 2)
+            row[column] = round((read_cpu_s(daemon.pid) - before_s) * 1000, 2)
             return result
 
         measure("list_cpu_ms", client.list_queues)
@@ -142,7 +142,7 @@ def overview(setting: Setting) -> Row:
     return row
 
 
-def demand(setting: Setting) -> Row:
+def measure_demand(setting: Setting) -> Row:
     """Measure the broker's CPU time for `demand` on a million jobs of 60 tasks, for the first and later calls."""
     headers: wire.Headers = [{TASK: f"task{number % KINDS}"} for number in range(KINDS_BATCH)]
     batch = wire.pack_payload([bytes(setting.size)] * KINDS_BATCH, headers)
@@ -155,10 +155,10 @@ def demand(setting: Setting) -> Row:
 
         took_ms: list[float] = []
         with client.consumer("kinds", tasks=["task1"], prefetch=0) as consumer:
-            for _ in range(1 + ASKED):
-                before_s = cpu_s(daemon.pid)
+            for _ in range(1 + DEMAND_QUERIES):
+                before_s = read_cpu_s(daemon.pid)
                 client.demand("kinds")
-                took_ms.append((cpu_s(daemon.pid) - before_s) * 1000)
+                took_ms.append((read_cpu_s(daemon.pid) - before_s) * 1000)
                 consumer.ack_many(consumer.receive_many(10)).wait()
     return {
         "case": "demand", "nodes": 1, "durability": setting.durability, "made": KINDS_BATCHES * KINDS_BATCH,
@@ -166,7 +166,7 @@ def demand(setting: Setting) -> Row:
     }  # fmt: skip
 
 
-def cpu_s(pid: int) -> float:
+def read_cpu_s(pid: int) -> float:
     """Return the CPU time of a process in seconds. Linux derives the id of a process's CPU clock from its pid."""
     return clock_gettime(~pid << 3 | 2)
 
@@ -176,7 +176,7 @@ def _create_queues(endpoint: str, numbers: range) -> None:
 
 
 def _request_all(endpoint: str, requests: Sequence[Request]) -> None:
-    connection = Connection([endpoint], {"version": wire.VERSION, "client": "bench"}, round(work.QUIET_S * 1000))
+    connection = Connection([endpoint], {"version": wire.VERSION, "client": "bench"}, round(work.IDLE_TIMEOUT_S * 1000))
     try:
         for first in range(0, len(requests), REQUESTED_AT_ONCE):
             connection.do_all(requests[first : first + REQUESTED_AT_ONCE])
@@ -184,7 +184,7 @@ def _request_all(endpoint: str, requests: Sequence[Request]) -> None:
         connection.close()
 
 
-def _restart_s(daemon: PrivateDaemon) -> float:
+def _time_restart(daemon: PrivateDaemon) -> float:
     daemon.stop()
     started_s = monotonic()
     daemon.start()
@@ -192,21 +192,23 @@ def _restart_s(daemon: PrivateDaemon) -> float:
 
 
 SCALE_CASES: Final[dict[str, Callable[[Setting], Row]]] = {
-    "queues": queues,
-    "groups": groups,
-    "parked": parked,
-    "restarts": restarts,
-    "overview": overview,
-    "demand": demand,
+    "queues": measure_queues,
+    "groups": measure_groups,
+    "parked": measure_parked,
+    "restarts": measure_restarts,
+    "overview": measure_overview,
+    "demand": measure_demand,
 }
 
 
-def wait_parked(ready: Ready, endpoints: list[str], queue: str, parked: int, sessions: int, messages: int) -> Measured:
+def wait_parked(
+    ready: Ready, endpoints: list[str], queue: str, parked: int, sessions: int, messages: int
+) -> Measurement:
     """Keep `parked` pull requests waiting at the broker, and measure each message's time from publish to arrival."""
     latencies_s: list[float] = []
     all_arrived = Event()
     connections = [
-        Connection(endpoints, {"version": wire.VERSION, "client": "bench"}, round(work.QUIET_S * 1000))
+        Connection(endpoints, {"version": wire.VERSION, "client": "bench"}, round(work.IDLE_TIMEOUT_S * 1000))
         for _ in range(sessions)
     ]
 
@@ -219,7 +221,7 @@ def wait_parked(ready: Ready, endpoints: list[str], queue: str, parked: int, ses
         if request.error is not None or request.body["lease"] is None:
             return  # The connection is closing.
         (body,), _ = wire.unpack_payload(request.data or b"")
-        latencies_s.append(now_s - STAMP.unpack_from(body)[0])
+        latencies_s.append(now_s - TIMESTAMP.unpack_from(body)[0])
 
         ranges = [[first, count] for first, count, *_ in request.body["ranges"]]
         on_acked = all_arrived.set if len(latencies_s) == messages else lambda: None
@@ -238,22 +240,22 @@ def wait_parked(ready: Ready, endpoints: list[str], queue: str, parked: int, ses
         _await_parked(endpoints, parked)
         ready()
         first_s = monotonic()
-        all_arrived.wait(messages / PER_SECOND + work.QUIET_S)
-        return Measured(len(latencies_s), first_s, monotonic(), latencies_s)
+        all_arrived.wait(messages / SEND_RATE + work.IDLE_TIMEOUT_S)
+        return Measurement(len(latencies_s), first_s, monotonic(), latencies_s)
     finally:
         for connection in connections:
             connection.close()
 
 
 def _await_parked(endpoints: list[str], parked: int) -> None:
-    deadline_s = monotonic() + work.QUIET_S
+    deadline_s = monotonic() + work.IDLE_TIMEOUT_S
     with connect(endpoints) as client:
         while client.status()["parked"] < parked:
             if monotonic() > deadline_s:
                 raise ValueError(f"only {client.status()['parked']} of {parked} pulls are waiting")
 
 
-def _against_alone(
+def _compare_with_lone(
     setting: Setting,
     case: str,
     name: str,
@@ -276,7 +278,7 @@ def _against_alone(
     rss_growth_bytes = rss_anon_bytes(setting.daemon.pid) - rss_bytes
 
     rates: dict[str, list[float]] = {"lone": [], "one of many": []}
-    latency_runs: dict[str, list[Measured]] = {"lone": [], "one of many": []}
+    latency_runs: dict[str, list[Measurement]] = {"lone": [], "one of many": []}
     with PrivateDaemon() as daemon, connect(daemon.endpoint) as client:
         create_lone(client)
         for _ in range(RUNS):
@@ -284,15 +286,15 @@ def _against_alone(
                 publisher = (work.publish, (endpoints, name, setting.size, setting.messages or MESSAGES))
                 rates[broker] += [
                     measurement.count / (measurement.last_s - measurement.first_s)
-                    for measurement in run_processes([publisher], PATIENCE_S)
+                    for measurement in run_processes([publisher], TIMEOUT_S)
                 ]
-                sender = (work.send_each, (endpoints, name, setting.size, setting.seconds or EACH_S))
-                latency_runs[broker] += run_processes([sender], PATIENCE_S)
+                sender = (work.send_each, (endpoints, name, setting.size, setting.seconds or LATENCY_RUN_S))
+                latency_runs[broker] += run_processes([sender], TIMEOUT_S)
 
     lone_rate = median(rates["lone"])
     rate = median(rates["one of many"])
-    lone_row = setting.row(case, 1, latency_runs["lone"], lone_rate)
-    return setting.row(case, 1, latency_runs["one of many"], rate) | {
+    lone_row = setting.make_row(case, 1, latency_runs["lone"], lone_rate)
+    return setting.make_row(case, 1, latency_runs["one of many"], rate) | {
         "made": count,
         "create_rate": round(create_rate),
         "rss_growth_mb": round(rss_growth_bytes / 1e6, 1),

@@ -25,15 +25,15 @@ from ...client.session.request import Request
 from ...protocol import values, wire
 from ..common.exit_codes import Refused
 from ..local.private_daemon import PrivateDaemon
-from .cases import PATIENCE_S, Row, Setting, rss_anon_bytes
-from .clients import QUIET_S, Measured, send_each
+from .cases import TIMEOUT_S, Row, Setting, rss_anon_bytes
+from .clients import IDLE_TIMEOUT_S, Measurement, send_each
 from .processes import Ready, run_processes
 
 ROWS: Final = 1_000_000
 LOADED_AT_ONCE: Final = 1_000  # The number of rows per transaction while loading the table.
 WRITTEN_AT_ONCE: Final = 100  # The number of transactions in flight at once.
 # The number of table rows that one checkpoint of the broker writes. Each row counts twice against ROWS_MAX.
-COMMITTED: Final = ROWS_MAX // 2
+CHECKPOINT_ROWS: Final = ROWS_MAX // 2
 # How many times the benchmark alternates between writing through the broker and writing directly to LMDB.
 ROUNDS: Final = 5
 COMMITS: Final = 8  # The number of direct LMDB commits, without a broker, in each round of the benchmark.
@@ -47,33 +47,33 @@ COLUMNS: Final = {
 }  # fmt: skip
 
 
-def tables(setting: Setting) -> Row:
+def measure_tables(setting: Setting) -> Row:
     """Load a table, restart the broker, and write random rows while another client publishes."""
     rows = setting.messages or ROWS
     seconds = setting.seconds or 10.0
     waits_s: list[float] = []
     commits_s: list[float] = []
-    write_runs: list[Measured] = []
+    write_runs: list[Measurement] = []
 
     with PrivateDaemon() as daemon:
-        empty_restart_s = _restart_s(daemon)
+        empty_restart_s = _time_restart(daemon)
         with connect(daemon.endpoint) as client:
             client.create_queue(TABLE + ".queue")
 
         before_bytes = rss_anon_bytes(daemon.pid)
-        (loaded,) = run_processes([(load, (daemon.endpoint, rows, setting.size))], PATIENCE_S)
+        (loaded,) = run_processes([(load, (daemon.endpoint, rows, setting.size))], TIMEOUT_S)
         growth_bytes = rss_anon_bytes(daemon.pid) - before_bytes
-        restart_s = _restart_s(daemon)
+        restart_s = _time_restart(daemon)
 
         endpoints = [daemon.endpoint]
         round_s = seconds / ROUNDS
-        with _bare_commits(daemon.folder, rows, setting.size) as commit:
+        with _open_bare_lmdb(daemon.folder, rows, setting.size) as commit:
             for number in range(ROUNDS):
                 writer = (write_at_random, (daemon.endpoint, rows, setting.size, round_s, number))
                 sender = (send_each, (endpoints, TABLE + ".queue", setting.size, round_s))
-                write_run, sent = run_processes([writer, sender], PATIENCE_S)
+                write_run, sent = run_processes([writer, sender], TIMEOUT_S)
                 write_runs.append(write_run)
-                waits_s += sent.took_s
+                waits_s += sent.latencies_s
                 commits_s += [commit() for _ in range(COMMITS)]
 
     rate = sum(run.count for run in write_runs) / sum(run.last_s - run.first_s for run in write_runs)
@@ -88,66 +88,66 @@ def tables(setting: Setting) -> Row:
     }  # fmt: skip
 
 
-def _restart_s(daemon: PrivateDaemon) -> float:
+def _time_restart(daemon: PrivateDaemon) -> float:
     daemon.stop()
     started_s = monotonic()
     daemon.start()
     return monotonic() - started_s
 
 
-def _key(number: int) -> str:
+def _format_key(number: int) -> str:
     return f"{number:010}"
 
 
 @contextmanager
-def _connection(endpoint: str) -> Iterator[Connection]:
-    connection = Connection([endpoint], {"version": wire.VERSION, "client": "bench"}, round(QUIET_S * 1000))
+def _connect(endpoint: str) -> Iterator[Connection]:
+    connection = Connection([endpoint], {"version": wire.VERSION, "client": "bench"}, round(IDLE_TIMEOUT_S * 1000))
     try:
         yield connection
     finally:
         connection.close()
 
 
-def _put(keys: list[int], value: bytes) -> Request:
-    puts: list[list[Any]] = [[TABLE, _key(number), None, None, None] for number in keys]
+def _make_put_request(keys: list[int], value: bytes) -> Request:
+    puts: list[list[Any]] = [[TABLE, _format_key(number), None, None, None] for number in keys]
     return Request("transact", {"put": puts}, wire.pack_payload([values.pack(value)] * len(keys)))
 
 
-def load(ready: Ready, endpoint: str, rows: int, size: int) -> Measured:
+def load(ready: Ready, endpoint: str, rows: int, size: int) -> Measurement:
     """Create the table and write `rows` rows in key order."""
     value = os.urandom(size)
-    with _connection(endpoint) as connection:
+    with _connect(endpoint) as connection:
         connection.do_all([Request("create", {"name": TABLE, "kind": "table"})])
         ready()
         first_s = monotonic()
         for first in range(0, rows, LOADED_AT_ONCE):
-            connection.do_all([_put([*range(first, min(rows, first + LOADED_AT_ONCE))], value)])
+            connection.do_all([_make_put_request([*range(first, min(rows, first + LOADED_AT_ONCE))], value)])
         last_s = monotonic()
 
         describe_request = Request("describe", {"name": TABLE})
         connection.do_all([describe_request])
         if describe_request.body["rows"] != rows:
             raise Refused(f"the table has {describe_request.body['rows']} of {rows} rows")
-    return Measured(rows, first_s, last_s)
+    return Measurement(rows, first_s, last_s)
 
 
-def write_at_random(ready: Ready, endpoint: str, rows: int, size: int, seconds: float, seed: int) -> Measured:
+def write_at_random(ready: Ready, endpoint: str, rows: int, size: int, seconds: float, seed: int) -> Measurement:
     """Write random rows for `seconds`, one row per transaction."""
     value = os.urandom(size)
     rng = Random(seed)
     count = 0
-    with _connection(endpoint) as connection:
+    with _connect(endpoint) as connection:
         ready()
         first_s = last_s = monotonic()
         while last_s < first_s + seconds:
-            connection.do_all([_put([rng.randrange(rows)], value) for _ in range(WRITTEN_AT_ONCE)])
+            connection.do_all([_make_put_request([rng.randrange(rows)], value) for _ in range(WRITTEN_AT_ONCE)])
             count += WRITTEN_AT_ONCE
             last_s = monotonic()
-    return Measured(count, first_s, last_s)
+    return Measurement(count, first_s, last_s)
 
 
 @contextmanager
-def _bare_commits(directory: Path, rows: int, size: int) -> Iterator[Callable[[], float]]:
+def _open_bare_lmdb(directory: Path, rows: int, size: int) -> Iterator[Callable[[], float]]:
     """Fill a bare LMDB file with `rows` rows. Yield a function that times a commit of CHECKPOINT_ROWS random rows."""
     rng = Random(1)
     value = os.urandom(size)
@@ -157,16 +157,16 @@ def _bare_commits(directory: Path, rows: int, size: int) -> Iterator[Callable[[]
     ):
         with env.begin(write=True) as transaction:
             for number in range(rows):
-                transaction.put(_key(number).encode(), value, append=True)
+                transaction.put(_format_key(number).encode(), value, append=True)
 
         def commit() -> float:
             start_s = monotonic()
             with env.begin(write=True) as transaction:
-                for number in sorted(rng.randrange(rows) for _ in range(COMMITTED)):
-                    transaction.put(_key(number).encode(), value)
+                for number in sorted(rng.randrange(rows) for _ in range(CHECKPOINT_ROWS)):
+                    transaction.put(_format_key(number).encode(), value)
             return monotonic() - start_s
 
         yield commit
 
 
-TABLE_CASES: Final[dict[str, Callable[[Setting], Row]]] = {"tables": tables}
+TABLE_CASES: Final[dict[str, Callable[[Setting], Row]]] = {"tables": measure_tables}

@@ -17,13 +17,13 @@ from ...protocol.access import ALLOCATORS, Grant
 from ..common import output
 from ..common.exit_codes import OK, SIGNALLED, stop_by_signal
 from ..common.options import TASKS_HELP, Command, CommandGroup, Options, complete_names, confirm, duration, memory
-from ..common.other_words import earlier
+from ..common.other_words import make_hidden_alias
 
 if TYPE_CHECKING:
     from ...alloc.learned import AllocatorRecords
 
-LISTED = ("name", "state", "queues", "working", "waiting", "max_nodes", "jobs")
-ALLOCATIONS = ("tag", "state", "reason", "job", "nodes", "made_ms", "since_ms", "note")
+LIST_COLUMNS = ("name", "state", "queues", "working", "waiting", "max_nodes", "jobs")
+ALLOCATION_COLUMNS = ("tag", "state", "reason", "job", "nodes", "made_ms", "since_ms", "note")
 F = TypeVar("F", bound=Callable[..., Any])
 
 name_argument = click.argument("name")
@@ -53,10 +53,10 @@ def _read_file(ctx: click.Context, param: click.Parameter, path: Path | None) ->
         )
 
     values = {key.replace("-", "_"): value for key, value in settings.items()}
-    ctx.default_map = {key: _as_given(path, params_by_name[key], value) for key, value in values.items()}
+    ctx.default_map = {key: _to_option_value(path, params_by_name[key], value) for key, value in values.items()}
 
 
-def _as_given(path: Path, option: click.Parameter, value: Any) -> Any:
+def _to_option_value(path: Path, option: click.Parameter, value: Any) -> Any:
     """Convert a value from the TOML file to its command-line form. A repeatable option accepts a list or one value."""
     takes_several = option.nargs == -1 or getattr(option, "multiple", False) or option.name == "tasks"
     values = value if takes_several and isinstance(value, list) else [value]
@@ -230,14 +230,14 @@ def add(options: Options, /, name: str, table: str, replace: bool, **values: Any
       penstock alloc add sim --queue sim --tasks my_tasks --time 1h -- --partition=main
     """
     from ...alloc.allocator import Allocator
-    from ...alloc.managers import MANAGERS, check_options, found_manager
+    from ...alloc.managers import MANAGERS, check_options, detect_manager
     from ...alloc.records import Records
 
     for key in ("time", "idle", "save"):
         values[f"{key}_ms"] = round(values.pop(key) * 1000)
     values |= {"queues": values.pop("queue"), "memory_bytes": values.pop("memory")}
     directory = Path(expand_home(str(values["folder"]), "folder", Path()))
-    values |= {"manager": values["manager"] or found_manager(), "folder": str(directory.absolute())}
+    values |= {"manager": values["manager"] or detect_manager(), "folder": str(directory.absolute())}
 
     settings = Allocator(**values, resumed_ms=_now_ms())
     check_options(MANAGERS[settings.manager], settings.options)
@@ -249,7 +249,7 @@ def add(options: Options, /, name: str, table: str, replace: bool, **values: Any
             client.create_queue(queue, exist_ok=True)
         records = Records(client, table)
         records.add(name, settings, replace)
-        output.one(_row(records.get(name)), options.json)
+        output.print_item(_make_row(records.get(name)), options.json)
 
 
 @alloc.command(name="list")
@@ -268,9 +268,10 @@ def list_(options: Options, table: str) -> None:
         allocators = [records.get(name) for name in records.names()]
         job_counts = [sum(kind.ready for kind in records.demand(allocator.settings)) for allocator in allocators]
         rows = [
-            _row(allocator) | {"jobs": job_count} for allocator, job_count in zip(allocators, job_counts, strict=True)
+            _make_row(allocator) | {"jobs": job_count}
+            for allocator, job_count in zip(allocators, job_counts, strict=True)
         ]
-    output.rows(rows, LISTED, options.json)
+    output.print_rows(rows, LIST_COLUMNS, options.json)
 
 
 @alloc.command()
@@ -288,13 +289,13 @@ def show(options: Options, name: str, table: str) -> None:
         records = Records(client, table).get(name)
 
     settings = {key: value for key, value in records.settings.to_row().items() if key not in ("state", "resumed_ms")}
-    row = _row(records) | {"settings": settings}
+    row = _make_row(records) | {"settings": settings}
     allocations = [
         allocation.to_row() for allocation in sorted(records.allocations, key=lambda allocation: allocation.made_ms)
     ]
-    output.one(row | ({"allocations": allocations} if options.json else {}), options.json)
+    output.print_item(row | ({"allocations": allocations} if options.json else {}), options.json)
     if not options.json:
-        output.section("allocations", allocations, ALLOCATIONS)
+        output.print_section("allocations", allocations, ALLOCATION_COLUMNS)
 
 
 @alloc.command()
@@ -315,15 +316,15 @@ def explain(options: Options, name: str, table: str) -> None:
       a failed allocation   refused, cancelled, node_lost, time,
                             failed_start, failed
     """
-    from ...alloc.reasons import reasons
+    from ...alloc.reasons import list_reasons
     from ...alloc.records import Records
 
     with options.connect() as client:
         records = Records(client, table)
         allocator = records.get(name)
         agent, has_agent = records.agent(_now_ms())
-        explanations = reasons(allocator, records.seen(allocator, _now_ms()), agent, has_agent)
-    output.rows((reason._asdict() for reason in explanations), ("code", "text"), options.json)
+        explanations = list_reasons(allocator, records.observe(allocator, _now_ms()), agent, has_agent)
+    output.print_rows((reason._asdict() for reason in explanations), ("code", "text"), options.json)
 
 
 @alloc.command()
@@ -356,12 +357,12 @@ def check(options: Options, name: str, table: str) -> None:
     Submits a 2-minute allocation, reports whether it starts and whether its pool becomes ready, and then cancels it.
     Run this command on the machine where you submit batch jobs.
     """
-    from ...alloc.check import check as steps
+    from ...alloc.check import check_allocator as steps
     from ...alloc.records import Records
 
     with options.connect() as client:
         for step in steps(client, options.endpoints, Records(client, table).get(name)):
-            output.rows([step._asdict()], ("code", "text"), options.json)
+            output.print_rows([step._asdict()], ("code", "text"), options.json)
 
 
 @alloc.command()
@@ -407,7 +408,7 @@ def pause(options: Options, name: str, table: str) -> None:
 
     Running allocations continue.
     """
-    _change(options, name, table, state="paused")
+    _update_settings(options, name, table, state="paused")
 
 
 @alloc.command()
@@ -416,7 +417,7 @@ def pause(options: Options, name: str, table: str) -> None:
 @click.pass_obj
 def resume(options: Options, name: str, table: str) -> None:
     """Resume submitting allocations and forget past failures."""
-    _change(options, name, table, state="active", resumed_ms=_now_ms())
+    _update_settings(options, name, table, state="active", resumed_ms=_now_ms())
 
 
 @alloc.command()
@@ -432,10 +433,10 @@ def delete(options: Options, name: str, now: bool, yes: bool, table: str) -> Non
     then removes the allocator.
     """
     confirm(f"Delete the allocator {name}?", yes)
-    _change(options, name, table, state="ending" if now else "removed")
+    _update_settings(options, name, table, state="ending" if now else "removed")
 
 
-alloc.add_command(earlier(delete, "remove"))
+alloc.add_command(make_hidden_alias(delete, "remove"))
 
 
 @alloc.command()
@@ -452,21 +453,21 @@ def agent(options: Options, once: bool, every: float, table: str) -> int:
     The agent keeps its state in the broker, so if it dies, just start another one. If several agents run, one is active
     and the rest stand by. The agent waits for an unreachable broker unless you pass --timeout or --once.
     """
-    from ...alloc.agent import connected, run_agent
+    from ...alloc.agent import connect_when_available, run_agent
     from ...common.stderr_log import log_to_stderr
 
     log_to_stderr("info", "agent")
     stopping = threading.Event()
     signals = stop_by_signal(stopping.set)
     waits_for_broker = not once and options.timeout is None
-    client = connected(options.connect, stopping) if waits_for_broker else options.connect()
+    client = connect_when_available(options.connect, stopping) if waits_for_broker else options.connect()
     if client is not None:
         with client:
             run_agent(client, options.endpoints, table, every, once, stopping)
     return SIGNALLED + signals[0] if signals else OK
 
 
-def _change(options: Options, name: str, table: str, **changes: Any) -> None:
+def _update_settings(options: Options, name: str, table: str, **changes: Any) -> None:
     from dataclasses import replace
 
     from ...alloc.records import Records
@@ -474,10 +475,10 @@ def _change(options: Options, name: str, table: str, **changes: Any) -> None:
     with options.connect() as client:
         records = Records(client, table)
         records.add(name, replace(records.get(name).settings, **changes), replace=True)
-        output.one(_row(records.get(name)), options.json)
+        output.print_item(_make_row(records.get(name)), options.json)
 
 
-def _row(records: AllocatorRecords) -> dict[str, Any]:
+def _make_row(records: AllocatorRecords) -> dict[str, Any]:
     live_allocations = [allocation for allocation in records.allocations if allocation.is_alive]
     working_nodes = sum(allocation.nodes for allocation in live_allocations if allocation.started_ms)
     return {

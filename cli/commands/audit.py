@@ -72,27 +72,27 @@ def list_records(
     with options.connect() as client:
         records = client.audit(user=name, ops=ops or None, since=since, limit=limit, key=key)
         if name is not None or key is not None:
-            records = _noting_none(records)
+            records = _warn_if_empty(records)
         if options.json:
             for record in records:
                 output.print_line(record.line)
         else:
-            output.rows(map(_row, records), COLUMNS, as_json=False)
+            output.print_rows(map(_make_row, records), COLUMNS, as_json=False)
 
 
-def _noting_none(records: Iterable[AuditRecord]) -> Iterator[AuditRecord]:
+def _warn_if_empty(records: Iterable[AuditRecord]) -> Iterator[AuditRecord]:
     """Yield the records, and warn if there are none, so that a mistyped name is not mistaken for an unused key."""
     is_empty = True
     for record in records:
         is_empty = False
         yield record
     if is_empty:
-        output.note("no record matches: check the name with `penstock user list` or `penstock token list`")
+        output.print_note("no record matches: check the name with `penstock user list` or `penstock token list`")
 
 
-def _row(record: AuditRecord) -> dict[str, Any]:
+def _make_row(record: AuditRecord) -> dict[str, Any]:
     row: dict[str, Any] = output.jsonable(record)
-    args = " ".join(f"{name}={output.cell(value)}" for name, value in record.args.items())
+    args = " ".join(f"{name}={output.format_cell(value)}" for name, value in record.args.items())
     row |= {"time": output.time_of(record.time_ms), "key": record.key or record.kind, "args": args or None}
     return row | {"fingerprint": record.fingerprint or None}
 
@@ -134,7 +134,7 @@ def verify(options: Options, file: Path | None, data: Path | None, hashes: tuple
     """
     if file is not None and data is not None:
         raise click.UsageError("--file and --data cannot be used together")
-    report = _report(options, file, data, hashes)
+    report = _verify_log(options, file, data, hashes)
     if not report.records and not report.faults:
         raise InvalidArgument(
             f"there are no records in {file or data or 'the audit log'}", "export them: penstock audit list --json"
@@ -143,16 +143,17 @@ def verify(options: Options, file: Path | None, data: Path | None, hashes: tuple
     if options.json:
         output.print_json(report._asdict() | {"faults": [fault._asdict() for fault in report.faults]})
     else:
-        output.section("fault", (fault._asdict() for fault in report.faults), ("number", "why"))
+        output.print_section("fault", (fault._asdict() for fault in report.faults), ("number", "why"))
         newest = f"SHA-256 {report.newest}" if report.newest else None
         record_range = f"{report.records}, from {report.first} to {report.last}"
-        output.one(
-            {"records": record_range, "newest": newest, "proven": _proven(report, file is not None)}, as_json=False
+        output.print_item(
+            {"records": record_range, "newest": newest, "proven": _describe_proof(report, file is not None)},
+            as_json=False,
         )
     return FAILED if report.faults else OK
 
 
-def _proven(report: Report, is_file: bool) -> str:
+def _describe_proof(report: Report, is_file: bool) -> str:
     """Return a sentence that tells the user what `audit verify` has proven about the audit records."""
     if report.faults:
         return "nothing, since there are faults"
@@ -173,7 +174,7 @@ def _proven(report: Report, is_file: bool) -> str:
     )
 
 
-def _report(options: Options, file: Path | None, data: Path | None, hashes: tuple[str, ...]) -> Report:
+def _verify_log(options: Options, file: Path | None, data: Path | None, hashes: tuple[str, ...]) -> Report:
     if file is not None:
         from ...protocol.users.audit import Verifier
 
@@ -184,11 +185,11 @@ def _report(options: Options, file: Path | None, data: Path | None, hashes: tupl
         return verifier.end(expected=hashes)
 
     if data is not None:
-        from ...broker.offline.audit import verify_folder  # Imported late, so that --help does not load lmdb.
+        from ...broker.offline.audit import verify_directory  # Imported late, so that --help does not load lmdb.
 
-        stored = verify_folder(data, hashes)
+        stored = verify_directory(data, hashes)
         if stored.unwritten:
-            output.note(f"{stored.unwritten} changes have no record yet: the next start of the broker adds them")
+            output.print_note(f"{stored.unwritten} changes have no record yet: the next start of the broker adds them")
         return stored.report
 
     with options.connect() as client:

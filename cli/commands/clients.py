@@ -36,7 +36,7 @@ def list_clients(options: Options) -> None:
     node, as with --local, are not listed.
     """
     with options.connect() as connection:
-        output.rows(map(_row, connection.users.clients()), COLUMNS, options.json)
+        output.print_rows(map(_make_row, connection.users.clients()), COLUMNS, options.json)
 
 
 @client.command()
@@ -53,9 +53,9 @@ def kick(options: Options, id: int) -> None:
     """
     with options.connect() as connection:
         connection.users.kick_client(id)
-        output.one({"kicked": id}, options.json)
+        output.print_item({"kicked": id}, options.json)
 
 
-def _row(info: ClientInfo) -> dict[str, Any]:
+def _make_row(info: ClientInfo) -> dict[str, Any]:
     row: dict[str, Any] = output.jsonable(info)
     return row | {"since": output.time_of(info.since_ms)}

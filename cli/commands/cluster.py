@@ -20,9 +20,9 @@ from ...protocol.users.addresses import ADDRESS_FILE
 from ..common import output
 from ..common.exit_codes import NO_PRIMARY, OK, Refused
 from ..common.health import warn_of_risk
-from ..common.options import PATIENCE_S, CommandGroup, Options, confirm
-from ..common.told import told
-from .daemon import config_option, data_option, of_existing_data
+from ..common.options import DEFAULT_TIMEOUT_S, CommandGroup, Options, confirm
+from ..common.told import print_outcome
+from .daemon import config_option, data_option, load_existing_config
 
 if TYPE_CHECKING:
     from ...client import Client
@@ -31,12 +31,12 @@ if TYPE_CHECKING:
 MEMBER_COLUMNS: Final = ("node", "role", "endpoint", "match", "lag", "lag_bytes", "heard_ms", "connected", "room_bytes")
 NODE_COLUMNS: Final = ("node", "role", "term", "applied", "lag", "lag_bytes", "heard_ms", "pid", "endpoint", "version")
 SNAPSHOT_COLUMNS: Final = ("node", "applied", "floor", "entries", "freed_bytes", "ms")
-LOOK_S: Final = 1.0  # Seconds to wait for a single node, which may be down.
+NODE_TIMEOUT_S: Final = 1.0  # Seconds to wait for a single node, which may be down.
 # Seconds to wait for a new node to connect, and seconds between checks.
-MEET_S = 3.0
-POLL_S = 0.1
+CONNECT_TIMEOUT_S = 3.0
+POLL_INTERVAL_S = 0.1
 CATCH_UP_S: Final = 0.5  # A replica has caught up if it is at most this many seconds behind the primary.
-SNAPSHOT_S: Final = 60.0  # Seconds to wait for a node to write a checkpoint.
+SNAPSHOT_TIMEOUT_S: Final = 60.0  # Seconds to wait for a node to write a checkpoint.
 
 
 def node_or_host(text: str | int) -> str | int:
@@ -73,17 +73,17 @@ def status(options: Options, wait: bool) -> int:
     Use --wait between the restarts of two nodes. It waits until each node has all changes that the primary had half a
     second earlier. If that takes longer than --timeout, the exit code is 6.
     """
-    info = _wait_for_nodes(options) if wait else look(options)
-    members = [_member_row(info, member) for member in info.members]
+    info = _wait_for_nodes(options) if wait else fetch_cluster_info(options)
+    members = [_make_member_row(info, member) for member in info.members]
     if options.json:
         output.print_json({**output.jsonable(info), "spare": info.majority.spare, "members": members})
     else:
-        output.rows(members, MEMBER_COLUMNS, as_json=False, title=f"term {info.term}, commit {info.commit}")
+        output.print_rows(members, MEMBER_COLUMNS, as_json=False, title=f"term {info.term}, commit {info.commit}")
         for member in info.members:
             if member.refusal is not None:
-                output.note(f"node {info.node} cannot connect to node {member.node}: {member.refusal}")
+                output.print_note(f"node {info.node} cannot connect to node {member.node}: {member.refusal}")
     if info.primary is None:
-        output.note(f"node {info.node} knows no primary: the cluster accepts no changes now")
+        output.print_note(f"node {info.node} knows no primary: the cluster accepts no changes now")
         return NO_PRIMARY
     warn_of_risk(info)
     return OK
@@ -92,16 +92,16 @@ def status(options: Options, wait: bool) -> int:
 def _wait_for_nodes(options: Options) -> ClusterInfo:
     """Return the primary's view once all nodes have caught up. Raise Timeout after --timeout."""
     started_s = time.monotonic()
-    poll_options = replace(options, timeout=min(options.patience, PATIENCE_S))
+    poll_options = replace(options, timeout=min(options.connect_timeout_s, DEFAULT_TIMEOUT_S))
     reported = ""
     while True:
         try:
-            earlier = look(poll_options)
+            earlier = fetch_cluster_info(poll_options)
             time.sleep(CATCH_UP_S)
-            info = look(poll_options)
+            info = fetch_cluster_info(poll_options)
         except (Closed, NoQuorum, Timeout) as error:  # The only node that this command knows may be restarting.
             obstacle = error.message
-            time.sleep(POLL_S)
+            time.sleep(POLL_INTERVAL_S)
         else:
             obstacle = _find_obstacle(earlier, info)
             if not obstacle:
@@ -113,7 +113,7 @@ def _wait_for_nodes(options: Options) -> ClusterInfo:
                 "do not stop another node yet; `penstock cluster status` shows the lag",
             )
         if obstacle != reported and not options.json:
-            output.note(f"Waiting, because {obstacle}.")
+            output.print_note(f"Waiting, because {obstacle}.")
             reported = obstacle
 
 
@@ -178,16 +178,16 @@ def add(options: Options, node: int, client: str, listen: str, publish: str, pub
     """
     with options.connect() as connection:
         connection.cluster_add(node, client=client, listen=listen, publish=publish, public_key=public_key)
-        output.one({"node": node, "added": True}, options.json)
-        if hint := _absence(connection, node):
-            output.note(hint)
+        output.print_item({"node": node, "added": True}, options.json)
+        if hint := _wait_for_connection(connection, node):
+            output.print_note(hint)
 
 
-def _absence(client: Client, node: int) -> str:
+def _wait_for_connection(client: Client, node: int) -> str:
     """Wait for a new node to connect to the primary. Return "" if it does, or else a hint for the user."""
-    deadline_s = time.monotonic() + MEET_S
+    deadline_s = time.monotonic() + CONNECT_TIMEOUT_S
     try:
-        while not (member := _member(info := client.cluster(), node)).connected:
+        while not (member := _find_member(info := client.cluster(), node)).connected:
             if time.monotonic() > deadline_s:
                 reason = f": {member.refusal}" if member.refusal else ""
                 return (
@@ -195,7 +195,7 @@ def _absence(client: Client, node: int) -> str:
                     "running and that its daemon.toml lists a current member. If it lists none, copy the "
                     f"[[cluster.peer]] entry of node {info.primary} into it, and restart it"
                 )
-            time.sleep(POLL_S)
+            time.sleep(POLL_INTERVAL_S)
     # Return a hint instead of raising, because the node was added and only the connection check failed.
     except PenstockError as error:
         return f"it is not known whether node {node} is connected: {error}"
@@ -218,11 +218,11 @@ def remove(options: Options, node: int | str, yes: bool) -> None:
 
     with options.connect() as client:
         info = client.cluster()
-        if isinstance(node, str) and not _members_on(info, node):
+        if isinstance(node, str) and not _find_members_on_host(info, node):
             _remove_pool_host(options, client, node, yes)
             return
 
-        removed = _member(info, node)
+        removed = _find_member(info, node)
         node = removed.node
         name = name_node(removed)
         voters = [member.node for member in info.members if member.voter and member.node != node]
@@ -235,7 +235,7 @@ def remove(options: Options, node: int | str, yes: bool) -> None:
             output.warn(f"the node's tokens may still be valid, so see `penstock token list`: {error}", options.json)
 
     remaining_cluster = replace(info, members=tuple(member for member in info.members if member.node != node))
-    output.one({"node": node, "removed": True, "spare": remaining_cluster.majority.spare}, options.json)
+    output.print_item({"node": node, "removed": True, "spare": remaining_cluster.majority.spare}, options.json)
     warn_of_risk(remaining_cluster)
 
 
@@ -247,7 +247,7 @@ def _remove_pool_host(options: Options, client: Client, host: str, yes: bool) ->
         raise InvalidArgument(f"{host} fits several hosts", "give the whole name, as in `penstock token list`")
     confirm(f"Revoke the token {name!r}, and so stop the pool of {host}?", yes)
     client.users.revoke_token(name, user)
-    output.one({"host": host, "removed": True, "token": name}, options.json)
+    output.print_item({"host": host, "removed": True, "token": name}, options.json)
 
 
 @cluster.command()
@@ -260,14 +260,16 @@ def transfer(options: Options, node: int | str) -> None:
     automatically. The exit code is 1 if a different node is the primary afterwards.
     """
     with options.connect() as client:
-        node = node if isinstance(node, int) else _member(client.cluster(), node).node
+        node = node if isinstance(node, int) else _find_member(client.cluster(), node).node
         primary = client.cluster_transfer(node)
     if primary != node:
         raise Refused(
             f"node {node} has not taken over: node {primary} is the primary",
             "`penstock node list` shows whether it is running and how far behind it is",
         )
-    told(f"node {node} is the primary now", {"node": node, "asked_to_stand": True, "primary": node}, options.json)
+    print_outcome(
+        f"node {node} is the primary now", {"node": node, "asked_to_stand": True, "primary": node}, options.json
+    )
 
 
 @cluster.command()
@@ -283,21 +285,23 @@ def snapshot(options: Options, number: int | str | None) -> int:
     Columns: node, applied, floor (the log starts after this entry), entries (number deleted), freed_bytes, ms. The exit
     code is 5 if a node does not answer.
     """
-    info = look(options)
+    info = fetch_cluster_info(options)
     members = (
-        [_member(info, number)] if number is not None else sorted(info.members, key=lambda candidate: candidate.node)
+        [_find_member(info, number)]
+        if number is not None
+        else sorted(info.members, key=lambda candidate: candidate.node)
     )
     exit_code = OK
     rows: list[Any] = []
 
     for member in members:
         try:
-            with _at(options, member, SNAPSHOT_S).connect(read_only=True) as client:
+            with _options_for_node(options, member, SNAPSHOT_TIMEOUT_S).connect(read_only=True) as client:
                 rows.append(output.jsonable(client.snapshot_node()))
         except (Closed, NoQuorum, Timeout) as error:
-            output.note(f"node {member.node} wrote no checkpoint: {error}")
+            output.print_note(f"node {member.node} wrote no checkpoint: {error}")
             exit_code = NO_PRIMARY
-    output.rows(rows, SNAPSHOT_COLUMNS, options.json)
+    output.print_rows(rows, SNAPSHOT_COLUMNS, options.json)
     return exit_code
 
 
@@ -320,14 +324,14 @@ def force_new(options: Options, config: str | None, data: str | None, yes: bool)
     from ...broker.offline.force_new_cluster import force_new as force
     from ..local.joining import replace_lost_key
 
-    source, settings = of_existing_data(config, data)
+    source, settings = load_existing_config(config, data)
     confirm(f"Continue with only {settings.node.data}? Changes that only other nodes have are lost.", yes)
     result = force(replace_lost_key(source, settings))
-    output.one(
+    output.print_item(
         {"node": result.node, "term": result.term, "entry": result.entry, "voters_before": result.members}, options.json
     )
     if (Path(settings.node.data) / ADDRESS_FILE).exists():
-        output.note(
+        output.print_note(
             "Users, roles and keys are those of this directory: keys that were revoked later are valid again. Look at "
             "`penstock user list` and `penstock token list USER`, and revoke them again"
         )
@@ -349,9 +353,9 @@ def list_(options: Options) -> None:
     Columns: node, role, term, applied, lag (log entries it is missing), lag_bytes, heard_ms, pid, endpoint, version (of
     Penstock).
     """
-    info = look(options)
+    info = fetch_cluster_info(options)
     members = sorted(info.members, key=lambda member: member.node)
-    output.rows((_node_row(options, info, member) for member in members), NODE_COLUMNS, options.json)
+    output.print_rows((_fetch_node_row(options, info, member) for member in members), NODE_COLUMNS, options.json)
 
 
 @node.command()
@@ -366,15 +370,15 @@ def crash(options: Options, number: int | str | None, yes: bool) -> None:
     This works like `kill -9`. The node stays down until you start it again. Prints the node and the id of the killed
     process.
     """
-    info = look(options)
+    info = fetch_cluster_info(options)
     if number is None and info.primary is None:
         raise Closed("no primary is known", "choose a node with --node")
-    member = _member(info, info.primary if number is None else number)
-    role = _role(info, member)
+    member = _find_member(info, info.primary if number is None else number)
+    role = _role_of(info, member)
     confirm(f"Crash node {member.node}, the {role} at {member.endpoint}?", yes)
 
-    with _at(options, member, options.patience).connect(read_only=True) as client:
-        if not _is_same(client.cluster(), info):
+    with _options_for_node(options, member, options.connect_timeout_s).connect(read_only=True) as client:
+        if not _is_same_cluster(client.cluster(), info):
             raise Closed(
                 f"another broker answers at {member.endpoint}, as seen from here",
                 "run the command on the machine of the node",
@@ -382,17 +386,17 @@ def crash(options: Options, number: int | str | None, yes: bool) -> None:
         pid = client.status()["pid"]
         client.crash_node()
     row = {"node": member.node, "role": role, "endpoint": member.endpoint, "crashed": True, "pid": pid}
-    output.one(row, options.json)
+    output.print_item(row, options.json)
 
 
-def look(options: Options) -> ClusterInfo:
+def fetch_cluster_info(options: Options) -> ClusterInfo:
     """Return the primary's view of the cluster, or the view of the first node that answers if the primary does not."""
     with options.connect(read_only=True) as client:
         info = client.cluster()
     # A node that was removed or cut off knows no primary, although the others may have one.
     if info.primary is None:
         for member in [other_member for other_member in info.members if other_member.node != info.node]:
-            peer_view = _ask(options, member)
+            peer_view = _fetch_view(options, member)
             if (
                 peer_view
                 and peer_view.primary
@@ -400,26 +404,26 @@ def look(options: Options) -> ClusterInfo:
                 in [(other_member.node, other_member.listen) for other_member in peer_view.members]
             ):
                 if all(other_member.node != info.node for other_member in peer_view.members):
-                    output.note(f"Node {info.node} still runs, although it was removed: stop it.")
+                    output.print_note(f"Node {info.node} still runs, although it was removed: stop it.")
                 info = peer_view
                 break
 
     if info.primary is None or info.role == "primary":
         return info
     # If the primary does not answer, it is down, and the other nodes have not noticed yet.
-    peer_view = _ask(options, _member(info, info.primary))
-    return peer_view if peer_view and peer_view.term >= info.term and _is_same(peer_view, info) else info
+    peer_view = _fetch_view(options, _find_member(info, info.primary))
+    return peer_view if peer_view and peer_view.term >= info.term and _is_same_cluster(peer_view, info) else info
 
 
-def _ask(options: Options, member: MemberInfo) -> ClusterInfo | None:
+def _fetch_view(options: Options, member: MemberInfo) -> ClusterInfo | None:
     try:
-        with _at(options, member).connect(read_only=True) as client:
+        with _options_for_node(options, member).connect(read_only=True) as client:
             return client.cluster()
     except PenstockError:
         return None
 
 
-def _is_same(first: ClusterInfo, second: ClusterInfo) -> bool:
+def _is_same_cluster(first: ClusterInfo, second: ClusterInfo) -> bool:
     """Return whether two `ClusterInfo` objects list the same nodes.
 
     Through a tunnel, a node's address may lead to an unrelated broker.
@@ -427,9 +431,11 @@ def _is_same(first: ClusterInfo, second: ClusterInfo) -> bool:
     return {member.node for member in first.members} == {member.node for member in second.members}
 
 
-def _member(info: ClusterInfo, node: int | str | None) -> MemberInfo:
+def _find_member(info: ClusterInfo, node: int | str | None) -> MemberInfo:
     matches = (
-        _members_on(info, node) if isinstance(node, str) else [member for member in info.members if member.node == node]
+        _find_members_on_host(info, node)
+        if isinstance(node, str)
+        else [member for member in info.members if member.node == node]
     )
     if not matches:
         node_names = ", ".join(map(name_node, info.members))
@@ -439,35 +445,35 @@ def _member(info: ClusterInfo, node: int | str | None) -> MemberInfo:
     return matches[0]
 
 
-def _members_on(info: ClusterInfo, host: str) -> list[MemberInfo]:
+def _find_members_on_host(info: ClusterInfo, host: str) -> list[MemberInfo]:
     exact_matches = [member for member in info.members if host_of(member) == host]
     return exact_matches or [member for member in info.members if is_same_host(host, host_of(member))]
 
 
-def _at(options: Options, member: MemberInfo, timeout_s: float = LOOK_S) -> Options:
+def _options_for_node(options: Options, member: MemberInfo, timeout_s: float = NODE_TIMEOUT_S) -> Options:
     if member.endpoint is None:
         # A single node may have no configured address. Use the address that just answered.
         return options
-    return replace(options, endpoint=(member.endpoint,), timeout=min(timeout_s, options.patience))
+    return replace(options, endpoint=(member.endpoint,), timeout=min(timeout_s, options.connect_timeout_s))
 
 
-def _role(info: ClusterInfo, member: MemberInfo) -> str:
+def _role_of(info: ClusterInfo, member: MemberInfo) -> str:
     if member.node == info.primary:
         return "primary"
     return "replica" if member.voter else "learner"
 
 
-def _member_row(info: ClusterInfo, member: MemberInfo) -> dict[str, Any]:
-    return {"role": _role(info, member), **output.jsonable(member)}
+def _make_member_row(info: ClusterInfo, member: MemberInfo) -> dict[str, Any]:
+    return {"role": _role_of(info, member), **output.jsonable(member)}
 
 
-def _node_row(options: Options, info: ClusterInfo, member: MemberInfo) -> dict[str, Any]:
+def _fetch_node_row(options: Options, info: ClusterInfo, member: MemberInfo) -> dict[str, Any]:
     row = {"node": member.node, "role": "down", "term": None, "applied": None, "lag": member.lag}
     row |= {"lag_bytes": member.lag_bytes, "heard_ms": member.heard_ms, "pid": None, "endpoint": member.endpoint}
     row["version"] = None
 
     try:
-        with _at(options, member).connect(read_only=True) as client:
+        with _options_for_node(options, member).connect(read_only=True) as client:
             status = client.status()
     except PenstockError:
         from ..local.port_checks import first_unreachable  # Imported late to keep startup fast.

@@ -13,7 +13,7 @@ from ..common import output
 from ..common.exit_codes import FAILED, OK, SIGNALLED
 from ..common.options import Command, Options, confirm
 from ..local.processes import PENSTOCK
-from .daemon import config_option, data_option, of_existing_data
+from .daemon import config_option, data_option, load_existing_config
 
 CHECK_COLUMNS = ("table", "entry", "holds", "queue", "first", "count", "why")
 
@@ -38,25 +38,25 @@ def check(options: Options, config: str | None, data: str | None, set_aside: boo
     message with the header penstock-lost. If a damaged entry is newer than the last checkpoint, all later log entries
     are lost too.
     """
-    from ...broker.offline.check import check_folder  # Imported late, so that --help does not load lmdb.
-    from ...broker.storage.data_folder import give_up_damage
+    from ...broker.offline.check import check_directory  # Imported late, so that --help does not load lmdb.
+    from ...broker.storage.data_folder import give_up_damage_hint
 
-    _, settings = of_existing_data(config, data)
+    _, settings = load_existing_config(config, data)
     if set_aside:
         confirm(f"Remove the damaged data from {settings.node.data}? It is lost.", yes)
         return _set_aside(options, settings)
 
-    report = check_folder(Path(settings.node.data), bool(settings.cluster.peers))
-    output.rows([item._asdict() for item in report.damaged], CHECK_COLUMNS, options.json)
-    output.note(
+    report = check_directory(Path(settings.node.data), bool(settings.cluster.peers))
+    output.print_rows([item._asdict() for item in report.damaged], CHECK_COLUMNS, options.json)
+    output.print_note(
         f"checked {report.entries} log entries and {report.rows} rows ({report.bytes} bytes): "
         f"{f'{len(report.damaged)} are damaged' if report.damaged else 'no damage'}"
     )
     if report.damaged:
-        output.note(
+        output.print_note(
             "the next start fetches the damaged entries from the other nodes"
             if settings.cluster.peers
-            else give_up_damage(Path(settings.node.data))
+            else give_up_damage_hint(Path(settings.node.data))
         )
     return FAILED if report.damaged else OK
 
@@ -66,14 +66,14 @@ def _set_aside(options: Options, settings: Config) -> int:
 
     salvaged = salvage(settings)
     if salvaged is None:
-        output.note("no damage: nothing was changed")
+        output.print_note("no damage: nothing was changed")
         return OK
-    output.rows([item._asdict() for item in salvaged.given_up], CHECK_COLUMNS, options.json)
+    output.print_rows([item._asdict() for item in salvaged.given_up], CHECK_COLUMNS, options.json)
     messages = sum(item.count or 0 for item in salvaged.given_up if item.holds == "messages")
     results = sum(item.count or 0 for item in salvaged.given_up if item.holds == "results")
-    output.note(f"lost: {messages} messages and {results} results; the damaged bytes are in {salvaged.file}")
+    output.print_note(f"lost: {messages} messages and {results} results; the damaged bytes are in {salvaged.file}")
     if salvaged.cut is not None:
-        output.note(
+        output.print_note(
             f"the log was cut at entry {salvaged.cut}: {salvaged.behind} undamaged entries after it are lost, too, "
             "and are in the same file; messages that these entries acked will be delivered again"
         )
@@ -106,7 +106,7 @@ def backup(options: Options, folder: Path, with_key: bool, config: str | None, d
     from ...common.sockets.curve import read_keys
     from ...protocol.users.addresses import ADDRESS_FILE
 
-    source, settings = of_existing_data(config, data)
+    source, settings = load_existing_config(config, data)
     directory = Path(settings.node.data)
     key = key_path(settings, source).absolute()
     has_users = (directory / ADDRESS_FILE).exists()
@@ -123,9 +123,9 @@ def backup(options: Options, folder: Path, with_key: bool, config: str | None, d
         output.warn(text, options.json)
 
     row = {"folder": str(folder), "bytes": report.bytes, "entries": report.entries, "rows": report.rows}
-    output.one({**row, "damaged": len(report.damaged)}, options.json)
+    output.print_item({**row, "damaged": len(report.damaged)}, options.json)
     for item in report.damaged:
-        output.note(f"damaged: {item.why}")
+        output.print_note(f"damaged: {item.why}")
     return FAILED if report.damaged else OK
 
 
@@ -146,9 +146,9 @@ def compact(options: Options, config: str | None, data: str | None) -> None:
     """
     from ...broker.offline.compact import compact as compact_file  # Imported late, so that --help does not load lmdb.
 
-    _, settings = of_existing_data(config, data)
+    _, settings = load_existing_config(config, data)
     bytes_before, bytes_after = compact_file(Path(settings.node.data))
-    output.one(
+    output.print_item(
         {"data": settings.node.data, "file_bytes": bytes_after, "freed_bytes": max(0, bytes_before - bytes_after)},
         options.json,
     )
@@ -182,20 +182,20 @@ def look(options: Options, folder: Path, command: tuple[str, ...]) -> int:
     from ...capture.code.own_files import OWN
     from ...executor.study import DATA
     from ...testing.read_only_broker import shown  # Imported late, so that --help does not load lmdb.
-    from ..local.look import followed_study, run_in
+    from ..local.look import follow_study, run_in
 
     if not (is_study := (folder / OWN / DATA).is_dir()):
         hint = "give a backup, a data directory, or the directory that a script has passed to its executor"
         data_folder.check_data(folder, hint)
 
-    with followed_study(folder.absolute() / OWN) if is_study else shown(folder) as broker:
+    with follow_study(folder.absolute() / OWN) if is_study else shown(folder) as broker:
         if argv := [argument for index, argument in enumerate(command) if index or argument != "--"]:
             argv = [*PENSTOCK, *(argv[1:] if argv[0] == "penstock" else argv)]
             if broker.moment is not None and argv[len(PENSTOCK) :][:1] in (["web"], ["top"]):
-                output.note(f"this shows {folder} as of {broker.moment:%Y-%m-%d %H:%M:%S}, and no later changes")
+                output.print_note(f"this shows {folder} as of {broker.moment:%Y-%m-%d %H:%M:%S}, and no later changes")
         else:
             as_of = "" if broker.moment is None else f" as of {broker.moment:%Y-%m-%d %H:%M:%S}"
-            output.note(f"`penstock` shows {folder}{as_of} now, until `exit`")
+            output.print_note(f"`penstock` shows {folder}{as_of} now, until `exit`")
             argv = [os.environ.get("SHELL") or "/bin/sh"]
         exit_code = run_in(broker, argv, folder)
     return exit_code if exit_code >= 0 else SIGNALLED - exit_code

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 E = TypeVar("E")
 
-NOT_ALL_CAME = 6  # The exit code when --timeout expires before all requested events arrive.
+MISSING_EVENTS = 6  # The exit code when --timeout expires before all requested events arrive.
 COLUMNS = ("cursor", "at", "type", "queue", "first", "count", "more")
 
 
@@ -67,7 +67,7 @@ def events(options: Options, patterns: tuple[str, ...], after: str, about: str |
 
     if signals:
         return SIGNALLED + signals[0]
-    return OK if received_count and received_count >= number else NOT_ALL_CAME
+    return OK if received_count and received_count >= number else MISSING_EVENTS
 
 
 def receive(stream: Reader[E], deadline: float) -> E | None:
@@ -80,7 +80,7 @@ def receive(stream: Reader[E], deadline: float) -> E | None:
             if time.monotonic() >= deadline:
                 raise
             if not has_warned:
-                output.note(f"{error.message}; waiting until one is back")
+                output.print_note(f"{error.message}; waiting until one is back")
             has_warned = True
 
 
@@ -93,5 +93,5 @@ def _print(event: Event, as_json: bool) -> None:
         if sys.stdout.isatty():
             row["at"] = output.time_of(round(event.at * 1000))
         row |= {"more": event.more or None, "first": event.first if event.count else None, "count": event.count or None}
-        output.print_line("\t".join(output.cell(row[column]) for column in COLUMNS))
+        output.print_line("\t".join(output.format_cell(row[column]) for column in COLUMNS))
     sys.stdout.flush()

@@ -10,8 +10,8 @@ import click
 from ...protocol.operations import STARTS
 from ..common import output
 from ..common.options import CommandGroup, Options, ReadCommand, complete_names, confirm
-from ..common.positions import start_at
-from ..common.told import told
+from ..common.positions import parse_start
+from ..common.told import print_outcome
 from .queues import info_row
 
 COLUMNS = ("name", "lag", "ready", "delayed", "leased", "done", "dead", "floor", "oldest_ms")
@@ -20,7 +20,7 @@ topic_argument = click.argument("topic", shell_complete=complete_names("topic"))
 group_argument = click.argument("group")
 
 
-def where(default: str | None) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+def start_options(default: str | None) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
     """Return a decorator that adds --start and --at, which set the position that a group reads from."""
 
     def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -52,7 +52,7 @@ def group() -> None:
 @group.command()
 @topic_argument
 @group_argument
-@where("earliest")
+@start_options("earliest")
 @click.pass_obj
 def create(options: Options, topic: str, group: str, start: str, at: str | None) -> None:
     """Create a group.
@@ -61,10 +61,10 @@ def create(options: Options, topic: str, group: str, start: str, at: str | None)
     Example:
       penstock group create prices archive --start latest
     """
-    position = start_at(start, at)
+    position = parse_start(start, at)
     with options.connect() as client:
         row = info_row(client.create_group(topic, group, position))
-        told(f"created the group {group} of {topic}", row, options.json)
+        print_outcome(f"created the group {group} of {topic}", row, options.json)
 
 
 @group.command(name="list", cls=ReadCommand)
@@ -76,8 +76,8 @@ def list_(options: Options, topic: str) -> None:
     Columns: name, lag (messages not yet processed), ready, delayed, leased, done, dead, floor (all messages before this
     offset are processed), oldest_ms.
     """
-    with options.reading() as client:
-        output.rows(map(info_row, client.list_groups(topic)), COLUMNS, options.json)
+    with options.connect_for_reading() as client:
+        output.print_rows(map(info_row, client.list_groups(topic)), COLUMNS, options.json)
 
 
 @group.command(cls=ReadCommand)
@@ -86,14 +86,14 @@ def list_(options: Options, topic: str) -> None:
 @click.pass_obj
 def show(options: Options, topic: str, group: str) -> None:
     """Show the position of a group and how far it is behind."""
-    with options.reading() as client:
-        output.one(info_row(client.describe_group(topic, group)), options.json)
+    with options.connect_for_reading() as client:
+        output.print_item(info_row(client.describe_group(topic, group)), options.json)
 
 
 @group.command()
 @topic_argument
 @group_argument
-@where(None)
+@start_options(None)
 @click.pass_obj
 def seek(options: Options, topic: str, group: str, start: str, at: str | None) -> None:
     """Move a group to another position.
@@ -104,9 +104,9 @@ def seek(options: Options, topic: str, group: str, start: str, at: str | None) -
     Example:
       penstock group seek prices archive --start time --at 2026-11-22T10:00
     """
-    position = start_at(start, at)
+    position = parse_start(start, at)
     with options.connect() as client:
-        output.one(info_row(client.seek_group(topic, group, position)), options.json)
+        output.print_item(info_row(client.seek_group(topic, group, position)), options.json)
 
 
 @group.command()
@@ -121,7 +121,7 @@ def retry(options: Options, topic: str, group: str, limit: int | None) -> None:
     """
     with options.connect() as client:
         retried = client.retry_group(topic, group, limit)
-        output.one({"topic": topic, "group": group, "retried": retried}, options.json)
+        output.print_item({"topic": topic, "group": group, "retried": retried}, options.json)
 
 
 @group.command()
@@ -134,4 +134,4 @@ def delete(options: Options, topic: str, group: str, yes: bool) -> None:
     confirm(f"Delete the group {group} of {topic}? Its position is lost.", yes)
     with options.connect() as client:
         client.delete_group(topic, group)
-        output.one({"deleted": group, "topic": topic}, options.json)
+        output.print_item({"deleted": group, "topic": topic}, options.json)

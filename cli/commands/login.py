@@ -13,10 +13,10 @@ import click
 from ...common.errors import InvalidArgument, NotFound, PenstockError, Unauthenticated
 from ..common import output
 from ..common.options import Command, CommandGroup, Options
-from ..common.other_words import earlier
+from ..common.other_words import make_hidden_alias
 from ..common.passwords import ask_password, stdin_option
 from ..common.stdin import next_line
-from .daemon import config_option, data_folder, data_option, of_existing_data
+from .daemon import config_option, data_option, find_data_directory, load_existing_config
 
 if TYPE_CHECKING:
     from ...client.login.contexts import Contexts
@@ -54,10 +54,10 @@ def login(options: Options, target: str | None, context: str | None, from_stdin:
     from ...client.login import contexts
     from ...client.login.discovery import is_published
     from ...client.login.far_address import address_of
-    from ...client.login.keys import log_in, present
+    from ...client.login.keys import find_current_address, log_in
     from ...protocol.users.addresses import TOKEN_PREFIX, Token
 
-    text = _pasted() if target == "-" else target
+    text = _read_target() if target == "-" else target
     published_url = ""
     if text is not None and text.startswith(TOKEN_PREFIX):
         if options.user is not None:
@@ -66,34 +66,37 @@ def login(options: Options, target: str | None, context: str | None, from_stdin:
             )
         token = Token.parse(text)
         nodes = [*token.address.nodes]
-        with options.reaching(nodes), connect(nodes, token=text, retry_for=options.patience) as client:
+        with (
+            options.explain_connect_errors(nodes),
+            connect(nodes, token=text, retry_for=options.connect_timeout_s) as client,
+        ):
             token = token._replace(user=client.whoami().user or "")
     else:
         if text is not None:
             address = address_of(text)
             published_url = text.strip() if is_published(text) else ""
-            previous_context = _follow(address, published_url) if options.user is None else None
+            previous_context = _update_addresses(address, published_url) if options.user is None else None
             if previous_context is not None and _is_valid(options, contexts.load().token(previous_context)):
-                output.one(_row(contexts.load(), previous_context), options.json)
+                output.print_item(_make_row(contexts.load(), previous_context), options.json)
                 return
         else:
-            previous_context = _former(contexts.load(), options.user)
-            address = present(contexts.load(), previous_context)
+            previous_context = _find_login_to_renew(contexts.load(), options.user)
+            address = find_current_address(contexts.load(), previous_context)
 
         user = options.user or (None if previous_context is None else contexts.load().token(previous_context).user)
         if not user:
             raise InvalidArgument("the user is missing", "add --user NAME")
         password = ask_password(f"Password of {user}", from_stdin)
-        with options.reaching([*address.nodes]):
-            token = log_in(address, user, password, round(options.patience * 1000))
+        with options.explain_connect_errors([*address.nodes]):
+            token = log_in(address, user, password, round(options.connect_timeout_s * 1000))
 
     stored = contexts.load()
-    name = context or _free_name(stored, token)
+    name = context or _choose_context_name(stored, token)
     contexts.save(name, token, published=published_url or stored.published.get(name, ""))
-    output.one(_row(contexts.load(), name), options.json)
+    output.print_item(_make_row(contexts.load(), name), options.json)
 
 
-def _follow(address: Address, published_url: str) -> str | None:
+def _update_addresses(address: Address, published_url: str) -> str | None:
     """Update this machine's logins and tokens for a broker that has moved to `address`.
 
     Return the name of the context that is now current, or None if no stored context belongs to that broker.
@@ -117,14 +120,14 @@ def _is_valid(options: Options, token: Token) -> bool:
     from ...client import connect
 
     try:
-        with options.reaching([*token.address.nodes]):
-            connect(token=str(token), retry_for=options.patience).close()
+        with options.explain_connect_errors([*token.address.nodes]):
+            connect(token=str(token), retry_for=options.connect_timeout_s).close()
     except Unauthenticated:
         return False
     return True
 
 
-def _pasted() -> str:
+def _read_target() -> str:
     """Read an address or token from stdin, without echo on a terminal. Raise InvalidArgument if stdin is empty."""
     if sys.stdin.isatty():
         typed: str = click.prompt("Address or token", hide_input=True, err=True)
@@ -135,7 +138,7 @@ def _pasted() -> str:
     return text
 
 
-def _former(stored: Contexts, user: str | None) -> str:
+def _find_login_to_renew(stored: Contexts, user: str | None) -> str:
     """Return the name of the stored login that `penstock login` renews when it gets no address.
 
     Raise InvalidArgument if there is none.
@@ -148,7 +151,7 @@ def _former(stored: Contexts, user: str | None) -> str:
     )
 
 
-def _free_name(stored: Contexts, token: Token) -> str:
+def _choose_context_name(stored: Contexts, token: Token) -> str:
     """Return a context name for `token`: the name of the login that it replaces, or else an unused name."""
     for name, stored_token in stored.tokens.items():
         is_same_identity = (stored_token.address.realm, stored_token.user, stored_token.is_login) == (
@@ -187,9 +190,9 @@ def logout(options: Options, context: str | None) -> None:
     token = stored.token(name)
     if token.is_login:
         with suppress(Unauthenticated):  # If the broker rejects the login's key, there is nothing left to revoke.
-            connect([*token.address.nodes], token=str(token), retry_for=options.patience).logout()
-    _forget(name)
-    output.one({"logged_out": name}, options.json)
+            connect([*token.address.nodes], token=str(token), retry_for=options.connect_timeout_s).logout()
+    _remove_context(name)
+    output.print_item({"logged_out": name}, options.json)
 
 
 @click.command(cls=Command)
@@ -198,9 +201,9 @@ def whoami(options: Options) -> None:
     """Show your user name and permissions."""
     with options.connect() as client:
         identity = client.whoami()
-    output.one(output.jsonable(identity) | {"expires": output.time_of(identity.expires_ms)}, options.json)
+    output.print_item(output.jsonable(identity) | {"expires": output.time_of(identity.expires_ms)}, options.json)
     if identity.kind is None:
-        output.note("this broker has no users: everybody who reaches it may do everything")
+        output.print_note("this broker has no users: everybody who reaches it may do everything")
 
 
 @click.command(cls=Command)
@@ -217,16 +220,16 @@ def address(options: Options, config: str | None, data: str | None) -> None:
     Users log in with `penstock login ADDRESS --user NAME`. If the nodes have moved, users who are already logged in
     need only the new ADDRESS, without --user or a password.
     """
-    from ...client.login.keys import published_address, resolve  # Imported late to keep startup fast.
+    from ...client.login.keys import get_published_address, resolve  # Imported late to keep startup fast.
     from ...protocol.users.addresses import ADDRESS_FILE
 
-    _, settings = of_existing_data(config, data)
+    _, settings = load_existing_config(config, data)
     file = Path(settings.node.data) / ADDRESS_FILE
     if file.exists():
         text = file.read_text(encoding="utf-8").strip()
     elif config is not None or data is not None:
         raise NotFound(
-            f"{data_folder(settings)} has no address",
+            f"{find_data_directory(settings)} has no address",
             "the broker has no users, or has not been started yet, or its cluster has not formed yet",
         )
     else:
@@ -235,10 +238,10 @@ def address(options: Options, config: str | None, data: str | None) -> None:
             raise NotFound("there is no broker with users here", "pass its data directory with --data, or log in")
         try:
             with options.connect() as client:
-                text = str(published_address(client._connection))
+                text = str(get_published_address(client._connection))
         except PenstockError as error:
             text = str(credentials.token.address)
-            output.note(f"This is the address as of the last connection: {error.message}")
+            output.print_note(f"This is the address as of the last connection: {error.message}")
 
     if options.json:
         output.print_json({"address": text})
@@ -265,7 +268,7 @@ def list_(options: Options) -> None:
     from ...client.login import contexts
 
     stored = contexts.load()
-    output.rows([_row(stored, name) for name in stored.tokens], COLUMNS, options.json)
+    output.print_rows([_make_row(stored, name) for name in stored.tokens], COLUMNS, options.json)
 
 
 @context.command()
@@ -279,7 +282,7 @@ def use(options: Options, name: str) -> None:
         # This raises an error if there is no such context.
         stored.token(name)
         stored.current = name
-    output.one(_row(stored, name), options.json)
+    output.print_item(_make_row(stored, name), options.json)
 
 
 @context.command()
@@ -290,14 +293,14 @@ def delete(options: Options, name: str) -> None:
 
     The broker is not contacted, so the key stays valid until it expires. Use `penstock logout` to revoke it.
     """
-    _forget(name)
-    output.one({"removed": name}, options.json)
+    _remove_context(name)
+    output.print_item({"removed": name}, options.json)
 
 
-context.add_command(earlier(delete, "remove"))
+context.add_command(make_hidden_alias(delete, "remove"))
 
 
-def _forget(name: str) -> None:
+def _remove_context(name: str) -> None:
     from ...client.login import contexts
 
     with contexts.changing() as stored:
@@ -309,7 +312,7 @@ def _forget(name: str) -> None:
             stored.current = ""
 
 
-def _row(stored: Contexts, name: str) -> dict[str, Any]:
+def _make_row(stored: Contexts, name: str) -> dict[str, Any]:
     token = stored.tokens[name]
     return {
         "context": name, "user": token.user or None, "kind": "login" if token.is_login else "token",

@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ...common.errors import Interrupted, InvalidArgument
-from ...common.text.decoding import byte_lines, is_wide, read_bytes
+from ...common.text.decoding import byte_lines, is_utf16, read_bytes
 from ...protocol.headers import KEY
 from ..common import output
 from ..common.exit_codes import SIGNALLED, stop_by_signal
-from ..common.flags import given
+from ..common.flags import select_given_options
 from ..common.message_flags import message_flags
-from ..common.once import once_option, stored_lines, warn_of_skipped
+from ..common.once import once_option, report_stored_lines, warn_of_skipped
 from ..common.options import Command, Options, complete_names, duration
 from ..common.positions import position
 
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from ...client.messages.replay import Start
 
 NO_MESSAGE = 6  # The exit code of a pull that received no message.
-TAKE = 1000  # The maximum number of messages to receive in one request.
+BATCH_MAX = 1000  # The maximum number of messages to receive in one request.
 
 
 @click.command(cls=Command)
@@ -60,7 +60,7 @@ def push(options: Options, /, name: str, body: str | None, file: Path | None, on
       penstock push mails 'hello' --delay 10m
       cat addresses.txt | penstock push mails - --once monday
     """
-    message_options = given(values)
+    message_options = select_given_options(values)
     if (body is None) == (file is None):
         raise InvalidArgument("one body is needed", "give BODY, or - for the lines of stdin, or --file FILE")
     if "id" in message_options and body == "-":
@@ -94,7 +94,7 @@ def push(options: Options, /, name: str, body: str | None, file: Path | None, on
         else:
             new_count = sent_count - repeated_count
             summary = "1 message published" if new_count == 1 else f"{new_count} messages published"
-            output.note(f"{summary}; {repeated_count} had been published before" if repeated_count else summary)
+            output.print_note(f"{summary}; {repeated_count} had been published before" if repeated_count else summary)
 
 
 def _send_stdin(send_all: Callable[..., Sent], once: str | None, size_max: int, as_json: bool) -> Sent:
@@ -104,9 +104,9 @@ def _send_stdin(send_all: Callable[..., Sent], once: str | None, size_max: int, 
     source = ArrivingInput(sys.stdin.buffer)
     source.signals, stdin = stop_by_signal(source.stop), io.BufferedReader(source, READ_BYTES)
     try:
-        iconv_prefix = "iconv -f UTF-16 -t UTF-8 | " if is_wide(stdin) else ""
+        iconv_prefix = "iconv -f UTF-16 -t UTF-8 | " if is_utf16(stdin) else ""
         raw_lines = byte_lines(stdin, size_max=size_max)
-        with output.counted(raw_lines, "lines") as lines, stored_lines(once, before_tail=iconv_prefix):
+        with output.show_count(raw_lines, "lines") as lines, report_stored_lines(once, before_tail=iconv_prefix):
             return send_arriving(source, lines, send_all) if once is None else send_all(lines)
     except Interrupted as error:
         stored_text = f"lines 1 to {error.stored} are stored; {error.hint}" if once else error.hint
@@ -162,13 +162,13 @@ def pull(
         consumer._unprotect()  # Messages stay unsettled on purpose, and are not to blame if printing fails.
         consumer._prefetcher.awaits_arrivals = True
         signals = stop_by_signal(consumer.stop)  # After a signal, closing the consumer releases its messages.
-        for messages in _batches(consumer, number, wait):
+        for messages in _receive_batches(consumer, number, wait):
             for message in messages:
                 _print(message, options.json)
             received_count += len(messages)
             sys.stdout.flush()  # Flush before the ack, so that messages are not lost if the pipe is closed.
             if ack:
-                consumer.ack_many(messages).wait(timeout=options.patience)
+                consumer.ack_many(messages).wait(timeout=options.connect_timeout_s)
 
     if signals:
         return SIGNALLED + signals[0]
@@ -176,7 +176,7 @@ def pull(
         # Receiving no message can also mean that the broker has died. Connecting again raises the right error if so.
         options.connect().close()
     if not received_count:
-        output.note(f"no message came within {wait:g} s")
+        output.print_note(f"no message came within {wait:g} s")
     return 0 if received_count else NO_MESSAGE
 
 
@@ -196,10 +196,10 @@ def message_row(message: Message) -> dict[str, Any]:
     return row
 
 
-def _batches(consumer: Consumer, number: int, wait: float) -> Iterator[list[Message]]:
+def _receive_batches(consumer: Consumer, number: int, wait: float) -> Iterator[list[Message]]:
     received_count = 0
     while not number or received_count < number:
-        messages = consumer.receive_many(min(number - received_count, TAKE) if number else TAKE, timeout=wait)
+        messages = consumer.receive_many(min(number - received_count, BATCH_MAX) if number else BATCH_MAX, timeout=wait)
         if not messages:
             return
         received_count += len(messages)

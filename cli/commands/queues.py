@@ -13,9 +13,9 @@ from ...client.types.demand import KindDemand
 from ...common.errors import InvalidArgument
 from ...protocol.queue_options import QUEUE, TABLE, TOPIC, pack_options
 from ..common import output
-from ..common.flags import given, queue_flags
+from ..common.flags import queue_flags, select_given_options
 from ..common.options import CommandGroup, Options, ReadCommand, complete_names, confirm
-from ..common.told import told
+from ..common.told import print_outcome
 from ..jobs.notify import notify_of_queue
 from .messages import message_row
 
@@ -26,9 +26,9 @@ if TYPE_CHECKING:
 COLUMNS = (
     "name", "ready", "delayed", "waiting", "leased", "done", "dead", "bytes", "oldest_ms", "paused", "dead_letters",
 )  # fmt: skip
-SHOWN = ("name", "ready", "delayed", "waiting", "leased", "dead_letters", "oldest_ms", "paused")
+TERMINAL_COLUMNS = ("name", "ready", "delayed", "waiting", "leased", "dead_letters", "oldest_ms", "paused")
 # The subcommand that empties a queue, a topic or a table.
-EMPTIED: Final = {QUEUE: "purge", TOPIC: "trim", TABLE: "clear"}
+EMPTYING_COMMANDS: Final = {QUEUE: "purge", TOPIC: "trim", TABLE: "clear"}
 
 name_argument = click.argument("name", shell_complete=complete_names("queue"))
 
@@ -46,7 +46,7 @@ queue.add_command(notify_of_queue)
 
 @queue.command()
 @click.argument("name")
-@queue_flags(QUEUE, new=True)
+@queue_flags(QUEUE, is_creating=True)
 @click.pass_obj
 def create(options: Options, /, name: str, **values: Any) -> None:
     """Create a queue.
@@ -56,7 +56,11 @@ def create(options: Options, /, name: str, **values: Any) -> None:
       penstock queue create mails --max-failures 5 --retry-delay 10s
     """
     with options.connect() as client:
-        told(f"created the queue {name}", _row(client.create_queue(name, **given(values)), options), options.json)
+        print_outcome(
+            f"created the queue {name}",
+            _make_row(client.create_queue(name, **select_given_options(values)), options),
+            options.json,
+        )
 
 
 @queue.command(name="list", cls=ReadCommand)
@@ -68,8 +72,8 @@ def list_(options: Options) -> None:
     bytes, oldest_ms (age of the oldest unfinished message), paused, dead_letters (currently in NAME.dead). A terminal
     omits done, dead and bytes.
     """
-    with options.reading() as client:
-        output.rows(map(info_row, client.list_queues()), COLUMNS, options.json, shown=SHOWN)
+    with options.connect_for_reading() as client:
+        output.print_rows(map(info_row, client.list_queues()), COLUMNS, options.json, terminal_columns=TERMINAL_COLUMNS)
 
 
 @queue.command(cls=ReadCommand)
@@ -81,12 +85,12 @@ def show(options: Options, name: str) -> None:
     For a fair queue, it also lists the 100 users or tenants with the most unfinished jobs. Columns: name, waiting,
     leased.
     """
-    with options.reading() as client:
+    with options.connect_for_reading() as client:
         info = client.describe(name)
-        output.one(_row(info, options), options.json)
+        output.print_item(_make_row(info, options), options.json)
         if not options.json and info.kind == QUEUE and info.tenants:
             rows = (info_row(tenant) | {"name": tenant.name or None} for tenant in info.tenants)
-            output.section(info.options["fair_by"] + "s", rows, ("name", "waiting", "leased"))
+            output.print_section(info.options["fair_by"] + "s", rows, ("name", "waiting", "leased"))
 
 
 @queue.command(cls=ReadCommand)
@@ -99,8 +103,8 @@ def demand(options: Options, names: tuple[str, ...]) -> None:
     time_s (time limit, rounded up), ready, leased, seconds_each (recent run time per job), settled (since the answering
     node started). cores, gpus and memory_bytes are per rank, and 0 means unspecified.
     """
-    with options.reading() as client:
-        output.rows((row._asdict() for row in client.demand(*names)), KindDemand._fields, options.json)
+    with options.connect_for_reading() as client:
+        output.print_rows((row._asdict() for row in client.demand(*names)), KindDemand._fields, options.json)
 
 
 @queue.command()
@@ -110,10 +114,10 @@ def demand(options: Options, names: tuple[str, ...]) -> None:
 def delete(options: Options, name: str, yes: bool) -> None:
     """Delete a queue with all its messages and results."""
     with options.connect() as client:
-        info = described(client, name, QUEUE)
+        info = describe_expecting_kind(client, name, QUEUE)
         confirm(f"Delete the queue {name} with {info.unfinished} messages?", yes)
         client.delete(name)
-        output.one({"deleted": name}, options.json)
+        output.print_item({"deleted": name}, options.json)
 
 
 @queue.command()
@@ -126,9 +130,9 @@ def purge(options: Options, name: str, yes: bool) -> None:
     Messages that are leased to a consumer are kept.
     """
     with options.connect() as client:
-        info = described(client, name, QUEUE, EMPTIED[QUEUE])
+        info = describe_expecting_kind(client, name, QUEUE, EMPTYING_COMMANDS[QUEUE])
         confirm(f"Delete the {info.unfinished - info.leased} waiting messages of {name}?", yes)
-        output.one({"name": name, "purged": client.purge(name)}, options.json)
+        output.print_item({"name": name, "purged": client.purge(name)}, options.json)
 
 
 @queue.command()
@@ -140,7 +144,7 @@ def pause(options: Options, name: str) -> None:
     A paused queue accepts messages but does not deliver them.
     """
     with options.connect() as client:
-        told(f"paused the queue {name}", _row(client.pause(name), options), options.json)
+        print_outcome(f"paused the queue {name}", _make_row(client.pause(name), options), options.json)
 
 
 @queue.command()
@@ -149,7 +153,7 @@ def pause(options: Options, name: str) -> None:
 def resume(options: Options, name: str) -> None:
     """Resume delivery from a paused queue."""
     with options.connect() as client:
-        told(f"resumed the queue {name}", _row(client.resume(name), options), options.json)
+        print_outcome(f"resumed the queue {name}", _make_row(client.resume(name), options), options.json)
 
 
 @queue.command()
@@ -167,7 +171,9 @@ def move(options: Options, name: str, target: str, limit: int | None) -> None:
       penstock queue move mails.dead mails
     """
     with options.connect() as client:
-        output.one({"name": name, "target": target, "moved": client.move(name, target, limit=limit)}, options.json)
+        output.print_item(
+            {"name": name, "target": target, "moved": client.move(name, target, limit=limit)}, options.json
+        )
 
 
 @queue.command(cls=ReadCommand)
@@ -187,17 +193,17 @@ def peek(options: Options, name: str, limit: int) -> None:
     Columns: offset, key, body (or its size, if it is not valid UTF-8). --json adds the headers. The headers of a dead
     letter say why it failed.
     """
-    with options.reading() as client:
+    with options.connect_for_reading() as client:
         items = [message_row(message) for message in client.peek(name, limit=limit)]
         if not options.json:
             for item in items:
                 item.setdefault("body", f"({len(b64decode(item.get('body_base64', '')))} bytes)")
-        output.rows(items, ("offset", "key", "body"), options.json)
+        output.print_rows(items, ("offset", "key", "body"), options.json)
 
 
 @queue.command()
 @name_argument
-@queue_flags(QUEUE, new=False)
+@queue_flags(QUEUE, is_creating=False)
 @click.pass_obj
 def configure(options: Options, /, name: str, **values: Any) -> None:
     """Change the options of a queue.
@@ -205,10 +211,14 @@ def configure(options: Options, /, name: str, **values: Any) -> None:
     Options that you omit keep their values.
     """
     with options.connect() as client:
-        told(f"changed the queue {name}", _row(configured(client, name, values, options), options), options.json)
+        print_outcome(
+            f"changed the queue {name}",
+            _make_row(apply_config_flags(client, name, values, options), options),
+            options.json,
+        )
 
 
-def _row(info: QueueInfo | TopicInfo, options: Options) -> dict[str, Any]:
+def _make_row(info: QueueInfo | TopicInfo, options: Options) -> dict[str, Any]:
     """Return a queue's properties for output.
 
     Text output summarizes the histograms and omits the queue's unnamed group, whose counts equal the queue's.
@@ -229,18 +239,18 @@ def _row(info: QueueInfo | TopicInfo, options: Options) -> dict[str, Any]:
     return row
 
 
-def described(client: Client, name: str, kind: str, verb: str = "delete") -> QueueInfo | TopicInfo:
+def describe_expecting_kind(client: Client, name: str, kind: str, verb: str = "delete") -> QueueInfo | TopicInfo:
     """Describe a queue or topic before a destructive command. Raise InvalidArgument if its type is not `kind`."""
     info = client.describe(name)
     if info.kind != kind:
-        verb = verb if verb == "delete" else EMPTIED[info.kind]
+        verb = verb if verb == "delete" else EMPTYING_COMMANDS[info.kind]
         raise InvalidArgument(f"{name} is a {info.kind}, not a {kind}", f"use `penstock {info.kind} {verb} {name}`")
     return info
 
 
-def configured(client: Client, name: str, values: dict[str, Any], options: Options) -> Any:
+def apply_config_flags(client: Client, name: str, values: dict[str, Any], options: Options) -> Any:
     """Change a queue, topic or table as the flags in `values` say, print any warnings, and return its description."""
-    changes = given(values)
+    changes = select_given_options(values)
     unset = [option_name.lstrip("-").replace("-", "_") for option_name in changes.pop("unset", ())]
     warn = partial(output.warn, as_json=options.json)
     return client._run(operations.configure(name, pack_options(changes), unset, warn))

@@ -16,7 +16,9 @@ from ..common import output
 from ..common.exit_codes import FAILED, OK
 from ..common.options import Command, Options
 
-HASHES: Final = "PYTHONHASHSEED"  # This variable fixes the order in which Python iterates over a set of strings.
+HASH_SEED_VARIABLE: Final = (
+    "PYTHONHASHSEED"  # This variable fixes the order in which Python iterates over a set of strings.
+)
 
 
 class SimulateCommand(Command):
@@ -63,8 +65,8 @@ def simulate(
     Example:
       penstock simulate shop_simulation.py --seeds 5000
     """
-    if HASHES not in os.environ and sys.gettrace() is None:
-        os.environ[HASHES] = "0"
+    if HASH_SEED_VARIABLE not in os.environ and sys.gettrace() is None:
+        os.environ[HASH_SEED_VARIABLE] = "0"
         os.execv(sys.executable, [sys.executable, "-P", "-m", "penstock.cli", *sys.argv[1:]])
 
     from ...testing import SimulationFailed  # Imported late to keep startup fast.
@@ -75,7 +77,7 @@ def simulate(
         if seed is not None:  # Show no progress bar, because it would get in the way of a debugger.
             play(file, seed=seed, faults=faults)
         else:
-            with output.progress() as progress:
+            with output.make_progress_bar() as progress:
                 on_run_end = partial(progress.advance, progress.add_task("runs", total=seeds))
                 play(
                     file,
@@ -90,9 +92,9 @@ def simulate(
             output.print_json({"seed": failure.seed, "story": str(failure)})
         else:
             output.print_text(f"{failure}\n")
-        output.note(f"to repeat it: penstock simulate {file} --seed {failure.seed}")
+        output.print_note(f"to repeat it: penstock simulate {file} --seed {failure.seed}")
         return FAILED
 
     runs = 1 if seed is not None else seeds
-    output.note(f"no failure in {runs} runs, {runs / (time.monotonic() - started_s):.0f} runs/s")
+    output.print_note(f"no failure in {runs} runs, {runs / (time.monotonic() - started_s):.0f} runs/s")
     return OK

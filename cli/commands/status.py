@@ -37,9 +37,11 @@ def status(options: Options, is_all: bool) -> None:
         broker_status = client.status()
         cluster = client.cluster()
         if sys.stdout.isatty() and not options.json:
-            output.one(_overview(client, broker_status), False)
+            output.print_item(_summarize_status(client, broker_status), False)
             if not is_all:
-                output.note("`penstock queue list` shows the jobs, and `penstock status --all` shows all counters.")
+                output.print_note(
+                    "`penstock queue list` shows the jobs, and `penstock status --all` shows all counters."
+                )
                 warn_of_risk(cluster)
                 return
             output.print_line("")
@@ -48,15 +50,15 @@ def status(options: Options, is_all: bool) -> None:
         for name in ("commit_seconds", "wait_seconds", "run_seconds"):
             if name in broker_status:  # Nodes of earlier releases do not report these histograms.
                 broker_status[name] = Histogram.from_body(broker_status[name]).summary()
-    output.one(broker_status, options.json)
+    output.print_item(broker_status, options.json)
     warn_of_risk(cluster)
 
 
-def _overview(client: Client, broker_status: Mapping[str, Any]) -> dict[str, Any]:
+def _summarize_status(client: Client, broker_status: Mapping[str, Any]) -> dict[str, Any]:
     """Return the summary that `penstock status` shows on a terminal. `broker_status` is the broker's status."""
     names = ("version", "node", "role", "primary", "uptime_ms", "data", "queues", "topics", "schedules")
     overview = {name: broker_status[name] for name in names if name in broker_status}
-    overview["pools"] = _pools_text(client) if broker_status["role"] == "primary" else "only the primary knows them"
+    overview["pools"] = _describe_pools(client) if broker_status["role"] == "primary" else "only the primary knows them"
     overview |= {
         name: broker_status["storage"][name]
         for name in ("used_bytes", "file_bytes")
@@ -67,7 +69,7 @@ def _overview(client: Client, broker_status: Mapping[str, Any]) -> dict[str, Any
     return overview | {name: broker_status[name] for name in problems if broker_status.get(name)}
 
 
-def _pools_text(client: Client) -> str:
+def _describe_pools(client: Client) -> str:
     try:
         pools = client.pools()
     except (PermissionDenied, InvalidArgument) as error:  # An old broker does not know the request.
@@ -111,33 +113,37 @@ def health(options: Options, ready: bool, is_all: bool) -> int:
     If the broker has users, --ready and --all need a login or a token with the `monitor` role.
     """
     from ...client.login.keys import resolve  # Imported late to keep startup fast.
-    from ..common.health import attention, problems, report
-    from .cluster import look
+    from ..common.health import check_readiness, check_whole_broker, make_health_report
+    from .cluster import fetch_cluster_info
 
     if ready or is_all:
         # Fail early on an invalid option, so that it is not reported as an unhealthy broker.
         resolve(options.endpoint or None, options.user, None, None, 0)
 
     if is_all:
-        findings = attention(options, look(options)) + _undelivered(options, is_patient=True)
+        findings = check_whole_broker(options, fetch_cluster_info(options)) + _find_notice_problems(
+            options, waits_for_primary=True
+        )
     elif ready:
-        findings = problems(options)
+        findings = check_readiness(options)
     else:
         findings = _check_answer(options)
 
     if options.json:
-        output.print_json(report(findings))
+        output.print_json(make_health_report(findings))
     else:
         output.print_line("\n".join(findings) or "ok")
         if not findings and not is_all and sys.stdout.isatty():
-            output.note("This is about one broker; --all also looks at queues, pools, schedules and the other nodes.")
+            output.print_note(
+                "This is about one broker; --all also looks at queues, pools, schedules and the other nodes."
+            )
     return FAILED if findings else OK
 
 
 def _check_answer(options: Options) -> list[str]:
     """Return the reason why the broker does not answer, or an empty list. An unusable login is only a warning."""
     from ...client.login.keys import endpoints_despite_login, resolve  # Imported late to keep startup fast.
-    from ..common.health import answers, answers_without_login
+    from ..common.health import check_liveness, check_liveness_without_login
 
     try:
         resolve(options.endpoint or None, options.user, None, None, 0)
@@ -146,22 +152,22 @@ def _check_answer(options: Options) -> list[str]:
         if endpoints is None:  # An invalid option must not be reported as an unhealthy broker.
             raise
         output.warn(f"the stored login is not used: {error}", options.json)
-        return answers_without_login(endpoints, options.patience)
+        return check_liveness_without_login(endpoints, options.connect_timeout_s)
 
-    findings = answers(options)
+    findings = check_liveness(options)
     if not findings:
         with suppress(PenstockError):  # The broker answers, and a restart would not help, so these are only warnings.
-            for line in _undelivered(options, is_patient=False):
+            for line in _find_notice_problems(options, waits_for_primary=False):
                 output.warn(line, options.json)
     return findings
 
 
-def _undelivered(options: Options, waits_for_primary: bool) -> list[str]:
+def _find_notice_problems(options: Options, waits_for_primary: bool) -> list[str]:
     """Return the problems with notices. Only the primary's destinations count, so a replica's answer is not enough."""
-    from ..notify.listing import pending, problems  # Imported late to keep startup fast.
+    from ..notify.listing import list_delivery_problems, list_pending_notices  # Imported late to keep startup fast.
 
     with options.connect(read_only=True) as client:
-        if not pending(client) or (cluster := client.cluster()).primary in (None, cluster.node):
-            return problems(client)
+        if not list_pending_notices(client) or (cluster := client.cluster()).primary in (None, cluster.node):
+            return list_delivery_problems(client)
     with (options if waits_for_primary else replace(options, timeout=1.0)).connect() as client:
-        return problems(client)
+        return list_delivery_problems(client)

@@ -14,15 +14,15 @@ from ...common.text.decoding import text_lines
 from ...protocol.queue_options import TABLE
 from ..common import output
 from ..common.exit_codes import OK, SIGNALLED, stop_by_signal
-from ..common.flags import given, queue_flags
+from ..common.flags import queue_flags, select_given_options
 from ..common.json_text import parse_value
 from ..common.once import once_option, warn_of_skipped
 from ..common.options import CommandGroup, Options, ReadCommand, complete_names, confirm, duration
-from ..common.other_words import earlier
-from ..common.told import told
+from ..common.other_words import make_hidden_alias
+from ..common.told import print_outcome
 from ..files.rows import export_rows, import_rows
-from .events import NOT_ALL_CAME, receive
-from .queues import configured, info_row
+from .events import MISSING_EVENTS, receive
+from .queues import apply_config_flags, info_row
 
 if TYPE_CHECKING:
     from ...client import Row
@@ -31,7 +31,7 @@ COLUMNS = ("name", "rows", "bytes", "max_rows", "max_bytes", "ttl_ms")
 ROW_COLUMNS = ("key", "value", "version")
 CHANGE_COLUMNS = ("kind", *ROW_COLUMNS)
 # Without this setting, click would treat a negative number as an option.
-NUMBERS = {"ignore_unknown_options": True}
+NEGATIVE_NUMBER_SETTINGS = {"ignore_unknown_options": True}
 
 table_argument = click.argument("table", shell_complete=complete_names("table"))
 prefix_argument = click.argument("prefix", default="")
@@ -53,7 +53,7 @@ def table() -> None:
 
 @table.command()
 @click.argument("name")
-@queue_flags(TABLE, new=True)
+@queue_flags(TABLE, is_creating=True)
 @click.pass_obj
 def create(options: Options, /, name: str, **values: Any) -> None:
     """Create a table.
@@ -63,8 +63,8 @@ def create(options: Options, /, name: str, **values: Any) -> None:
       penstock table create carts --ttl 7d
     """
     with options.connect() as client:
-        row = info_row(client.create_table(name, **given(values)).describe())
-        told(f"created the table {name}", row, options.json)
+        row = info_row(client.create_table(name, **select_given_options(values)).describe())
+        print_outcome(f"created the table {name}", row, options.json)
 
 
 @table.command(name="list", cls=ReadCommand)
@@ -74,9 +74,9 @@ def list_(options: Options) -> None:
 
     Columns: name, rows, bytes, max_rows, max_bytes, ttl_ms.
     """
-    with options.reading() as client:
+    with options.connect_for_reading() as client:
         rows = [info_row(info) for info in client.list_tables()]
-        output.rows(rows if options.json else [row | row["options"] for row in rows], COLUMNS, options.json)
+        output.print_rows(rows if options.json else [row | row["options"] for row in rows], COLUMNS, options.json)
 
 
 @table.command(cls=ReadCommand)
@@ -84,13 +84,13 @@ def list_(options: Options) -> None:
 @click.pass_obj
 def show(options: Options, table: str) -> None:
     """Show the options and the size of a table."""
-    with options.reading() as client:
-        output.one(info_row(client.table(table).describe()), options.json)
+    with options.connect_for_reading() as client:
+        output.print_item(info_row(client.table(table).describe()), options.json)
 
 
 @table.command()
 @table_argument
-@queue_flags(TABLE, new=False)
+@queue_flags(TABLE, is_creating=False)
 @click.pass_obj
 def configure(options: Options, /, table: str, **values: Any) -> None:
     """Change the options of a table.
@@ -98,7 +98,9 @@ def configure(options: Options, /, table: str, **values: Any) -> None:
     Options that you omit keep their values.
     """
     with options.connect() as client:
-        told(f"changed the table {table}", info_row(configured(client, table, values, options)), options.json)
+        print_outcome(
+            f"changed the table {table}", info_row(apply_config_flags(client, table, values, options)), options.json
+        )
 
 
 @table.command()
@@ -116,14 +118,14 @@ def delete(options: Options, table: str, key: str | None, version: int | None, y
         raise InvalidArgument("--version needs a KEY", "pass the key of the row to delete")
     with options.connect() as client:
         if key is not None:
-            output.one({"key": key, "version": client.table(table).delete(key, version)}, options.json)
+            output.print_item({"key": key, "version": client.table(table).delete(key, version)}, options.json)
             return
         confirm(f"Delete the table {table} with {client.table(table).describe().rows} rows?", yes)
         client.delete(table)
-        output.one({"deleted": table}, options.json)
+        output.print_item({"deleted": table}, options.json)
 
 
-table.add_command(earlier(delete, "rm"))
+table.add_command(make_hidden_alias(delete, "rm"))
 
 
 @table.command()
@@ -134,7 +136,7 @@ def clear(options: Options, table: str, yes: bool) -> None:
     """Delete all rows of a table."""
     with options.connect() as client:
         confirm(f"Delete the {client.table(table).describe().rows} rows of {table}?", yes)
-        output.one({"name": table, "purged": client.purge(table)}, options.json)
+        output.print_item({"name": table, "purged": client.purge(table)}, options.json)
 
 
 # -- rows --------------------------------------------------------------------------------------------------------------
@@ -150,14 +152,14 @@ def get(options: Options, table: str, key: str) -> None:
     --json adds the row's version and the times when it was created and when it expires. The exit code is 3 if the row
     does not exist.
     """
-    with options.reading() as client:
+    with options.connect_for_reading() as client:
         row = client.table(table).get(key)
         if row is None:
             raise NotFound(f"{table} has no row {key!r}", f"`penstock table scan {table}` lists its rows")
-        output.print_json(_row(row) if options.json else row.value)
+        output.print_json(_row_to_dict(row) if options.json else row.value)
 
 
-@table.command(context_settings=NUMBERS)
+@table.command(context_settings=NEGATIVE_NUMBER_SETTINGS)
 @table_argument
 @click.argument("key")
 @click.argument("value")
@@ -181,10 +183,10 @@ def put(options: Options, table: str, key: str, value: str, version: int | None,
     content = value if text else parse_value(value, "VALUE", "to store it as a string, add --text")
     with options.connect() as client:
         new_version = client.table(table).put(key, content, version, ttl=ttl)
-        output.one({"key": key, "version": new_version}, options.json)
+        output.print_item({"key": key, "version": new_version}, options.json)
 
 
-@table.command(context_settings=NUMBERS)
+@table.command(context_settings=NEGATIVE_NUMBER_SETTINGS)
 @table_argument
 @click.argument("key")
 @click.argument("amount", type=int, default=1)
@@ -202,7 +204,7 @@ def add(options: Options, table: str, key: str, amount: int, low: int | None, hi
       penstock table add stock pizza -2 --low 0
     """
     with options.connect() as client:
-        output.one({"key": key, "value": client.table(table).add(key, amount, low=low, high=high)}, options.json)
+        output.print_item({"key": key, "value": client.table(table).add(key, amount, low=low, high=high)}, options.json)
 
 
 @table.command(cls=ReadCommand)
@@ -217,9 +219,9 @@ def scan(options: Options, table: str, prefix: str, after: str, reverse: bool, l
 
     With PREFIX, prints only the rows whose keys start with it. Columns: key, value, version.
     """
-    with options.reading() as client:
+    with options.connect_for_reading() as client:
         rows = client.table(table).scan(prefix, after, reverse=reverse, limit=limit)
-        output.rows(map(_row, rows), ROW_COLUMNS, options.json)
+        output.print_rows(map(_row_to_dict, rows), ROW_COLUMNS, options.json)
 
 
 @table.command(cls=ReadCommand)
@@ -240,7 +242,7 @@ def watch(options: Options, table: str, prefix: str, number: int) -> int:
     """
     received_count = 0
     deadline = math.inf if options.timeout is None else time.monotonic() + options.timeout
-    with options.reading() as client:
+    with options.connect_for_reading() as client:
         changes = client.table(table).watch(prefix)
         signals = stop_by_signal(changes.stop)
         while not number or received_count < number:
@@ -252,12 +254,12 @@ def watch(options: Options, table: str, prefix: str, number: int) -> int:
             if options.json:
                 output.print_json(row)
             else:
-                output.print_line("\t".join(output.cell(value) for value in row.values()))
+                output.print_line("\t".join(output.format_cell(value) for value in row.values()))
             sys.stdout.flush()
 
     if signals:
         return SIGNALLED + signals[0]
-    return OK if received_count and received_count >= number else NOT_ALL_CAME
+    return OK if received_count and received_count >= number else MISSING_EVENTS
 
 
 # -- files -------------------------------------------------------------------------------------------------------------
@@ -272,7 +274,7 @@ def export(options: Options, table: str) -> None:
     The output is a consistent snapshot. Rows that are bound to a lease, such as the rows of locks, become permanent
     when they are imported.
     """
-    with options.reading() as client:
+    with options.connect_for_reading() as client:
         export_rows(client.table(table))
 
 
@@ -292,12 +294,12 @@ def import_(options: Options, table: str, replace: bool, once: str | None) -> No
     Example:
       penstock table export menu | penstock table import menu-copy --replace
     """
-    with options.connect() as client, output.counted(text_lines(sys.stdin.buffer), "lines") as lines:
+    with options.connect() as client, output.show_count(text_lines(sys.stdin.buffer), "lines") as lines:
         counts = import_rows(client, table, lines, replace, once)
     skipped_count = counts.get("written_before", 0)
     warn_of_skipped(once, skipped_count, skipped_count + counts["written"], "row", options.json)
-    output.one({"name": table, **counts}, options.json)
+    output.print_item({"name": table, **counts}, options.json)
 
 
-def _row(row: Row) -> dict[str, Any]:
+def _row_to_dict(row: Row) -> dict[str, Any]:
     return row._asdict()

@@ -10,12 +10,12 @@ import click
 
 from ...protocol.queue_options import TOPIC
 from ..common import output
-from ..common.flags import given, queue_flags
+from ..common.flags import queue_flags, select_given_options
 from ..common.options import CommandGroup, Options, ReadCommand, complete_names, confirm
 from ..common.positions import position, stop
-from ..common.told import told
+from ..common.told import print_outcome
 from .messages import message_row
-from .queues import EMPTIED, configured, described, info_row
+from .queues import EMPTYING_COMMANDS, apply_config_flags, describe_expecting_kind, info_row
 
 if TYPE_CHECKING:
     from ...client.messages.replay import Start, Stop
@@ -35,7 +35,7 @@ def topic() -> None:
 
 @topic.command()
 @click.argument("name")
-@queue_flags(TOPIC, new=True)
+@queue_flags(TOPIC, is_creating=True)
 @click.pass_obj
 def create(options: Options, /, name: str, **values: Any) -> None:
     """Create a topic.
@@ -45,7 +45,11 @@ def create(options: Options, /, name: str, **values: Any) -> None:
       penstock topic create prices --retention 7d
     """
     with options.connect() as client:
-        told(f"created the topic {name}", info_row(client.create_topic(name, **given(values))), options.json)
+        print_outcome(
+            f"created the topic {name}",
+            info_row(client.create_topic(name, **select_given_options(values))),
+            options.json,
+        )
 
 
 @topic.command(name="list", cls=ReadCommand)
@@ -56,12 +60,12 @@ def list_(options: Options) -> None:
     Columns: name, first (offset of the oldest message), next (offset of the next message), bytes, groups, lag (messages
     that the slowest group has not processed), oldest_ms.
     """
-    with options.reading() as client:
+    with options.connect_for_reading() as client:
         infos = client.list_topics()
         rows = [info_row(info) | {"lag": info.lag} for info in infos]
         if not options.json:
             rows = [row | {"groups": len(row["groups"])} for row in rows]
-        output.rows(rows, COLUMNS, options.json)
+        output.print_rows(rows, COLUMNS, options.json)
 
 
 @topic.command(cls=ReadCommand)
@@ -69,16 +73,16 @@ def list_(options: Options) -> None:
 @click.pass_obj
 def show(options: Options, topic: str) -> None:
     """Show a topic's options and the positions of its groups."""
-    with options.reading() as client:
+    with options.connect_for_reading() as client:
         row = info_row(client.describe(topic))
     if not options.json:
         row["groups"] = {group.pop("name"): group for group in row["groups"]}
-    output.one(row, options.json)
+    output.print_item(row, options.json)
 
 
 @topic.command()
 @topic_argument
-@queue_flags(TOPIC, new=False)
+@queue_flags(TOPIC, is_creating=False)
 @click.pass_obj
 def configure(options: Options, /, topic: str, **values: Any) -> None:
     """Change the options of a topic.
@@ -86,7 +90,9 @@ def configure(options: Options, /, topic: str, **values: Any) -> None:
     Options that you omit keep their values.
     """
     with options.connect() as client:
-        told(f"changed the topic {topic}", info_row(configured(client, topic, values, options)), options.json)
+        print_outcome(
+            f"changed the topic {topic}", info_row(apply_config_flags(client, topic, values, options)), options.json
+        )
 
 
 @topic.command(cls=ReadCommand)
@@ -114,7 +120,7 @@ def replay(options: Options, topic: str, start: Start, until: Stop | None, numbe
     Example:
       penstock topic replay prices --from 15m --follow
     """
-    with options.reading() as client:
+    with options.connect_for_reading() as client:
         messages = client.replay(
             topic, start, until, wait=None if follow else 0, consistency="local" if options.local else "primary"
         )
@@ -148,9 +154,9 @@ def trim(options: Options, topic: str, before: int, yes: bool) -> None:
       penstock topic trim prices --before 5000
     """
     with options.connect() as client:
-        info = described(client, topic, TOPIC, EMPTIED[TOPIC])
+        info = describe_expecting_kind(client, topic, TOPIC, EMPTYING_COMMANDS[TOPIC])
         confirm(f"Delete the {max(0, before - info.first)} messages of {topic} before {before}?", yes)
-        output.one({"name": topic, "trimmed": client.trim(topic, before=before)}, options.json)
+        output.print_item({"name": topic, "trimmed": client.trim(topic, before=before)}, options.json)
 
 
 @topic.command()
@@ -160,7 +166,7 @@ def trim(options: Options, topic: str, before: int, yes: bool) -> None:
 def delete(options: Options, topic: str, yes: bool) -> None:
     """Delete a topic with its messages and groups."""
     with options.connect() as client:
-        info = described(client, topic, TOPIC)
+        info = describe_expecting_kind(client, topic, TOPIC)
         confirm(f"Delete the topic {topic} with {info.next - info.first} messages and {len(info.groups)} groups?", yes)
         client.delete(topic)
-        output.one({"deleted": topic}, options.json)
+        output.print_item({"deleted": topic}, options.json)

@@ -20,13 +20,13 @@ import msgpack
 
 from ...common.durable_file import writing_durably
 from ...common.errors import AlreadyExists, InvalidArgument, PenstockError, PermissionDenied
-from ...common.text.decoding import ESCAPED, LINE_MAX, text_lines
+from ...common.text.decoding import ESCAPED_CHARS_MAX, LINE_MAX, text_lines
 from ...protocol import values
 from ..common import output
 from ..common.exit_codes import Refused
 from ..common.options import Command, Options
 from ..files.rows import is_plain, row_fields
-from .daemon import config_option, data_option, of_existing_data
+from .daemon import config_option, data_option, load_existing_config
 
 FIRST_LINE: Final = b'{"penstock"'
 LAST_LINE: Final = re.compile(rb'\{\s*"end"\s*:\s*(\d+)\s*\}\s*\Z')
@@ -60,15 +60,17 @@ def export(options: Options, folder: Path | None, out: Path | None, config: str 
     """
     from ...broker.offline.export import read_all  # Imported late, so that --help does not load lmdb.
 
-    _, settings = of_existing_data(config, data)
+    _, settings = load_existing_config(config, data)
     records = read_all(folder or Path(settings.node.data), settings.storage.map_size_bytes)
     header = next(records)
     output.warn(f"the export lacks {'; '.join(header['left_behind'])}", options.json)
 
-    lines = (output.json_text(as_json(record)) for record in chain([header], records))
+    lines = (output.json_text(to_json_record(record)) for record in chain([header], records))
     if out is None:
         if _is_open_to_others(sys.stdout):
-            output.note("Other users of this machine can read the exported file: run chmod 600 on it, or use --out")
+            output.print_note(
+                "Other users of this machine can read the exported file: run chmod 600 on it, or use --out"
+            )
         for line in lines:
             output.print_line(line)
         return
@@ -80,7 +82,7 @@ def export(options: Options, folder: Path | None, out: Path | None, config: str 
         raise Refused(
             f"cannot write {out}: {error.strerror}", "name a file in a directory that you may write to"
         ) from error
-    output.one({"exported_to": str(out)}, options.json)
+    output.print_item({"exported_to": str(out)}, options.json)
 
 
 def _is_open_to_others(stdout: TextIO) -> bool:
@@ -108,16 +110,16 @@ def import_(options: Options, users: bool) -> None:
     """
     from ..files.records import Importer
 
-    count = _line_count(sys.stdin.buffer)
-    with options.connect() as client, output.progress() as bar, _repeatable():
-        lines = text_lines(sys.stdin.buffer, size_max=max(LINE_MAX, ESCAPED * client.max_message + (1 << 20)))
+    count = _read_line_count(sys.stdin.buffer)
+    with options.connect() as client, output.make_progress_bar() as bar, _add_repeat_hint():
+        lines = text_lines(sys.stdin.buffer, size_max=max(LINE_MAX, ESCAPED_CHARS_MAX * client.max_message + (1 << 20)))
         importer = Importer(client, users, lambda text: output.warn(text, options.json))
         counts = importer.run(bar.track(lines, total=count, description="lines"))
-    output.one(counts, options.json)
+    output.print_item(counts, options.json)
 
 
 @contextmanager
-def _repeatable() -> Iterator[None]:
+def _add_repeat_hint() -> Iterator[None]:
     """Add a hint that the import can be repeated to errors that a retry may fix, such as a lost connection."""
     try:
         yield
@@ -129,7 +131,7 @@ def _repeatable() -> Iterator[None]:
         raise
 
 
-def _line_count(file: BinaryIO) -> int | None:
+def _read_line_count(file: BinaryIO) -> int | None:
     """Return the line count that an export's last line states, or None if the input is a pipe or not an export.
 
     Raise InvalidArgument if the export is truncated, so that nothing is created from it.
@@ -148,7 +150,7 @@ def _line_count(file: BinaryIO) -> int | None:
     return None if last_line is None else int(last_line[1])
 
 
-def as_json(record: dict[str, Any]) -> dict[str, Any]:
+def to_json_record(record: dict[str, Any]) -> dict[str, Any]:
     """Return an export record with its bytes converted to a form that JSON can hold."""
     if "table" in record:
         row = row_fields(record["key"], values.unpack(record["value"]), record.get("expires"))

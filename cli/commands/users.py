@@ -19,10 +19,10 @@ from ...protocol.users.addresses import ADDRESS_FILE, Address, Token
 from ..common import output
 from ..common.leaving import Belongings, hand_over
 from ..common.options import CommandGroup, Options, confirm, duration
-from ..common.other_words import earlier
-from ..common.passwords import ask_password, change_own, needs_present, stdin_option
+from ..common.other_words import make_hidden_alias
+from ..common.passwords import ask_password, change_own_password, needs_current_password, stdin_option
 from ..local.node_folder import ENDPOINT_FILE, has_daemon, node_token
-from .daemon import config_option, data_folder, data_option, of_existing_data
+from .daemon import config_option, data_option, find_data_directory, load_existing_config
 
 if TYPE_CHECKING:
     from ...broker.config import Config
@@ -33,11 +33,11 @@ USER_COLUMNS = ("name", "roles", "disabled")
 ROLE_COLUMNS = ("name", "grants", "built_in")
 TOKEN_COLUMNS = ("user", "name", "scope", "created", "expires", "issuer", "fingerprint")
 FIRST_TOKEN = "first"  # The name of a new user's token when passwords are disabled.
-UNCONFINED = (
+UNCONFINED_WARNING = (
     "this token belongs to an admin. If `penstock up --allow-commands` runs its commands, they are unconfined "
     "and can act as admin, whatever its scope. To prevent that, create it for another user with --of USER"
 )
-POLL_S = 0.05  # Seconds between checks whether a new cluster has formed.
+POLL_INTERVAL_S = 0.05  # Seconds between checks whether a new cluster has formed.
 
 name_argument = click.argument("name")
 yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
@@ -78,15 +78,15 @@ def add(options: Options, name: str, roles: tuple[str, ...], no_password: bool, 
     """
     with options.connect() as client:
         if no_password:
-            output.one(_user_row(client.users.add(name, roles=roles)), options.json)
+            output.print_item(_make_user_row(client.users.add(name, roles=roles)), options.json)
             return
         if from_stdin or client.users.has_passwords():
-            password = ask_password(f"Password for {name}", from_stdin, new=True)
-            output.one(_user_row(client.users.add(name, password, roles)), options.json)
+            password = ask_password(f"Password for {name}", from_stdin, is_new=True)
+            output.print_item(_make_user_row(client.users.add(name, password, roles)), options.json)
             return
-        added = _user_row(client.users.add(name, roles=roles))
-        output.one(added | {"token": client.users.add_token(FIRST_TOKEN, user=name)}, options.json)
-        output.note(f"Passwords are switched off: {name} logs in with this token, penstock login -")
+        added = _make_user_row(client.users.add(name, roles=roles))
+        output.print_item(added | {"token": client.users.add_token(FIRST_TOKEN, user=name)}, options.json)
+        output.print_note(f"Passwords are switched off: {name} logs in with this token, penstock login -")
 
 
 @user.command(name="list")
@@ -97,7 +97,7 @@ def list_users(options: Options) -> None:
     Columns: name, roles, disabled.
     """
     with options.connect() as client:
-        output.rows(map(_user_row, client.users.list()), USER_COLUMNS, options.json)
+        output.print_rows(map(_make_user_row, client.users.list()), USER_COLUMNS, options.json)
 
 
 @user.command()
@@ -110,7 +110,7 @@ def show(options: Options, name: str) -> None:
         roles = client.users.roles()
         grants = [grant for role in roles if role.name in user_info.roles for grant in role.grants]
         tokens = [token.name for token in client.users.tokens(name)]
-        output.one(_user_row(user_info) | {"grants": grants, "tokens": tokens}, options.json)
+        output.print_item(_make_user_row(user_info) | {"grants": grants, "tokens": tokens}, options.json)
 
 
 @user.command()
@@ -125,7 +125,7 @@ def roles(options: Options, name: str, roles: tuple[str, ...]) -> None:
       penstock user roles ana manager forecasters
     """
     with options.connect() as client:
-        _changed(client.users.set_roles(name, roles), options)
+        _print_change(client.users.set_roles(name, roles), options)
 
 
 @user.command()
@@ -149,17 +149,19 @@ def password(options: Options, name: str | None, config: str | None, data: str |
       penstock user password admin --config /etc/penstock/daemon.toml
     """
     uses_node_key = config is not None or data is not None
-    if name is None or (not uses_node_key and needs_present(options, name)):
-        name, tokens = change_own(options, from_stdin)
-        output.note("Log in again with the new password: penstock login")
+    if name is None or (not uses_node_key and needs_current_password(options, name)):
+        name, tokens = change_own_password(options, from_stdin)
+        output.print_note("Log in again with the new password: penstock login")
     else:
         with ExitStack() as stack:
-            client = stack.enter_context(_as_node(options, config, data) if uses_node_key else options.connect())
-            new_password = ask_password(f"New password for {name}", from_stdin, new=True)
+            client = stack.enter_context(
+                _connect_as_node(options, config, data) if uses_node_key else options.connect()
+            )
+            new_password = ask_password(f"New password for {name}", from_stdin, is_new=True)
             tokens = client.users.set_password(name, new_password)
-    output.one({"changed": name, "tokens": tokens}, options.json)
+    output.print_item({"changed": name, "tokens": tokens}, options.json)
     if tokens:
-        output.note("These tokens remain valid; `penstock token delete` ends them")
+        output.print_note("These tokens remain valid; `penstock token delete` ends them")
 
 
 @user.command()
@@ -180,20 +182,20 @@ def passwords(options: Options, state: str | None, yes: bool) -> None:
             confirm("Forget the passwords of all users?", yes)
         if state is not None:
             client.users.allow_passwords(state == "on")
-        output.one({"passwords": "on" if client.users.has_passwords() else "off"}, options.json)
+        output.print_item({"passwords": "on" if client.users.has_passwords() else "off"}, options.json)
 
 
-def _as_node(options: Options, config: str | None, data: str | None) -> Any:
+def _connect_as_node(options: Options, config: str | None, data: str | None) -> Any:
     """Connect with the key of the node on this machine. Raise NotFound if the node has no users."""
     from ...broker.config import key_path
     from ...client import connect
 
-    source, settings = of_existing_data(config, data)
+    source, settings = load_existing_config(config, data)
     _wait_for_first_user(options, settings)
-    token = node_token(data_folder(settings), key_path(settings, source))
+    token = node_token(find_data_directory(settings), key_path(settings, source))
     if token is None:
         raise _explain_missing_users(settings)
-    return connect([*token.address.nodes], token=str(token), retry_for=options.patience)
+    return connect([*token.address.nodes], token=str(token), retry_for=options.connect_timeout_s)
 
 
 def _wait_for_first_user(options: Options, settings: Config) -> None:
@@ -204,14 +206,14 @@ def _wait_for_first_user(options: Options, settings: Config) -> None:
     # Without --timeout, a node that does not run gets its error at once.
     may_start_soon = settings.has_users and options.timeout is not None
     if may_start_soon or _runs_with_logins(settings):
-        deadline_s = time.monotonic() + options.patience
+        deadline_s = time.monotonic() + options.connect_timeout_s
         while not (directory / ADDRESS_FILE).exists() and time.monotonic() < deadline_s:
-            time.sleep(POLL_S)
+            time.sleep(POLL_INTERVAL_S)
 
 
 def _runs_with_logins(settings: Config) -> bool:
     """Return whether the node runs and requires logins. It may have other settings, if only --data was given."""
-    from ...client.connection.credentials import mechanism_of  # Imported late to keep startup fast.
+    from ...client.connection.credentials import query_mechanism  # Imported late to keep startup fast.
 
     directory = Path(settings.node.data)
     if not has_daemon(directory):
@@ -220,7 +222,7 @@ def _runs_with_logins(settings: Config) -> bool:
         endpoints = (directory / ENDPOINT_FILE).read_text().split()
     except FileNotFoundError:  # The node does not listen yet.
         return settings.has_users
-    return settings.has_users or "CURVE" in map(mechanism_of, endpoints)
+    return settings.has_users or "CURVE" in map(query_mechanism, endpoints)
 
 
 def _explain_missing_users(settings: Config) -> NotFound:
@@ -246,7 +248,7 @@ def logout(options: Options, name: str) -> None:
     """
     with options.connect() as client:
         client.users.log_out(name)
-    output.one({"logged_out": name}, options.json)
+    output.print_item({"logged_out": name}, options.json)
 
 
 @user.command()
@@ -258,7 +260,7 @@ def disable(options: Options, name: str) -> None:
     The user's connections are closed and their leases are released.
     """
     with options.connect() as client:
-        _changed(client.users.disable(name), options)
+        _print_change(client.users.disable(name), options)
 
 
 @user.command()
@@ -267,7 +269,7 @@ def disable(options: Options, name: str) -> None:
 def enable(options: Options, name: str) -> None:
     """Enable a disabled user again."""
     with options.connect() as client:
-        _changed(client.users.enable(name), options)
+        _print_change(client.users.enable(name), options)
 
 
 @user.command(name="delete")
@@ -294,53 +296,55 @@ def delete_user(options: Options, name: str, heir: str | None, yes: bool) -> Non
     """
     with options.connect() as client:
         client.users.get(name)
-        belongings = Belongings.of(client, name)
+        belongings = Belongings.fetch(client, name)
         if heir is not None:
             heir_token_names = {heir_token.name for heir_token in client.users.tokens(heir)}
             tokens = hand_over(client, belongings, name, heir)
             if duplicate_names := sorted(heir_token_names & tokens.keys()):
-                output.note(
+                output.print_note(
                     f"{heir} had tokens named {', '.join(duplicate_names)} already, perhaps of an earlier handover. "
                     f"They stay valid beside the new ones: penstock token list {heir}"
                 )
-            output.one(
+            output.print_item(
                 {"from": name, "to": heir, "schedules": belongings.names().get("schedules", []), "tokens": tokens},
                 options.json,
             )
             belongings = belongings._replace(schedules=())
 
-        if not yes and (lines := [*belongings.lines()]):
-            output.note("\n  ".join([f"With {name} end:", *lines]))
+        if not yes and (lines := [*belongings.format_lines()]):
+            output.print_note("\n  ".join([f"With {name} end:", *lines]))
             if heir is None:
-                output.note(f"To keep them: penstock user delete {name} --hand-over-to USER")
+                output.print_note(f"To keep them: penstock user delete {name} --hand-over-to USER")
 
-        leftovers = _left_behind(client, name)
+        leftovers = _find_leftovers(client, name)
         if leftovers and not yes:
             lines = [f"{kind.replace('_', ' ')}: {' '.join(ids)}" for kind, ids in leftovers.items()]
-            output.note("\n  ".join([f"These go on without {name} (`penstock job cancel ID` stops jobs):", *lines]))
+            output.print_note(
+                "\n  ".join([f"These go on without {name} (`penstock job cancel ID` stops jobs):", *lines])
+            )
 
         if heir is not None and not yes and not sys.stdin.isatty():
-            output.note(
+            output.print_note(
                 f"{name} is still there. When nothing needs the old tokens any more: penstock user delete {name}"
             )
             return
 
         confirm(f"Delete the user {name} with all tokens?", yes)
         client.users.remove(name)
-        output.one({"removed": name, **belongings.names(), **leftovers}, options.json)
+        output.print_item({"removed": name, **belongings.names(), **leftovers}, options.json)
 
 
-def _left_behind(client: Client, name: str) -> dict[str, list[str]]:
+def _find_leftovers(client: Client, name: str) -> dict[str, list[str]]:
     """Return the ids of a user's unfinished jobs, and of the jobs that the user watches."""
     # Imported late to keep startup fast.
-    from ...client.alerts import unfinished
+    from ...client.alerts import count_unfinished
     from ...client.types.job_ids import array_id, spans_of
-    from ..notify.listing import pending
+    from ..notify.listing import list_pending_notices
 
     jobs = []
     for queue in client.overview().queues.values():
         offsets: list[int] = []
-        after = -1 if queue.kind == QUEUE and unfinished(queue) else None
+        after = -1 if queue.kind == QUEUE and count_unfinished(queue) else None
         while after is not None:
             page = client.search_jobs(queue.name, status="unfinished", submitter=name, limit=1000, after=after)
             # The search also finds submitters whose names merely contain this name.
@@ -349,29 +353,29 @@ def _left_behind(client: Client, name: str) -> dict[str, list[str]]:
             after = page.next
         jobs += [array_id(queue.name, spans_of(sorted(offsets)))] if offsets else []
 
-    watches = [f"{row['about']} (to {row['to']})" for row in pending(client) or () if row["user"] == name]
+    watches = [f"{row['about']} (to {row['to']})" for row in list_pending_notices(client) or () if row["user"] == name]
     return {kind: ids for kind, ids in (("unfinished_jobs", jobs), ("watches", watches)) if ids}
 
 
-user.add_command(earlier(delete_user, "remove"))
+user.add_command(make_hidden_alias(delete_user, "remove"))
 
 
-def _user_row(info: UserInfo | RoleInfo) -> dict[str, Any]:
+def _make_user_row(info: UserInfo | RoleInfo) -> dict[str, Any]:
     """Return a user or role for output, without `stopped_schedules`, which is only set in the reply to a change."""
     row: dict[str, Any] = output.jsonable(info)
     del row["stopped_schedules"]
     return row
 
 
-def _changed(info: UserInfo | RoleInfo, options: Options) -> None:
+def _print_change(info: UserInfo | RoleInfo, options: Options) -> None:
     """Print a user or role after a change, and name the schedules that have lost the right to push because of it."""
-    output.one(_user_row(info), options.json)
-    _tell_stopped(info.stopped_schedules)
+    output.print_item(_make_user_row(info), options.json)
+    _report_stopped_schedules(info.stopped_schedules)
 
 
-def _tell_stopped(schedules: Sequence[str]) -> None:
+def _report_stopped_schedules(schedules: Sequence[str]) -> None:
     if schedules:
-        output.note(
+        output.print_note(
             f"These schedules have stopped, because their owners have lost the right to push: {', '.join(schedules)}. "
             "They resume when the right is restored, or when you transfer them: penstock schedule give NAME USER"
         )
@@ -408,7 +412,7 @@ def set_role(options: Options, name: str, grants: tuple[str, ...]) -> None:
       penstock role set forecasters push:forecast 'push:lab.*' 'pull:lab.*' 'manage:lab.*'
     """
     with options.connect() as client:
-        _changed(client.users.set_role(name, grants), options)
+        _print_change(client.users.set_role(name, grants), options)
 
 
 @role.command(name="list")
@@ -419,7 +423,7 @@ def list_roles(options: Options) -> None:
     Columns: name, grants, built_in.
     """
     with options.connect() as client:
-        output.rows(map(_user_row, client.users.roles()), ROLE_COLUMNS, options.json)
+        output.print_rows(map(_make_user_row, client.users.roles()), ROLE_COLUMNS, options.json)
 
 
 @role.command(name="delete")
@@ -432,11 +436,11 @@ def delete_role(options: Options, name: str, yes: bool) -> None:
         users = [user.name for user in client.users.list() if name in user.roles]
         confirm(f"Delete the role {name}, which {len(users)} users have?", yes)
         stopped = client.users.remove_role(name)
-        output.one({"removed": name, "users": users}, options.json)
-        _tell_stopped(stopped)
+        output.print_item({"removed": name, "users": users}, options.json)
+        _report_stopped_schedules(stopped)
 
 
-role.add_command(earlier(delete_role, "remove"))
+role.add_command(make_hidden_alias(delete_role, "remove"))
 
 
 @click.group(cls=CommandGroup)
@@ -487,7 +491,7 @@ def add_token(
       penstock token add scheduler --scope push:forecast --scope issue
       penstock token add rescue --of admin --config /etc/penstock/daemon.toml
     """
-    with _for_tokens(options, owner, config, data) as client:
+    with _connect_for_tokens(options, owner, config, data) as client:
         # This is looked up first, so that an error cannot lose the token, which is printed only once.
         exceeds_scope = (
             _is_narrow_push_scope(scope) and _belongs_to_admin(client, owner) and _may_start_commands(client, scope)
@@ -495,11 +499,11 @@ def add_token(
         text = client.users.add_token(name, scope or None, ttl, owner)
 
     if exceeds_scope:
-        output.warn(UNCONFINED, options.json)
+        output.warn(UNCONFINED_WARNING, options.json)
     if config is not None or data is not None:
         # Put the broker's advertised address in the token. The address that this command connected to, such as 0.0.0.0,
         # may not work from other machines.
-        published = (data_folder(of_existing_data(config, data)[1]) / ADDRESS_FILE).read_text()
+        published = (find_data_directory(load_existing_config(config, data)[1]) / ADDRESS_FILE).read_text()
         text = str(Token.parse(text)._replace(address=Address.parse(published)))
 
     if options.json:
@@ -516,12 +520,12 @@ def _is_narrow_push_scope(scope: Sequence[str]) -> bool:
 
 def _may_start_commands(client: Client, scope: Sequence[str]) -> bool:
     """Return whether a scope allows pushing to the usual queue of commands, or to one whose pools run commands now."""
-    from ...client.connection.operations import pool_offers  # Imported late to keep startup fast.
+    from ...client.connection.operations import list_pool_offers  # Imported late to keep startup fast.
     from ...client.jobs.commands import COMMANDS_QUEUE
 
     queues = {COMMANDS_QUEUE}
     with suppress(PermissionDenied, ProtocolError):  # The pools may be hidden, or the broker too old to list them.
-        queues |= {queue for offer in client._run(pool_offers()) for queue, task in offer.runs if task == COMMAND}
+        queues |= {queue for offer in client._run(list_pool_offers()) for queue, task in offer.runs if task == COMMAND}
 
     grants = [Grant.parse(text) for text in scope if text.partition(":")[0] == PUSH]
     return any(grant.covers(queue) for grant in grants for queue in queues)
@@ -537,13 +541,13 @@ def _belongs_to_admin(client: Client, owner: str | None) -> bool:
         return False
 
 
-def _for_tokens(options: Options, owner: str | None, config: str | None, data: str | None) -> Any:
+def _connect_for_tokens(options: Options, owner: str | None, config: str | None, data: str | None) -> Any:
     """Connect as usual, or with the local node's key if --config or --data is given."""
     if config is None and data is None:
         return options.connect()
     if owner is None:
         raise InvalidArgument("--of is missing", "a node's key has no user, so name the token's owner with --of USER")
-    return _as_node(options, config, data)
+    return _connect_as_node(options, config, data)
 
 
 @token.command(name="list")
@@ -558,7 +562,7 @@ def list_tokens(options: Options, owner: str | None) -> None:
     tokens with the same name in `penstock audit list`).
     """
     with options.connect() as client:
-        output.rows(map(_token_row, client.users.tokens(owner)), TOKEN_COLUMNS, options.json)
+        output.print_rows(map(_make_token_row, client.users.tokens(owner)), TOKEN_COLUMNS, options.json)
 
 
 @token.command(name="delete")
@@ -573,19 +577,19 @@ def delete_token(options: Options, name: str, owner: str | None, config: str | N
     Their connections are closed immediately, and their leases are released. With --config or --data, the command
     authenticates with the key of the node on this machine, as `penstock token add` does.
     """
-    with _for_tokens(options, owner, config, data) as client:
+    with _connect_for_tokens(options, owner, config, data) as client:
         admin_keeps_access = client.users.revoke_token(name, owner)
-        output.one({"revoked": name}, options.json)
+        output.print_item({"revoked": name}, options.json)
     if not admin_keeps_access:
-        output.note(
+        output.print_note(
             "Passwords are switched off, and no admin has a token left that lasts for a week. Create one before your "
             "login expires: penstock token add NAME"
         )
 
 
-token.add_command(earlier(delete_token, "revoke"))
+token.add_command(make_hidden_alias(delete_token, "revoke"))
 
 
-def _token_row(info: TokenInfo) -> dict[str, Any]:
+def _make_token_row(info: TokenInfo) -> dict[str, Any]:
     row: dict[str, Any] = output.jsonable(info)
     return row | {"created": output.time_of(info.created_ms), "expires": output.time_of(info.expires_ms)}

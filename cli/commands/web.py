@@ -120,14 +120,14 @@ def web(
     except ImportError as error:
         raise Refused(f"{error.name} is not installed", install_hint("web")) from error
 
-    _check(root_path, cors_origin, trace_url, tls_cert, tls_key)
-    endpoints, address = _broker(options)
-    listener = _listener(listen, address is not None, tls_cert is not None or behind_proxy, beside_daemon)
-    key = key_of(key_file) if address is None else ""
+    _check_options(root_path, cors_origin, trace_url, tls_cert, tls_key)
+    endpoints, address = _resolve_broker(options)
+    listener = _open_listener(listen, address is not None, tls_cert is not None or behind_proxy, beside_daemon)
+    key = load_console_key(key_file) if address is None else ""
 
-    host = tuple(map(name_in, host))
+    host = tuple(map(parse_host_name, host))
     names = LOCAL_NAMES | {socket.gethostname().lower(), *host}
-    read_address = partial(_address_now, options)
+    read_address = partial(_read_current_address, options)
     app = new_app(
         Settings(endpoints, address, key, names, root_path, cors_origin, trace_url, behind_proxy, read_address)
     )
@@ -149,10 +149,12 @@ def web(
             f"tls_cert {tls_cert} cannot be used: {error}", "give a certificate and its key"
         ) from error
 
-    url = _url(listener, "https" if tls_cert else "http", host) + root_path + "/" + (f"?key={key}" if key else "")
+    url = (
+        _format_url(listener, "https" if tls_cert else "http", host) + root_path + "/" + (f"?key={key}" if key else "")
+    )
     if beside_daemon:
         displayed_url = f"{url.removesuffix(key)}KEY, where KEY is in {key_file}" if key and hide_key else url
-        output.note(f"The console in the browser: {displayed_url}")
+        output.print_note(f"The console in the browser: {displayed_url}")
     elif options.json:
         output.print_json({"url": url})
     else:
@@ -172,12 +174,12 @@ def load_certificate(context: ssl.SSLContext, cert: str, key: str | None) -> Non
         )  # Try a throwaway SSL context first, because a failed load leaves a context half changed.
         context.load_cert_chain(cert, key)
     except OSError as error:  # This includes ssl.SSLError.
-        output.note(f"The certificate stays as it was: {cert} cannot be used: {error}")
+        output.print_note(f"The certificate stays as it was: {cert} cannot be used: {error}")
     else:
-        output.note(f"New connections get the certificate that is in {cert} now")
+        output.print_note(f"New connections get the certificate that is in {cert} now")
 
 
-def key_of(file: str | None) -> str:
+def load_console_key(file: str | None) -> str:
     """Return the secret key that is part of the console URL which `penstock web` prints.
 
     If `file` is given, the key is stored there, and the file is created if needed. Raise InvalidArgument if the file
@@ -196,7 +198,7 @@ def key_of(file: str | None) -> str:
     return key
 
 
-def name_in(host: str) -> str:
+def parse_host_name(host: str) -> str:
     """Return the host name from a --host value, which may be a whole URL. Raise InvalidArgument if it is malformed."""
     try:
         return urlsplit(host if "//" in host else f"//{host}").hostname or host
@@ -204,7 +206,9 @@ def name_in(host: str) -> str:
         raise InvalidArgument(f"host is {host!r}", "give a name such as broker.example") from error
 
 
-def _check(root_path: str, origins: tuple[str, ...], trace_url: str, tls_cert: str | None, tls_key: str | None) -> None:
+def _check_options(
+    root_path: str, origins: tuple[str, ...], trace_url: str, tls_cert: str | None, tls_key: str | None
+) -> None:
     if not ROOT_PATH.fullmatch(root_path):
         raise InvalidArgument(f"root_path is {root_path!r}", "give a path such as /penstock, without a trailing slash")
     for origin in origins:
@@ -218,9 +222,9 @@ def _check(root_path: str, origins: tuple[str, ...], trace_url: str, tls_cert: s
         raise InvalidArgument("tls_key is given without tls_cert", "give both")
 
 
-def _broker(options: Options) -> tuple[tuple[str, ...], str | None]:
+def _resolve_broker(options: Options) -> tuple[tuple[str, ...], str | None]:
     """Return `(endpoints, None)` for a broker without users, or `((), address)` for a broker with users."""
-    from ...client.connection.credentials import mechanism_of
+    from ...client.connection.credentials import query_mechanism
     from ...client.login.discovery import address_in
     from ...client.login.keys import resolve  # Imported late to keep startup fast.
 
@@ -229,7 +233,7 @@ def _broker(options: Options) -> tuple[tuple[str, ...], str | None]:
     endpoints, credentials = resolve([*options.endpoint] or None, options.user, None, None, 0)
     if credentials is not None:
         return (), str(credentials.token.address)
-    if "CURVE" in map(mechanism_of, endpoints):
+    if "CURVE" in map(query_mechanism, endpoints):
         raise Unauthenticated(
             f"the broker at {' '.join(endpoints)} has users",
             "give its address, which `penstock address` prints on that machine: penstock web --endpoint penstock1:...",
@@ -237,11 +241,11 @@ def _broker(options: Options) -> tuple[tuple[str, ...], str | None]:
     return tuple(endpoints), None
 
 
-def _address_now(options: Options) -> str | None:
-    return _broker(options)[1]
+def _read_current_address(options: Options) -> str | None:
+    return _resolve_broker(options)[1]
 
 
-def _listener(listen: str, has_users: bool, is_encrypted: bool, any_port: bool) -> socket.socket:
+def _open_listener(listen: str, has_users: bool, is_encrypted: bool, any_port: bool) -> socket.socket:
     """Open the listening socket. Raise InvalidArgument for a malformed address, and Refused if it cannot be used.
 
     `is_encrypted` says that connections are encrypted. With `any_port`, a free port is used if the requested port
@@ -264,11 +268,11 @@ def _listener(listen: str, has_users: bool, is_encrypted: bool, any_port: bool) 
         return socket.create_server((host, port), family=family)
     except OSError as error:
         if any_port and error.errno == errno.EADDRINUSE:
-            return _listener(f"{host}:0", has_users, is_encrypted, any_port=False)
+            return _open_listener(f"{host}:0", has_users, is_encrypted, any_port=False)
         raise Refused(f"cannot listen at {listen}: {error.strerror}", "choose another address with --listen") from error
 
 
-def _url(listener: socket.socket, scheme: str, names: tuple[str, ...]) -> str:
+def _format_url(listener: socket.socket, scheme: str, names: tuple[str, ...]) -> str:
     host, port = listener.getsockname()[:2]
     if ip_address(host).is_unspecified:
         host = names[0] if names else socket.gethostname()

@@ -17,8 +17,8 @@ if TYPE_CHECKING:
 
 READ_BYTES: Final = 1 << 16
 CHUNKS_AHEAD: Final = 4
-STOPPED: Final = "a signal has stopped the command"
-WAIT_S: Final = 0.25  # A line waits this long for further lines to share its batch.
+STOPPED_MESSAGE: Final = "a signal has stopped the command"
+BATCH_WAIT_S: Final = 0.25  # A line waits this long for further lines to share its batch.
 
 
 class ArrivingInput(io.RawIOBase):
@@ -28,7 +28,7 @@ class ArrivingInput(io.RawIOBase):
         self.before_read: Callable[[bool], None] = lambda is_paused: None
         self.signals: Sequence[int] = ()  # After a signal, the end of the file may be in the middle of a line.
         self._chunks: Queue[bytes | BaseException] = Queue(CHUNKS_AHEAD)
-        self._rest: bytes | BaseException | None = None
+        self._current_chunk: bytes | BaseException | None = None
         # Python cannot exit while a thread holds the lock of a buffered stdin.
         threading.Thread(target=self._read_ahead, args=(getattr(file, "raw", file),), daemon=True).start()
 
@@ -37,25 +37,25 @@ class ArrivingInput(io.RawIOBase):
 
     def stop(self) -> None:
         """Make reading raise Interrupted after the data that has already been taken from the file."""
-        self._chunks.put(Interrupted(STOPPED))
+        self._chunks.put(Interrupted(STOPPED_MESSAGE))
 
     def readinto(self, buffer: WriteableBuffer) -> int:
         self.before_read(False)
-        while self._rest is None:
+        while self._current_chunk is None:
             try:
-                self._rest = self._chunks.get(timeout=WAIT_S)
+                self._current_chunk = self._chunks.get(timeout=BATCH_WAIT_S)
             except Empty:
                 self.before_read(True)
 
-        if isinstance(chunk := self._rest, BaseException):
+        if isinstance(chunk := self._current_chunk, BaseException):
             raise chunk
         if not chunk and self.signals:
-            raise Interrupted(STOPPED)
+            raise Interrupted(STOPPED_MESSAGE)
 
         view = memoryview(buffer)
         count = min(len(chunk), len(view))
         view[:count] = chunk[:count]
-        self._rest = (chunk[count:] or None) if chunk else chunk  # The end of the file stays.
+        self._current_chunk = (chunk[count:] or None) if chunk else chunk  # The end of the file stays.
         return count
 
     def _read_ahead(self, file: BinaryIO) -> None:
@@ -87,7 +87,7 @@ def send_arriving(source: ArrivingInput, lines: Iterator[bytes], send_all: Calla
             if batch:
                 batch_sent = send_all(batch)
                 sent = Sent(sent.messages + batch_sent.messages, batch_sent.last)
-            due_s = time.monotonic() + WAIT_S
+            due_s = time.monotonic() + BATCH_WAIT_S
             size = 0
 
     source.before_read = send_if_due

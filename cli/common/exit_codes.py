@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from ...common import errors
 from ...common.errors import PenstockError
-from .output import note
+from .output import print_note
 
 OK: Final = 0
 FAILED: Final = 1  # The exit code when a job has failed, or when a command such as `health` has found a problem.
@@ -88,19 +88,19 @@ def stop_by_signal(stop: Callable[[], None]) -> list[int]:
 
 def print_error(error: Exception, as_json: bool) -> None:
     """Print an error on stderr, as `error:` and `hint:` lines or as JSON. A failed job's traceback is included."""
-    body = _body(error)
+    body = _describe_error(error)
     if as_json:
-        note(json.dumps({"error": body}))
+        print_note(json.dumps({"error": body}))
         return
     trace = body.get("traceback", "").rstrip()
     if not body["message"].endswith(trace):  # A traceback without stack frames would only repeat the message.
-        note(trace)
-    note(f"error: {body['message']}")
+        print_note(trace)
+    print_note(f"error: {body['message']}")
     if body["hint"]:
-        note(f"hint: {body['hint']}")
+        print_note(f"hint: {body['hint']}")
 
 
-def _body(error: Exception) -> dict[str, Any]:
+def _describe_error(error: Exception) -> dict[str, Any]:
     body: dict[str, Any] = {"code": type(error).__name__, "message": str(error), "hint": "", "retryable": False}
     if isinstance(error, PenstockError):
         body |= {"code": error.code, "message": error.message, "hint": error.hint, "retryable": error.retryable}

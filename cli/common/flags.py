@@ -9,7 +9,7 @@ from typing import Any, Final
 import click
 
 from ...common.errors import InvalidArgument
-from ...common.units import duration_text, plain
+from ...common.units import duration_text, normalize_text
 from ...protocol.kinds import Integer, Kind, Milliseconds, Nullable, OneOf
 from ...protocol.queue_options import OPTIONS, Option
 from .options import duration, with_example
@@ -19,11 +19,11 @@ Decorator = Callable[[Decorated], Decorated]
 
 NONE: Final = "none"  # The word that means "no limit" on the command line.
 # The value of a flag that was given as `none`. None itself cannot be used, because in click it means that the flag was
-# omitted. `given` converts this value to None.
+# omitted. `select_given_options` converts this value to None.
 NO_LIMIT: Final = object()
 
 
-def flag(name: str, kind: Kind, help: str, default: str = "") -> Decorator:
+def make_flag(name: str, kind: Kind, help: str, default: str = "") -> Decorator:
     """Return the click option for a value of type `kind`. `default` is the default to show in the help.
 
     A nullable option also accepts the word `none`, which means no limit.
@@ -37,7 +37,7 @@ def flag(name: str, kind: Kind, help: str, default: str = "") -> Decorator:
     help_text += f"  [default: {default}]" if default else ""
 
     def convert(text: str) -> Any:
-        if is_nullable and plain(text).lower() == NONE:
+        if is_nullable and normalize_text(text).lower() == NONE:
             return NO_LIMIT
         if isinstance(kind, Milliseconds):
             duration(text)  # Validate here first, because the error from `pack` would mention Python's timedelta.
@@ -50,11 +50,13 @@ def flag(name: str, kind: Kind, help: str, default: str = "") -> Decorator:
 
     if isinstance(kind, OneOf):
         choice = click.Choice([*kind.choices, NONE] if is_nullable else kind.choices)
-        return click.option(flag_name(name), type=choice, callback=lambda _, __, word: _limit(word), help=help_text)
+        return click.option(
+            flag_name(name), type=choice, callback=lambda _, __, word: _parse_limit(word), help=help_text
+        )
     return click.option(flag_name(name), type=convert, metavar=kind.metavar, help=help_text)
 
 
-def _limit(word: str | None) -> Any:
+def _parse_limit(word: str | None) -> Any:
     return NO_LIMIT if word == NONE else word
 
 
@@ -62,7 +64,7 @@ def flag_name(name: str) -> str:
     return f"--{name.replace('_', '-')}"
 
 
-def decorated(function: Decorated, decorators: Iterable[Decorator]) -> Decorated:
+def apply_decorators(function: Decorated, decorators: Iterable[Decorator]) -> Decorated:
     """Apply `decorators` to `function`, so that --help lists the flags in the given order."""
     for decorator in reversed([*decorators]):  # Stacked decorators are applied from the bottom up.
         function = decorator(function)
@@ -75,23 +77,23 @@ def queue_flags(kind: str, is_creating: bool) -> Decorator:
     With `is_creating`, it also adds the options that can only be set at creation. Otherwise it adds `--unset`.
     """
     flags = [
-        flag(option.user_name, option.kind, option.help, _default(option) if is_creating else "")
+        make_flag(option.user_name, option.kind, option.help, _format_default(option) if is_creating else "")
         for option in OPTIONS.values()
         if kind in option.of and (is_creating or not option.fixed)
     ]
     if not is_creating:
         help = "Return an option to its default. Can be repeated."
         flags.append(click.option("--unset", metavar="OPTION", multiple=True, help=help))
-    return lambda function: decorated(function, flags)
+    return lambda function: apply_decorators(function, flags)
 
 
-def _default(option: Option) -> str:
+def _format_default(option: Option) -> str:
     if option.default is None:
         return NONE
     return duration_text(option.default) if isinstance(option.kind, Milliseconds) else str(option.default)
 
 
-def given(values: dict[str, Any]) -> dict[str, Any]:
+def select_given_options(values: dict[str, Any]) -> dict[str, Any]:
     """Return only the options that the user passed, as keyword arguments for `Client` methods."""
     options = {
         name: None if value is NO_LIMIT else value for name, value in values.items() if value not in (None, (), {})

@@ -14,8 +14,8 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
 from ...client import alerts
-from ...client.connection.credentials import mechanism_of
-from ...client.health import READY_S, REFUSES_RESULTS, problems_in
+from ...client.connection.credentials import query_mechanism
+from ...client.health import READY_S, REFUSES_RESULTS, find_problems
 from ...common.errors import Closed, LimitReached, NoQuorum, NotFound, PenstockError, PermissionDenied, Unauthenticated
 from . import output
 from .health_warnings import find_slow_disks, find_warnings
@@ -27,12 +27,12 @@ if TYPE_CHECKING:
     from ...client.types.info import PoolInfo
     from ...client.types.queues import QueueInfo, TopicInfo
 
-ASKED_MAX: Final = 50  # The most queues or jobs for which one health check requests details.
+DETAILS_MAX: Final = 50  # The most queues or jobs for which one health check requests details.
 # A queue or topic with this many unfinished messages is checked for a key that holds up the others. That takes at
 # least 20,000 messages.
 LONG_BACKLOG: Final = 10_000
 NEWEST_MAX: Final = 100  # The number of recent jobs to read from a full queue, to find out who submitted them.
-POLL_S: Final = 0.1  # Seconds between attempts to reach a node without a login.
+POLL_INTERVAL_S: Final = 0.1  # Seconds between attempts to reach a node without a login.
 
 OK = "200 OK"
 UNAVAILABLE = "503 Service Unavailable"
@@ -40,13 +40,13 @@ UNAVAILABLE = "503 Service Unavailable"
 App = Callable[[dict[str, Any], Callable[..., Any]], Iterable[bytes]]  # A WSGI application.
 
 
-def answers(options: Options) -> list[str]:
+def check_liveness(options: Options) -> list[str]:
     """Return the reason why the node does not answer, or an empty list if it answers."""
     try:
         # A restart would not help against a full storage, so that is only a note. Not every user may read the status.
         with options.connect(read_only=True) as client, suppress(PermissionDenied, NoQuorum):
             if client.status()["storage"].get("refuses_results"):
-                output.note(f"The broker answers, but {REFUSES_RESULTS}.")
+                output.print_note(f"The broker answers, but {REFUSES_RESULTS}.")
     except (Unauthenticated, LimitReached):
         pass  # A node that refuses the login, or has too many clients, is still answering.
     except Closed as error:
@@ -54,26 +54,26 @@ def answers(options: Options) -> list[str]:
     return []
 
 
-def answers_without_login(endpoints: Sequence[str], timeout_s: float) -> list[str]:
+def check_liveness_without_login(endpoints: Sequence[str], timeout_s: float) -> list[str]:
     """Return the reason why no node starts a handshake, or an empty list. Without a login, a node says no more."""
     deadline_s = time.monotonic() + timeout_s
-    while not any(map(mechanism_of, endpoints)):
+    while not any(map(query_mechanism, endpoints)):
         if time.monotonic() >= deadline_s:
             return [f"no broker answers at {', '.join(endpoints)} within {timeout_s:g} s"]
-        time.sleep(POLL_S)
+        time.sleep(POLL_INTERVAL_S)
     return []
 
 
-def problems(options: Options) -> list[str]:
+def check_readiness(options: Options) -> list[str]:
     """Return the reasons why the node cannot serve clients, or an empty list if it can."""
     try:
         with replace(options, timeout=options.timeout or READY_S).connect(read_only=True) as client:
-            return problems_in(client.status())
+            return find_problems(client.status())
     except PenstockError as error:
         return [error.message]
 
 
-def attention(options: Options, cluster: ClusterInfo) -> list[str]:
+def check_whole_broker(options: Options, cluster: ClusterInfo) -> list[str]:
     """Return the problems of the whole broker, worst first, each with a command to investigate or fix it.
 
     Also print warnings. `cluster` may come from a node that knows no primary.
@@ -81,81 +81,81 @@ def attention(options: Options, cluster: ClusterInfo) -> list[str]:
     for text in filter(None, (cluster.warning, *find_slow_disks(options, cluster))):
         output.warn(text, options.json)
     if cluster.primary is None:
-        return [*map(_line, alerts.of_cluster(cluster))]
+        return [*map(_format_alert, alerts.find_cluster_alerts(cluster))]
     with options.connect() as client:
         for text in find_warnings(client):
             output.warn(text, options.json)
-        return [*map(_line, _alerts(client))]
+        return [*map(_format_alert, _collect_alerts(client))]
 
 
 def warn_of_risk(cluster: ClusterInfo) -> None:
     """Print a warning if losing one more node would stop the cluster, or if the node ignores its peers."""
     if cluster.warning:
-        output.note(f"The cluster is at risk: {cluster.warning}")
-    elif risk := alerts.risk_of(cluster):
-        output.note(f"The cluster is at risk: {risk}")
+        output.print_note(f"The cluster is at risk: {cluster.warning}")
+    elif risk := alerts.describe_risk(cluster):
+        output.print_note(f"The cluster is at risk: {risk}")
 
 
-def _line(alert: alerts.Alert) -> str:
+def _format_alert(alert: alerts.Alert) -> str:
     return f"{alert.name}: {alert.text} ({alert.command})"
 
 
-def _alerts(client: Client) -> Iterator[alerts.Alert]:
+def _collect_alerts(client: Client) -> Iterator[alerts.Alert]:
     status = client.status()
     pools = client.pools()
     if status["storage"].get("refuses_results"):
         yield alerts.Alert(alerts.CLUSTER, "Storage", REFUSES_RESULTS, True, "penstock job forget --help")
-        yield from _of_held_results(client, pools)
+        yield from _find_held_result_alerts(client, pools)
 
-    yield from alerts.of_cluster(client.cluster())
-    yield from alerts.of_pools(pools)
-    yield from alerts.of_handlers(pools)
-    yield from alerts.of_schedules(status["stopped_schedules"])
+    yield from alerts.find_cluster_alerts(client.cluster())
+    yield from alerts.find_pool_alerts(pools)
+    yield from alerts.find_handler_alerts(pools)
+    yield from alerts.find_schedule_alerts(status["stopped_schedules"])
     with suppress(PermissionDenied):  # Only admins may list the connected clients.
-        yield from alerts.of_clients(client.users.clients())
-    yield from _of_queues(client, pools, status["now_ms"])
+        yield from alerts.find_client_alerts(client.users.clients())
+    yield from _find_queue_alerts(client, pools, status["now_ms"])
 
 
-def _of_held_results(client: Client, pools: Sequence[PoolInfo]) -> Iterator[alerts.Alert]:
+def _find_held_result_alerts(client: Client, pools: Sequence[PoolInfo]) -> Iterator[alerts.Alert]:
     """Name the jobs whose workers wait for room in the storage."""
     workers = sorted(
         (worker for pool in pools for worker in pool.workers if worker.queue), key=lambda worker: worker.since_ms or 0
     )
-    for id in [*dict.fromkeys(f"{worker.queue}/{worker.offset}" for worker in workers)][:ASKED_MAX]:
+    for id in [*dict.fromkeys(f"{worker.queue}/{worker.offset}" for worker in workers)][:DETAILS_MAX]:
         with suppress(NotFound, PermissionDenied):  # The queue has just been deleted, or the job is another user's.
             for reason in client.job(id).explain():
                 if reason.code == "result_held":
                     yield alerts.Alert(alerts.CLUSTER, f"Job {id}", reason.text, True, f"penstock job explain {id}")
 
 
-def _of_queues(client: Client, pools: Sequence[PoolInfo], now_ms: int) -> Iterator[alerts.Alert]:
+def _find_queue_alerts(client: Client, pools: Sequence[PoolInfo], now_ms: int) -> Iterator[alerts.Alert]:
     rows = client.overview().queues.values()
     # The counts alone show neither that a queue is full nor that a key holds it up.
     stuck_queues: dict[str, QueueInfo | TopicInfo] = {
         queue.name: queue for queue in client.list_queues() if alerts.is_full(queue)
     }
     for row in rows:
-        if alerts.unfinished(row) >= LONG_BACKLOG:
+        if alerts.count_unfinished(row) >= LONG_BACKLOG:
             with suppress(NotFound):  # The queue has just been deleted.
                 if (info := client.describe(row.name)).blocking_key is not None:
                     stuck_queues[row.name] = info
 
-    for index, alert in enumerate(alerts.of_queues(rows, stuck_queues)):
-        if index >= ASKED_MAX and alert.name in stuck_queues:
-            alert = alerts.explained(alert, stuck_queues[alert.name], pools, now_ms)
-        elif index < ASKED_MAX:
+    for index, alert in enumerate(alerts.find_queue_alerts(rows, stuck_queues)):
+        if index >= DETAILS_MAX and alert.name in stuck_queues:
+            alert = alerts.add_cause(alert, stuck_queues[alert.name], pools, now_ms)
+        elif index < DETAILS_MAX:
             try:
                 info = client.describe(alert.name)
-                alert = alerts.explained(alert, info, pools, now_ms)
+                alert = alerts.add_cause(alert, info, pools, now_ms)
                 if alerts.is_full(info):
                     with suppress(PermissionDenied):  # The user may not be allowed to read jobs.
-                        alert = alerts.filled(alert, client.search_jobs(alert.name, limit=NEWEST_MAX).jobs)
+                        alert = alerts.add_main_submitter(alert, client.search_jobs(alert.name, limit=NEWEST_MAX).jobs)
             except NotFound:  # The queue has just been deleted.
                 continue
         yield alert
 
 
-def report(findings: list[str]) -> dict[str, Any]:
+def make_health_report(findings: list[str]) -> dict[str, Any]:
     """Return the JSON response of a health check that found the problems in `findings`."""
     return {"ok": not findings, "problems": findings}
 
@@ -169,10 +169,10 @@ def with_health(app: App, options: Options) -> App:
         if path not in ("/healthz", "/readyz"):
             return app(environ, start_response)
 
-        findings = problems(options) if path == "/readyz" else []
+        findings = check_readiness(options) if path == "/readyz" else []
         start_response(
             UNAVAILABLE if findings else OK, [("Content-Type", "application/json"), ("Cache-Control", "no-store")]
         )
-        return [json.dumps(report(findings)).encode() + b"\n"]
+        return [json.dumps(make_health_report(findings)).encode() + b"\n"]
 
     return handle_request

@@ -20,14 +20,14 @@ if TYPE_CHECKING:
     from ...client.types.info import PoolOffer
     from .options import Options
 
-SOON_MS: Final = 14 * 86_400_000
+EXPIRY_WARNING_MS: Final = 14 * 86_400_000
 
 
 def find_warnings(client: Client) -> Iterator[str]:
     """Yield all warnings. Unlike problems, they do not change the result of the health check."""
-    from ...client.connection.operations import pool_offers  # Imported late to keep startup fast.
+    from ...client.connection.operations import list_pool_offers  # Imported late to keep startup fast.
 
-    offers = client._run(pool_offers())
+    offers = client._run(list_pool_offers())
     for check in (_check_code, _check_tokens, _check_waits, _check_exposure):
         yield from check(client, offers)
 
@@ -98,7 +98,7 @@ def _check_tokens(client: Client, offers: Sequence[PoolOffer]) -> Iterator[str]:
         is_allocated = (
             offer.token and offer.token[0] == job_name(offer.info.name.rpartition("/")[2]) and "/" in offer.info.name
         )
-        if offer.token and offer.token[1] < time.time() * 1000 + SOON_MS and not is_allocated:
+        if offer.token and offer.token[1] < time.time() * 1000 + EXPIRY_WARNING_MS and not is_allocated:
             yield (
                 f"the token {offer.token[0]!r} of the pool {offer.info.name} on {offer.info.host} expires at "
                 f"{moment_text(offer.token[1])}, and the pool then stops: restart it with a new token"
@@ -108,7 +108,7 @@ def _check_tokens(client: Client, offers: Sequence[PoolOffer]) -> Iterator[str]:
 def _compare_code(client: Client, queue: str, offers: Sequence[PoolOffer]) -> Iterator[str]:
     """Warn if two pools have a task in common, and different versions of a module that both have loaded."""
     from ...client.code.comparing import parse_digests
-    from ...client.connection.operations import pool_code
+    from ...client.connection.operations import fetch_pool_code
 
     tasks_by_code = dict[str, set[str]]()
     hosts_by_code = dict[str, set[str]]()
@@ -121,7 +121,7 @@ def _compare_code(client: Client, queue: str, offers: Sequence[PoolOffer]) -> It
     if len(tasks_by_code) > 1:
         for code in tasks_by_code:
             with suppress(InvalidArgument, NotFound):  # The broker is too old, or the queue has just been deleted.
-                digests_by_code[code] = parse_digests(client._run(pool_code(queue, code))["modules"])
+                digests_by_code[code] = parse_digests(client._run(fetch_pool_code(queue, code))["modules"])
 
     for first_code, second_code in combinations(sorted(tasks_by_code), 2):
         first_digests = digests_by_code.get(first_code)

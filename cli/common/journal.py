@@ -12,10 +12,10 @@ from collections.abc import Sequence
 from typing import Final, TextIO, cast
 
 from ...common.stderr_log import PRIORITIES, is_journal
-from .other_words import NOUNS, SAME, SEPARATOR
+from .other_words import NOUN_ALIASES, SEPARATOR, VERB_ALIASES
 
-POOL_WORDS: Final = ("pool", "pools", *NOUNS["pool"])
-START_WORDS: Final = ("start", *SAME["start"])
+POOL_WORDS: Final = ("pool", "pools", *NOUN_ALIASES["pool"])
+START_WORDS: Final = ("start", *VERB_ALIASES["start"])
 OPTIONS_WITH_VALUES: Final = ("--endpoint", "--user", "--timeout")  # These options may come before the command.
 
 

@@ -11,10 +11,10 @@ from ...common.errors import InvalidArgument
 EXAMPLE: Final = """write for example '{"assets": [0, 1]}'"""
 # The deepest nesting allowed. msgpack supports 1,024 levels, and the protocol adds a few around a value.
 LEVELS_MAX: Final = 1_000
-SHOWN_MAX: Final = 200  # The longest "did you mean" suggestion, in characters.
+SUGGESTION_MAX: Final = 200  # The longest "did you mean" suggestion, in characters.
 # The typographic quotes that word processors, phones and shells substitute for JSON's quotation marks.
-_QUOTES: Final = re.compile("[\u201c\u201d\u201e\u201f\u2033\uff02\u00ab\u00bb]")
-_SINGLE: Final = re.compile("[\u2018\u2019\u201a\u201b\u2032`\u00b4]")
+_DOUBLE_QUOTES: Final = re.compile("[\u201c\u201d\u201e\u201f\u2033\uff02\u00ab\u00bb]")
+_SINGLE_QUOTES: Final = re.compile("[\u2018\u2019\u201a\u201b\u2032`\u00b4]")
 _TOKEN: Final = re.compile(
     r"""(?P<text>"(?:[^"\\]|\\.)*")"""
     r"""|(?P<single>'(?:[^'\\]|\\.)*')"""
@@ -24,8 +24,8 @@ _TOKEN: Final = re.compile(
 )
 # Matches input that starts like a JSON object or list. Such input is reported as broken JSON even if it cannot be
 # repaired.
-_BEGUN: Final = re.compile(r"""[\[{\s]*[\[{]\s*["']|\{\s*[\w.-]+\s*:.*\}\Z""", re.DOTALL)
-_PYTHON: Final = {"True": "true", "False": "false", "None": "null"}
+_JSON_START: Final = re.compile(r"""[\[{\s]*[\[{]\s*["']|\{\s*[\w.-]+\s*:.*\}\Z""", re.DOTALL)
+_PYTHON_LITERALS: Final = {"True": "true", "False": "false", "None": "null"}
 
 
 def parse_json(text: str, name: str, hint: str = EXAMPLE, levels: int = LEVELS_MAX) -> Any:
@@ -33,15 +33,16 @@ def parse_json(text: str, name: str, hint: str = EXAMPLE, levels: int = LEVELS_M
     try:
         value = json.loads(text.removeprefix("\ufeff"))
     except RecursionError as error:
-        raise _too_deep(name, levels) from error
+        raise _make_depth_error(name, levels) from error
     except ValueError as error:
-        suggestion = repaired(text)
+        suggestion = repair_json(text)
         raise InvalidArgument(
-            f"{name} is not JSON: {error}", hint if suggestion is None else f"did you mean {suggestion[:SHOWN_MAX]}"
+            f"{name} is not JSON: {error}",
+            hint if suggestion is None else f"did you mean {suggestion[:SUGGESTION_MAX]}",
         ) from error
 
-    if text.count("[") + text.count("{") > levels and _levels(value) > levels:
-        raise _too_deep(name, levels)
+    if text.count("[") + text.count("{") > levels and _count_levels(value) > levels:
+        raise _make_depth_error(name, levels)
     return value
 
 
@@ -55,26 +56,26 @@ def parse_value(text: str, name: str, hint: str) -> Any:
     except InvalidArgument as error:
         if isinstance(error.__cause__, RecursionError) or error.__cause__ is None:
             raise
-        suggestion = repaired(text)
-        if suggestion is None and not _BEGUN.match(_plain_quotes(text)):
+        suggestion = repair_json(text)
+        if suggestion is None and not _JSON_START.match(_straighten_quotes(text)):
             return text
-        question = "" if suggestion is None else f"did you mean {suggestion[:SHOWN_MAX]}? "
+        question = "" if suggestion is None else f"did you mean {suggestion[:SUGGESTION_MAX]}? "
         raise InvalidArgument(error.message, question + hint) from error
 
 
-def repaired(text: str) -> str | None:
+def repair_json(text: str) -> str | None:
     """Return the JSON that the user probably meant, with corrected quotes and without trailing commas.
 
     Return None if `text` is something else, such as `10.0.0.1` or `[draft] call back`.
     """
-    text = _plain_quotes(text)
+    text = _straighten_quotes(text)
     if text[:1] + text[-1:] not in ("{}", "[]", '""', "''"):
         return None
     if text[0] == "[" and "," not in text and not set(text) & {'"', "'", "{"}:
         # A single word in brackets, such as [draft], is more likely text than a list whose quotes the shell removed.
         return None
 
-    candidate = _TOKEN.sub(_as_json, text)
+    candidate = _TOKEN.sub(_repair_token, text)
     try:
         json.loads(candidate)
     except (ValueError, RecursionError):
@@ -82,11 +83,11 @@ def repaired(text: str) -> str | None:
     return candidate
 
 
-def _plain_quotes(text: str) -> str:
-    return _SINGLE.sub("'", _QUOTES.sub('"', text.strip()))
+def _straighten_quotes(text: str) -> str:
+    return _SINGLE_QUOTES.sub("'", _DOUBLE_QUOTES.sub('"', text.strip()))
 
 
-def _levels(value: Any) -> int:
+def _count_levels(value: Any) -> int:
     """Return how deeply the lists and dictionaries in `value` are nested."""
     count = 0
     level = [value]
@@ -98,14 +99,14 @@ def _levels(value: Any) -> int:
     return count
 
 
-def _too_deep(name: str, levels: int) -> InvalidArgument:
+def _make_depth_error(name: str, levels: int) -> InvalidArgument:
     return InvalidArgument(
         f"{name} is nested more than {levels} levels deep",
         "reduce the nesting of lists and dictionaries",
     )
 
 
-def _as_json(match: re.Match[str]) -> str:
+def _repair_token(match: re.Match[str]) -> str:
     """Convert one token of almost valid JSON to valid JSON."""
     kind = match.lastgroup
     token = match[0]
@@ -119,5 +120,5 @@ def _as_json(match: re.Match[str]) -> str:
             json.loads(word)
             return token
         except ValueError:
-            return _PYTHON.get(word) or json.dumps(word, ensure_ascii=False)
+            return _PYTHON_LITERALS.get(word) or json.dumps(word, ensure_ascii=False)
     return token

@@ -34,27 +34,27 @@ class Belongings(NamedTuple):
     pools: Sequence[PoolInfo]
 
     @classmethod
-    def of(cls, client: Client, user: str) -> Belongings:
+    def fetch(cls, client: Client, user: str) -> Belongings:
         now_ms = round(time.time() * 1000)
         return cls(
             [schedule for schedule in client.schedules.list() if schedule.user == user],
-            [token for token in client.users.tokens(user) if token.issuer is None or _lasts(token, now_ms)],
+            [token for token in client.users.tokens(user) if token.issuer is None or _is_unexpired(token, now_ms)],
             [connection for connection in client.users.clients() if connection.user == user],
             [pool for pool in client.pools() if pool.user == user],
         )
 
-    def lines(self) -> Iterator[str]:
+    def format_lines(self) -> Iterator[str]:
         """Yield a line of text for each schedule, token, pool and connection, to show before the user is deleted."""
         pools = {pool.client for pool in self.pools}
-        yield from _listed(
+        yield from _limit_lines(
             f"the schedule {schedule.name}, which creates jobs in {schedule.queue}" for schedule in self.schedules
         )
-        yield from _listed(f"the token {token.name} for {_allowed(token)}" for token in self.tokens)
-        yield from _listed(
+        yield from _limit_lines(f"the token {token.name} for {_format_scope(token)}" for token in self.tokens)
+        yield from _limit_lines(
             f"the pool {pool.name} on {pool.host}, which works on {', '.join(pool.queues)} and has "
             f"{count_text(pool.in_hand)} jobs" for pool in self.pools
         )  # fmt: skip
-        yield from _listed(
+        yield from _limit_lines(
             f"the connection of {client.name}"
             + (f", which has {count_text(client.leased)} messages" * bool(client.leased))
             for client in self.clients
@@ -67,15 +67,15 @@ class Belongings(NamedTuple):
         return {kind: names for kind, names in names_by_kind.items() if names}
 
 
-def _lasts(token: TokenInfo, now_ms: int) -> bool:
+def _is_unexpired(token: TokenInfo, now_ms: int) -> bool:
     return token.expires_ms is None or token.expires_ms > now_ms
 
 
-def _allowed(token: TokenInfo) -> str:
+def _format_scope(token: TokenInfo) -> str:
     return "all that the user may" if token.scope is None else ", ".join(token.scope)
 
 
-def _listed(lines: Iterable[str]) -> Iterator[str]:
+def _limit_lines(lines: Iterable[str]) -> Iterator[str]:
     all_lines = [*lines]
     yield from all_lines[:LISTED_MAX]
     if all_lines[LISTED_MAX:]:
@@ -96,7 +96,7 @@ def hand_over(client: Client, belongings: Belongings, user: str, heir: str) -> d
     """
     users = {info.name: info for info in client.users.list()}
     heir_info = users.get(heir) or client.users.get(heir)  # `client.users.get` raises NotFound for an unknown user.
-    _check(client, belongings, users, users[user], heir_info)
+    _check_hand_over(client, belongings, users, users[user], heir_info)
 
     for schedule in belongings.schedules:
         client.schedules.give(schedule.name, heir)
@@ -105,21 +105,23 @@ def hand_over(client: Client, belongings: Belongings, user: str, heir: str) -> d
     used_names = {heir_token.name for heir_token in client.users.tokens(heir)}
     new_tokens: dict[str, str] = {}
     for token in belongings.tokens:
-        if _lasts(token, now_ms):
+        if _is_unexpired(token, now_ms):
             remaining_ms = None if token.expires_ms is None else token.expires_ms - now_ms
-            name = _free_name(token.name, user, used_names)
+            name = _choose_free_name(token.name, user, used_names)
             new_tokens[token.name] = client.users.add_token(
                 name, token.scope, remaining_ms and remaining_ms / 1000, heir
             )
             used_names.add(name)
 
-    for host, queues in _with_logins(belongings).items():
-        name = _free_name(f"pool-{host}", user, used_names | new_tokens.keys())
+    for host, queues in _find_login_pool_queues(belongings).items():
+        name = _choose_free_name(f"pool-{host}", user, used_names | new_tokens.keys())
         new_tokens[name] = client.users.add_token(name, [f"{PULL}:{queue}" for queue in sorted(queues)], user=heir)
     return new_tokens
 
 
-def _check(client: Client, belongings: Belongings, users: dict[str, UserInfo], user: UserInfo, heir: UserInfo) -> None:
+def _check_hand_over(
+    client: Client, belongings: Belongings, users: dict[str, UserInfo], user: UserInfo, heir: UserInfo
+) -> None:
     if heir.name == user.name or heir.disabled:
         reason = "is disabled" if heir.disabled else "is the user being deleted"
         raise InvalidArgument(f"{heir.name} {reason}", "name the user who takes over")
@@ -131,7 +133,9 @@ def _check(client: Client, belongings: Belongings, users: dict[str, UserInfo], u
     roles = {role.name: [*map(Grant.parse, role.grants)] for role in client.users.roles()}
     user_grants, heir_grants = ([*chain.from_iterable(roles[name] for name in person.roles)] for person in (user, heir))
     missing = [
-        str(grant) for grant in _needed(belongings) if _covers(user_grants, grant) and not _covers(heir_grants, grant)
+        str(grant)
+        for grant in _list_needed_grants(belongings)
+        if _covers(user_grants, grant) and not _covers(heir_grants, grant)
     ]
     if missing:
         raise InvalidArgument(
@@ -141,11 +145,13 @@ def _check(client: Client, belongings: Belongings, users: dict[str, UserInfo], u
         )
 
 
-def _needed(belongings: Belongings) -> dict[Grant, None]:
+def _list_needed_grants(belongings: Belongings) -> dict[Grant, None]:
     """Return the grants that the user's schedules, tokens and pools need, without duplicates."""
     needed = [Grant(PUSH, schedule.queue) for schedule in belongings.schedules]
     needed += [Grant.parse(text) for token in belongings.tokens for text in token.scope or ()]
-    needed += [Grant(PULL, queue) for queues in _with_logins(belongings).values() for queue in sorted(queues)]
+    needed += [
+        Grant(PULL, queue) for queues in _find_login_pool_queues(belongings).values() for queue in sorted(queues)
+    ]
     return dict.fromkeys(grant for grant in needed if grant.right != ISSUE)
 
 
@@ -153,7 +159,7 @@ def _covers(grants: Iterable[Grant], needed: Grant) -> bool:
     return any(grant.includes(needed) for grant in grants)
 
 
-def _with_logins(belongings: Belongings) -> dict[str, set[str]]:
+def _find_login_pool_queues(belongings: Belongings) -> dict[str, set[str]]:
     """Return, for each host, the queues of the pools that run with the user's login rather than a token."""
     logins = {client.id for client in belongings.clients if client.kind == LOGIN}
     queues_by_host: dict[str, set[str]] = {}
@@ -163,6 +169,6 @@ def _with_logins(belongings: Belongings) -> dict[str, set[str]]:
     return queues_by_host
 
 
-def _free_name(name: str, user: str, used_names: Container[str]) -> str:
+def _choose_free_name(name: str, user: str, used_names: Container[str]) -> str:
     names: Iterable[str] = chain((name, f"{name} of {user}"), (f"{name} of {user} {number}" for number in count(2)))
     return next(candidate for candidate in names if candidate not in used_names)

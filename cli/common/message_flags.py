@@ -7,11 +7,11 @@ from datetime import datetime, timedelta
 
 import click
 
-from ...common.text.moments import distance_of, next_moment
+from ...common.text.moments import next_moment, parse_relative_time
 from ...protocol.message_options import PROPERTIES
 from ...protocol.queue_options import BY_USER_NAME
-from .flags import Decorated, Decorator, decorated, flag
-from .options import named_by_click
+from .flags import Decorated, Decorator, apply_decorators, make_flag
+from .options import raise_as_bad_parameter
 
 
 def due_time(value: str | datetime | timedelta) -> datetime | timedelta:
@@ -22,9 +22,9 @@ def due_time(value: str | datetime | timedelta) -> datetime | timedelta:
     """
     if not isinstance(value, str):
         return value
-    if (distance := distance_of(value)) is not None:
+    if (distance := parse_relative_time(value)) is not None:
         return distance
-    with named_by_click():
+    with raise_as_bad_parameter():
         return next_moment(value, datetime.now())
 
 
@@ -38,15 +38,15 @@ def header_pair(value: str) -> tuple[str, str]:
 
 def message_flags(function: Decorated) -> Decorated:
     """Add the flags for message properties to a command that publishes messages or jobs."""
-    return decorated(function, _flags(PROPERTIES))
+    return apply_decorators(function, _make_flags(PROPERTIES))
 
 
 def schedule_flags(function: Decorated) -> Decorated:
     """Add the flags for the subset of message properties that scheduled jobs support."""
-    return decorated(function, _flags(name for name, option in PROPERTIES.items() if option.repeats))
+    return apply_decorators(function, _make_flags(name for name, option in PROPERTIES.items() if option.repeats))
 
 
-def _flags(names: Iterable[str]) -> Iterator[Decorator]:
+def _make_flags(names: Iterable[str]) -> Iterator[Decorator]:
     yield click.option(
         "--header",
         "headers",
@@ -69,4 +69,4 @@ def _flags(names: Iterable[str]) -> Iterator[Decorator]:
         elif name == "after":
             yield click.option("--after", multiple=True, metavar="ID", help=f"{option.help} May be repeated.")
         else:
-            yield flag(name, option.of_one, option.help, "the queue's setting" if name in BY_USER_NAME else "")
+            yield make_flag(name, option.item_kind, option.help, "the queue's setting" if name in BY_USER_NAME else "")

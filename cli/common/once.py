@@ -12,7 +12,7 @@ from ...common.errors import Closed, InvalidArgument, NoQuorum, PenstockError, S
 from . import output
 
 # After these errors, it is unknown whether the last request took effect.
-UNKNOWN: Final = (Closed, NoQuorum, SessionExpired, Timeout)
+UNKNOWN_OUTCOME_ERRORS: Final = (Closed, NoQuorum, SessionExpired, Timeout)
 
 once_option = click.option(
     "--once",
@@ -22,7 +22,7 @@ once_option = click.option(
 
 
 @contextmanager
-def stored_lines(
+def report_stored_lines(
     once: str | None, line_of: Callable[[int], int] = lambda count: count, before_tail: str = ""
 ) -> Iterator[None]:
     """If sending the lines of stdin fails, add a hint that says up to which line they were stored.
@@ -38,10 +38,10 @@ def stored_lines(
         if error.stored:
             line = line_of(error.stored)
             summary = f"lines 1 to {line} are stored"
-            summary += ", and perhaps more" if isinstance(error, UNKNOWN) and once is None else ""
-            go_on(error, once, f"{summary}: continue with `{before_tail}tail -n +{line + 1}`")
+            summary += ", and perhaps more" if isinstance(error, UNKNOWN_OUTCOME_ERRORS) and once is None else ""
+            add_continue_hint(error, once, f"{summary}: continue with `{before_tail}tail -n +{line + 1}`")
         elif once is not None:
-            go_on(error, once, "")
+            add_continue_hint(error, once, "")
         raise
 
 
@@ -62,7 +62,7 @@ def warn_of_skipped(
     output.warn(text, as_json)
 
 
-def go_on(error: PenstockError, once: str | None, advice: str) -> None:
+def add_continue_hint(error: PenstockError, once: str | None, advice: str) -> None:
     """Extend the error's hint with how to continue a bulk command that has failed partway.
 
     If `once` (the --once id) is set, the advice is to repeat the command. Otherwise the advice is the text in `advice`.

@@ -19,14 +19,14 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from ...common.errors import Closed, InvalidArgument, NoQuorum, NotFound, PenstockError, Timeout
-from ...common.text.endpoints import ANY_PORT, why_no_place
+from ...common.text.endpoints import ANY_PORT, explain_bad_host_port
 from ...common.text.ssh_addresses import is_ssh
-from ...common.units import duration_ms, plain, size_bytes
+from ...common.units import duration_ms, normalize_text, size_bytes
 from ...protocol.kinds import Memory
 from .exit_codes import PipeClosed
-from .other_words import understood
-from .output import note, warn
-from .placed_arguments import check_order, placed
+from .other_words import resolve_aliases
+from .output import print_note, warn
+from .placed_arguments import check_order, move_options_to_positions
 from .repeated_options import settle_repeats
 
 if TYPE_CHECKING:
@@ -36,18 +36,18 @@ if TYPE_CHECKING:
 DEFAULT_ENDPOINT: Final = "tcp://127.0.0.1:7470"
 DEMO_TASKS: Final = "penstock.compute.forecast"  # The task module that a pool uses by default.
 TASKS_HELP: Final = "Python module or package with the tasks. May be repeated."
-MOVED = (
+MOVED_HINT = (
     "is it running, and can this machine reach it? A stalled disk needs a longer --timeout. If the cluster has moved, "
     "`penstock address` prints its new address there: "
 )
 # Default seconds to wait for a broker. It is short because a person is waiting at the terminal.
-PATIENCE_S: Final = 5.0
+DEFAULT_TIMEOUT_S: Final = 5.0
 # Matches the name of a Python client parameter in an error message.
-NAME: Final = re.compile(r"(?<![\w.-])([a-z]\w*)( is | are | and |)")
+PARAMETER_NAME: Final = re.compile(r"(?<![\w.-])([a-z]\w*)( is | are | and |)")
 
 
 @contextmanager
-def named_by_click() -> Iterator[None]:
+def raise_as_bad_parameter() -> Iterator[None]:
     """Convert InvalidArgument to click.BadParameter, so that click adds the option's name to the message."""
     try:
         yield
@@ -58,19 +58,19 @@ def named_by_click() -> Iterator[None]:
 # Option types are functions, since click.ParamType is a generic class in some versions of click and not in others.
 def duration(value: str | float | time) -> float:
     """Parse a number or a string such as 500ms, 10s or 1h30m into seconds. TOML passes 01:30:00 as a `time` object."""
-    with named_by_click():
+    with raise_as_bad_parameter():
         return duration_ms(value if isinstance(value, (int, float)) else str(value), "") / 1000
 
 
 def size(value: str | int) -> int:
     """Parse a number or a string such as 64MiB into bytes."""
-    with named_by_click():
+    with raise_as_bad_parameter():
         return size_bytes(value, "")
 
 
 def memory(value: str | int) -> int:
     """Parse an amount of memory, such as 4GiB, into bytes."""
-    with named_by_click():
+    with raise_as_bad_parameter():
         memory_bytes: int = Memory(0).pack(str(value), "")
         return memory_bytes
 
@@ -90,13 +90,13 @@ def with_example(help: str, example: str) -> str:
 
 def host_and_port(text: str, example: str) -> tuple[str, int]:
     """Parse the HOST:PORT value of --listen. Raise InvalidArgument if it is malformed."""
-    scheme, _, address = plain(text).rpartition("://")
+    scheme, _, address = normalize_text(text).rpartition("://")
     if (
         problem := f"leave out {scheme}://"
         if scheme
         else "it has no host"
         if address.isdecimal()
-        else why_no_place(address)
+        else explain_bad_host_port(address)
     ):
         raise InvalidArgument(
             f"--listen is {text!r}: {problem}", f"give HOST:PORT, such as {example}; port 0 is any free one"
@@ -123,9 +123,9 @@ class Options:
         return self.endpoint or tuple(default_endpoints(self.user))
 
     @property
-    def patience(self) -> float:
+    def connect_timeout_s(self) -> float:
         """The number of seconds to keep trying to reach the broker."""
-        return PATIENCE_S if self.timeout is None else self.timeout
+        return DEFAULT_TIMEOUT_S if self.timeout is None else self.timeout
 
     def connect(self, read_only: bool = False, name: str | None = None) -> Client:
         """Connect to the primary, or with `read_only` to any node that answers.
@@ -136,9 +136,9 @@ class Options:
         from ...client import connect  # Imported late to keep startup fast.
 
         addresses = list(self.endpoints)
-        with self.reaching(addresses, read_only):
+        with self.explain_connect_errors(addresses, read_only):
             endpoints = [*self.endpoint] or None
-            return connect(endpoints, user=self.user, retry_for=self.patience, read_only=read_only, name=name)
+            return connect(endpoints, user=self.user, retry_for=self.connect_timeout_s, read_only=read_only, name=name)
 
     def outlast_elections(self, client: Client) -> None:
         """Let a client that will wait for jobs outlast outages as in a Python program, unless --timeout is given."""
@@ -149,7 +149,7 @@ class Options:
                 client._connection.retry_for(LONG_OUTAGE_MS)
 
     @contextmanager
-    def reaching(self, endpoints: Sequence[str], read_only: bool = False) -> Iterator[None]:
+    def explain_connect_errors(self, endpoints: Sequence[str], read_only: bool = False) -> Iterator[None]:
         """Add a helpful hint to errors from connecting to the endpoints in `endpoints`.
 
         With --json, also silence the client's log within the block.
@@ -163,11 +163,11 @@ class Options:
         try:
             yield
         except (NoQuorum, Timeout, Closed) as error:
-            message = f"no primary answers within {self.patience:g} s: {error.message.split(' s: ', 1)[-1]}"
+            message = f"no primary answers within {self.connect_timeout_s:g} s: {error.message.split(' s: ', 1)[-1]}"
             if isinstance(error, NoQuorum):
                 if read_only:  # Scripts see this text among the problems of `health --ready`.
                     reason = "too few of its nodes are connected"
-                    message = f"the cluster elected no primary within {self.patience:g} s: {reason}"
+                    message = f"the cluster elected no primary within {self.connect_timeout_s:g} s: {reason}"
                 hint = "`penstock node list` shows the nodes; commands that only read work with --local"
                 raise NoQuorum(message, f"{error.hint}; {hint}") from error
             if ONLY_REPLICAS in error.message:
@@ -175,19 +175,19 @@ class Options:
 
             refusal = re.search(f"{NOT_ATTEMPTED} [^;]*", str(error))
             raise Closed(
-                f"no broker answers at {', '.join(endpoints)} within {self.patience:g} s",
+                f"no broker answers at {', '.join(endpoints)} within {self.connect_timeout_s:g} s",
                 (error.hint if any(map(is_ssh, endpoints)) else "")
                 or (refusal[0] if refusal else "")
-                or _unknown_host(endpoints)
-                or _other_logins(endpoints)
-                or _moved(endpoints)
+                or _hint_for_unknown_host(endpoints)
+                or _hint_for_other_logins(endpoints)
+                or _hint_for_moved_broker(endpoints)
                 or "start one with `penstock serve` or `penstock up`, or give its address with --endpoint",
             ) from error
         finally:
             log.disabled = was_silent
 
     @contextmanager
-    def reading(self) -> Iterator[Client]:
+    def connect_for_reading(self) -> Iterator[Client]:
         """Connect for a read-only command.
 
         With --local, accept any node, and print at the end how stale its data was.
@@ -195,13 +195,13 @@ class Options:
         with self.connect(read_only=self.local) as client:
             yield client
             if (staleness := client.staleness) is not None:
-                note(
+                print_note(
                     f"read from one node at log entry {staleness.applied}, "
                     f"{staleness.lag_ms} ms after its last contact with the primary"
                 )
 
 
-def _common() -> list[click.Parameter]:
+def _make_common_options() -> list[click.Parameter]:
     return [
         click.Option(["--json"], is_flag=True, envvar="PENSTOCK_JSON", help="Print JSON, one object per line."),
         click.Option(
@@ -223,7 +223,7 @@ def _common() -> list[click.Parameter]:
     ]
 
 
-def _take(ctx: click.Context, inherited: Options) -> Options:
+def _pop_common_options(ctx: click.Context, inherited: Options) -> Options:
     """Remove the common options from the click parameters, and return `inherited` updated with them.
 
     Only the top-level group reads the environment variables. If each subcommand read them again, they would override
@@ -239,7 +239,7 @@ def _take(ctx: click.Context, inherited: Options) -> Options:
     return replace(inherited, **values)
 
 
-def _unknown_host(endpoints: Sequence[str]) -> str:
+def _hint_for_unknown_host(endpoints: Sequence[str]) -> str:
     """Return a hint if an endpoint's host name cannot be resolved, or else "".
 
     This happens because brokers advertise their own host name by default, which other machines may not know.
@@ -267,7 +267,7 @@ def _load_logins() -> Contexts:
         return contexts.Contexts()
 
 
-def _other_logins(endpoints: Sequence[str]) -> str:
+def _hint_for_other_logins(endpoints: Sequence[str]) -> str:
     """Return a hint if there are stored logins but none is current, as after a logout. Otherwise return ""."""
     logins = _load_logins()
     if logins.current or not logins.tokens or [*endpoints] != [DEFAULT_ENDPOINT]:
@@ -277,13 +277,13 @@ def _other_logins(endpoints: Sequence[str]) -> str:
     )
 
 
-def _moved(endpoints: Sequence[str]) -> str:
+def _hint_for_moved_broker(endpoints: Sequence[str]) -> str:
     """Return a hint that the broker may have moved if the endpoints came from a login or token. Otherwise return ""."""
     if os.environ.get("PENSTOCK_TOKEN") or os.environ.get("PENSTOCK_TOKEN_FILE"):
-        return MOVED + "set PENSTOCK_ENDPOINT to that address, and keep the token"
+        return MOVED_HINT + "set PENSTOCK_ENDPOINT to that address, and keep the token"
     if not any(token.address.nodes.keys() & {*endpoints} for token in _load_logins().tokens.values()):
         return ""
-    return MOVED + "penstock login ADDRESS"
+    return MOVED_HINT + "penstock login ADDRESS"
 
 
 class Command(click.Command):
@@ -291,7 +291,7 @@ class Command(click.Command):
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self.params += _common()
+        self.params += _make_common_options()
         for option in self.params:
             if isinstance(option, click.Option) and not option.show_default:
                 example = EXAMPLES.get(option.type.name) or EXAMPLES.get(option.metavar or "")
@@ -300,7 +300,9 @@ class Command(click.Command):
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """List the command's own options and the common options in separate sections."""
         options = [param for param in self.get_params(ctx) if isinstance(param, click.Option)]
-        specific_count = len(options) - len(_common()) - 1  # Subtract 1 for the help option, which comes last.
+        specific_count = (
+            len(options) - len(_make_common_options()) - 1
+        )  # Subtract 1 for the help option, which comes last.
         for title, section_options in (
             ("Options", options[:specific_count]),
             ("Common options", options[specific_count:]),
@@ -315,7 +317,7 @@ class Command(click.Command):
 
             refuse_swallowed_dry_run(ctx, args)
 
-        argv = placed(self, ctx, args)
+        argv = move_options_to_positions(self, ctx, args)
         try:
             remaining_args = super().parse_args(ctx, [*argv])
             # A duration with a unit is neither JSON nor a program, but it would be taken for one.
@@ -333,15 +335,15 @@ class Command(click.Command):
         return remaining_args
 
     def invoke(self, ctx: click.Context) -> Any:
-        ctx.obj = _take(ctx, ctx.obj or Options())
+        ctx.obj = _pop_common_options(ctx, ctx.obj or Options())
         try:
             return super().invoke(ctx)
         except InvalidArgument as error:
-            raise _in_options(error, self.params) from error
+            raise _use_option_names(error, self.params) from error
         except NotFound as error:
-            from .similar_names import corrected  # Imported late to keep startup fast.
+            from .similar_names import add_name_suggestion  # Imported late to keep startup fast.
 
-            raise corrected(error, ctx) from error
+            raise add_name_suggestion(error, ctx) from error
 
 
 def _hint_for_wait(params: Sequence[click.Parameter], argv: Sequence[str]) -> str:
@@ -355,7 +357,7 @@ def _hint_for_wait(params: Sequence[click.Parameter], argv: Sequence[str]) -> st
     return "Here, --wait needs a duration, as in --wait 1m"
 
 
-def _in_options(error: InvalidArgument, params: Sequence[click.Parameter]) -> InvalidArgument:
+def _use_option_names(error: InvalidArgument, params: Sequence[click.Parameter]) -> InvalidArgument:
     """Replace Python parameter names in an error with option names, such as `retry_delay` with `--retry-delay`."""
     options = {param.name: max(param.opts, key=len) for param in params if isinstance(param, click.Option)}
 
@@ -364,7 +366,7 @@ def _in_options(error: InvalidArgument, params: Sequence[click.Parameter]) -> In
         name, verb = match.groups()
         return options[name] + verb if name in options and ("_" in name or verb) else match[0]
 
-    return InvalidArgument(*(NAME.sub(replace_name, text) for text in (error.message, error.hint)))
+    return InvalidArgument(*(PARAMETER_NAME.sub(replace_name, text) for text in (error.message, error.hint)))
 
 
 class ReadCommand(Command):
@@ -373,7 +375,7 @@ class ReadCommand(Command):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         text = "Read from any node, even without a primary. The answer may be slightly out of date."
-        self.params.insert(-len(_common()), click.Option(["--local"], is_flag=True, help=text))
+        self.params.insert(-len(_make_common_options()), click.Option(["--local"], is_flag=True, help=text))
 
     def invoke(self, ctx: click.Context) -> Any:
         ctx.obj = replace(ctx.obj or Options(), local=ctx.params.pop("local"))
@@ -392,7 +394,7 @@ class CommandGroup(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        return super().resolve_command(ctx, understood(self, ctx, args))
+        return super().resolve_command(ctx, resolve_aliases(self, ctx, args))
 
 
 class Root(CommandGroup):
@@ -400,10 +402,10 @@ class Root(CommandGroup):
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self.params += _common()
+        self.params += _make_common_options()
 
     def invoke(self, ctx: click.Context) -> Any:
-        ctx.obj = _take(ctx, Options())
+        ctx.obj = _pop_common_options(ctx, Options())
         try:
             return super().invoke(ctx)
         except BrokenPipeError as error:

@@ -1,8 +1,8 @@
 """The output of all commands: tables on a terminal, tab-separated lines in a pipe, and JSON with --json.
 
-`rows` prints a list of items, and `one` prints a single item. Only data goes to stdout. `note` prints messages for the
-user on stderr. On a terminal, values whose names end in a unit are made readable: `oldest_ms` 483219 is shown as
-`oldest` "8.1 min".
+`print_rows` prints a list of items, and `print_item` prints a single item. Only data goes to stdout. `print_note`
+prints messages for the user on stderr. On a terminal, values whose names end in a unit are made readable: `oldest_ms`
+483219 is shown as `oldest` "8.1 min".
 
 Much of the output comes from other users: names, errors and log lines. Control characters in it could change a
 terminal's title, clear its screen or reverse its text. So all output is escaped by `visible`, even in a pipe, since
@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import click
 
 from ...common.errors import visible
-from ...common.suggestions import as_typed
+from ...common.suggestions import adapt_suggested_commands
 from ...common.text import json_values
 from ...common.text.json_values import text_of as text_of
 from ...common.units import age_text, datetime_of, duration_text, moment_text, size_text
@@ -39,18 +39,18 @@ CELL_MAX: Final = 60  # Table cells are truncated to this many characters, unles
 WRAPPED_MIN: Final = 30  # Spare columns are omitted before a cell is wrapped at fewer characters than this.
 ESCAPES: Final = "penstock-escapes"
 # The recursion limit. A value can be nested 1,024 levels deep, and each level takes several calls.
-CALLS_MAX: Final = 5_000
+RECURSION_LIMIT: Final = 5_000
 # The suffixes of field names that hold times and sizes.
 MS = "_ms"
 BYTES = "bytes"
-COUNT_S: Final = 1.0  # Seconds between updates of the counter that `counted` shows.
-COUNT_EACH: Final = 100
+COUNTER_INTERVAL_S: Final = 1.0  # Seconds between updates of the counter that `show_count` shows.
+COUNTER_STEP: Final = 100
 CLEAR_LINE: Final = "\r\x1b[K"
 # A time in 2001. Smaller `_ms` values are durations, and larger values are Unix timestamps.
 FIRST_MOMENT_MS: Final = 10**12
 
 
-def prepare() -> None:
+def prepare_streams() -> None:
     """Make the standard streams able to print any character, and raise the recursion limit for deeply nested values.
 
     Services and cron jobs may start a command with closed streams, so those are reopened on /dev/null. Otherwise the
@@ -61,14 +61,14 @@ def prepare() -> None:
             descriptor = os.open(os.devnull, os.O_RDWR)
             setattr(sys, name, os.fdopen(descriptor, "w" if number else "r"))
 
-    codecs.register_error(ESCAPES, _escaped)
+    codecs.register_error(ESCAPES, _escape_unencodable)
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
             stream.reconfigure(errors=ESCAPES)
-    sys.setrecursionlimit(max(sys.getrecursionlimit(), CALLS_MAX))
+    sys.setrecursionlimit(max(sys.getrecursionlimit(), RECURSION_LIMIT))
 
 
-def _escaped(error: UnicodeError) -> tuple[str, int]:
+def _escape_unencodable(error: UnicodeError) -> tuple[str, int]:
     """Replace characters that the stream's encoding, such as Latin-1, cannot represent with JSON escapes."""
     if not isinstance(error, UnicodeEncodeError):
         raise error
@@ -119,15 +119,15 @@ def print_text(text: str, err: bool = False) -> None:
     click.echo(safe_text, nl=False, err=err)
 
 
-def note(line: str) -> None:
+def print_note(line: str) -> None:
     """Print a message for the user on stderr."""
-    line = line if line.startswith("{") else as_typed(line)
+    line = line if line.startswith("{") else adapt_suggested_commands(line)
     click.echo(visible(line), file=sys.stderr)  # A progress display replaces sys.stderr, to print lines above itself.
 
 
 def warn(text: str, as_json: bool) -> None:
     """Print a warning on stderr, as a JSON object if `as_json` is true."""
-    note(json.dumps({"warning": text}) if as_json else f"warning: {text}")
+    print_note(json.dumps({"warning": text}) if as_json else f"warning: {text}")
 
 
 @contextmanager
@@ -149,7 +149,7 @@ def showing_warnings(logger_name: str, as_json: bool) -> Iterator[None]:
         log.removeFilter(show)
 
 
-def rows(
+def print_rows(
     items: Iterable[Row], columns: Sequence[str], as_json: bool, title: str = "",
     terminal_columns: Sequence[str] | None = None, spare: Sequence[str] | None = None,
 ) -> None:  # fmt: skip
@@ -162,37 +162,37 @@ def rows(
         for item in items:
             print_json(item)
     elif sys.stdout.isatty():
-        _table(items, terminal_columns or columns, title, spare)
+        _print_table(items, terminal_columns or columns, title, spare)
     else:
         for item in items:
-            print_line("\t".join(cell(item.get(column)) for column in columns))
+            print_line("\t".join(format_cell(item.get(column)) for column in columns))
 
 
-def section(title: str, items: Iterable[Row], columns: Sequence[str], spare: Sequence[str] | None = None) -> None:
+def print_section(title: str, items: Iterable[Row], columns: Sequence[str], spare: Sequence[str] | None = None) -> None:
     """Print a titled table on a terminal, or lines prefixed with the title in a pipe. Print nothing without items."""
     all_items = list(items)
     if all_items and sys.stdout.isatty():
-        _table(all_items, columns, title, spare)
+        _print_table(all_items, columns, title, spare)
     else:
         for item in all_items:
-            print_line("\t".join((title, *(cell(item.get(column)) for column in columns))))
+            print_line("\t".join((title, *(format_cell(item.get(column)) for column in columns))))
 
 
-def one(item: Row, as_json: bool, wraps: bool = False) -> None:
+def print_item(item: Row, as_json: bool, wraps: bool = False) -> None:
     """Print a dictionary with one line for each key and value. The keys of nested dictionaries are joined with dots."""
     if as_json:
         print_json(item)
         return
 
-    flat = dict(_flat(item))
+    flat = dict(_flatten(item))
     if sys.stdout.isatty():
-        flat = {_title(key, flat): _for_people(key, value) for key, value in flat.items()}
+        flat = {_format_title(key, flat): _format_with_unit(key, value) for key, value in flat.items()}
     # Clean the keys too, because a header name can contain newlines.
-    pairs = [(cell(key), value) for key, value in flat.items()]
+    pairs = [(format_cell(key), value) for key, value in flat.items()]
     width = max((len(key) for key, _ in pairs), default=0) if sys.stdout.isatty() else 0
 
     for key, value in pairs:
-        line = f"{key:<{width}}  {cell(value)}" if width else f"{key}\t{cell(value)}"
+        line = f"{key:<{width}}  {format_cell(value)}" if width else f"{key}\t{format_cell(value)}"
         if wraps and width:
             from shutil import get_terminal_size  # Imported late to keep startup fast.
             from textwrap import fill
@@ -202,7 +202,7 @@ def one(item: Row, as_json: bool, wraps: bool = False) -> None:
         print_line(line)
 
 
-def cell(value: Any) -> str:
+def format_cell(value: Any) -> str:
     """Format a value as a string without tabs or newlines."""
     value = jsonable(value)
     if value is None:
@@ -214,7 +214,7 @@ def cell(value: Any) -> str:
     return str(value).replace("\t", " ").replace("\n", " ")
 
 
-def _for_people(name: str, value: Any) -> Any:
+def _format_with_unit(name: str, value: Any) -> Any:
     """Format a time or size in a readable unit. Return other values unchanged."""
     if not isinstance(value, (int, float)) or isinstance(value, bool):
         return value
@@ -231,13 +231,13 @@ def _for_people(name: str, value: Any) -> Any:
     return f"-{text}" if value < 0 else text
 
 
-def _title(name: str, names: Container[str]) -> str:
+def _format_title(name: str, names: Container[str]) -> str:
     """Return a column title without its `_ms` suffix, unless that would clash with another name in `names`."""
     short = name.removesuffix(MS)
     return name if short in names else short
 
 
-def progress() -> Progress:
+def make_progress_bar() -> Progress:
     """Return a progress bar on stderr. It prints nothing if stderr is not a terminal."""
     from rich.console import Console
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
@@ -255,16 +255,16 @@ def progress() -> Progress:
 
 
 @contextmanager
-def counted(items: Iterable[T], name: str) -> Iterator[Iterator[T]]:
+def show_count(items: Iterable[T], name: str) -> Iterator[Iterator[T]]:
     """Yield an iterator over `items` that shows a running count on stderr, on a terminal and after one second."""
-    due_s = time.monotonic() + COUNT_S
+    due_s = time.monotonic() + COUNTER_INTERVAL_S
     is_shown = False
 
     def count_items() -> Iterator[T]:
         nonlocal due_s, is_shown
         for number, item in enumerate(items):
-            if not number % COUNT_EACH and (now_s := time.monotonic()) >= due_s:
-                due_s = now_s + COUNT_S
+            if not number % COUNTER_STEP and (now_s := time.monotonic()) >= due_s:
+                due_s = now_s + COUNTER_INTERVAL_S
                 is_shown = True
                 click.echo(f"\r{number:,} {name}", nl=False, err=True)
             yield item
@@ -276,15 +276,15 @@ def counted(items: Iterable[T], name: str) -> Iterator[Iterator[T]]:
             click.echo(CLEAR_LINE, nl=False, err=True)
 
 
-def _flat(item: Row, prefix: str = "") -> Iterator[tuple[str, Any]]:
+def _flatten(item: Row, prefix: str = "") -> Iterator[tuple[str, Any]]:
     for key, value in item.items():
         if isinstance(value, Mapping):
-            yield from _flat(value, f"{prefix}{key}.")
+            yield from _flatten(value, f"{prefix}{key}.")
         else:
             yield prefix + key, value
 
 
-def _table(items: Iterable[Row], columns: Sequence[str], title: str, spare: Sequence[str] | None) -> None:
+def _print_table(items: Iterable[Row], columns: Sequence[str], title: str, spare: Sequence[str] | None) -> None:
     from rich.console import Console
     from rich.table import Table
     from rich.text import Text
@@ -295,13 +295,14 @@ def _table(items: Iterable[Row], columns: Sequence[str], title: str, spare: Sequ
     cells: dict[str, list[Text]] = {column: [] for column in columns}
     for item in items:
         for column, texts in cells.items():
-            value = _for_people(column, item.get(column))
-            texts.append(Text(f"{value:.6g}" if isinstance(value, float) else visible(cell(value))))
+            value = _format_with_unit(column, item.get(column))
+            texts.append(Text(f"{value:.6g}" if isinstance(value, float) else visible(format_cell(value))))
             if column != "text":  # That column holds explanations. Other columns are wide enough for an address.
                 texts[-1].truncate(max(CELL_MAX, console.width // 2), overflow="ellipsis")
 
     widths = {
-        name: max([len(_title(name, columns)), *(text.cell_len for text in texts)]) for name, texts in cells.items()
+        name: max([len(_format_title(name, columns)), *(text.cell_len for text in texts)])
+        for name, texts in cells.items()
     }
     if spare is not None:
         for name in (*(name for name, texts in cells.items() if {text.plain for text in texts} == {"-"}), *spare):
@@ -309,7 +310,7 @@ def _table(items: Iterable[Row], columns: Sequence[str], title: str, spare: Sequ
                 widths.pop(name, None)
 
     for name in widths:  # The first column stays on one line, because people copy ids from it.
-        table.add_column(_title(name, columns), no_wrap=spare is None or name == columns[0], overflow="fold")
+        table.add_column(_format_title(name, columns), no_wrap=spare is None or name == columns[0], overflow="fold")
     for row in zip(*(cells[name] for name in widths), strict=True):
         table.add_row(*row)
 

@@ -28,7 +28,7 @@ def ask_password(question: str, from_stdin: bool, is_new: bool = False) -> str:
     return typed
 
 
-def needs_present(options: Options, name: str) -> bool:
+def needs_current_password(options: Options, name: str) -> bool:
     """Return whether the current password is required, which is when a non-admin changes their own password."""
     with options.connect() as client:
         identity = client.whoami()
@@ -37,7 +37,7 @@ def needs_present(options: Options, name: str) -> bool:
         )
 
 
-def change_own(options: Options, from_stdin: bool) -> tuple[str, tuple[str, ...]]:
+def change_own_password(options: Options, from_stdin: bool) -> tuple[str, tuple[str, ...]]:
     from ...client.login.keys import change_password, resolve  # Imported late to keep startup fast.
 
     credentials = resolve(list(options.endpoint) or None, options.user, None, None, 0)[1]
@@ -45,6 +45,6 @@ def change_own(options: Options, from_stdin: bool) -> tuple[str, tuple[str, ...]
         raise InvalidArgument("you are not logged in as a user", "pass the user's name, or log in first")
     name = credentials.token.user
     current_password = ask_password(f"Current password of {name}", from_stdin)
-    new_password = ask_password("New password", from_stdin, new=True)
-    timeout_ms = round(options.patience * 1000)
+    new_password = ask_password("New password", from_stdin, is_new=True)
+    timeout_ms = round(options.connect_timeout_s * 1000)
     return name, change_password(credentials.token.address, name, current_password, new_password, timeout_ms)

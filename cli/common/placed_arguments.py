@@ -13,10 +13,10 @@ from typing import Final
 import click
 
 from ...protocol.kinds import NAME_PATTERN
-from .other_words import name_command, usage
+from .other_words import list_argument_names, name_command
 
-FREE: Final = ("body", "arguments")  # The names of the arguments that can be any string.
-ALSO: Final = {"arguments": ("args",), "body": ("message",)}
+FREE_TEXT_ARGUMENTS: Final = ("body", "arguments")  # The names of the arguments that can be any string.
+ARGUMENT_ALIASES: Final = {"arguments": ("args",), "body": ("message",)}
 VERBOSE: Final = ("-v", "--verbose")
 
 
@@ -28,11 +28,15 @@ class OutOfOrder(click.UsageError):
         self.hint = hint
 
 
-def placed(command: click.Command, ctx: click.Context, argv: Sequence[str]) -> list[str]:
+def move_options_to_positions(command: click.Command, ctx: click.Context, argv: Sequence[str]) -> list[str]:
     """Return `argv` with arguments that were written as options, such as --queue, moved to their positions."""
     arguments = [param.name or "" for param in command.params if isinstance(param, click.Argument)]
     options = {name: param for param in command.params if isinstance(param, click.Option) for name in param.opts}
-    positions = [("queue",), ("id",)] if arguments in (["id"], ["ids"]) else [_names(ctx, name) for name in arguments]
+    positions = (
+        [("queue",), ("id",)]
+        if arguments in (["id"], ["ids"])
+        else [_list_option_names(ctx, name) for name in arguments]
+    )
     flags = {
         f"--{name}": position
         for position, names in enumerate(positions)
@@ -71,10 +75,10 @@ def placed(command: click.Command, ctx: click.Context, argv: Sequence[str]) -> l
     return [*values, *other_words] if min(moved)[0] == 0 else [*other_words, *values]
 
 
-def _names(ctx: click.Context, argument: str) -> Iterator[str]:
+def _list_option_names(ctx: click.Context, argument: str) -> Iterator[str]:
     """Yield the option names under which a positional argument is also accepted, such as `args` for ARGUMENTS."""
     yield argument
-    yield from ALSO.get(argument, ())
+    yield from ARGUMENT_ALIASES.get(argument, ())
     # For a top-level command such as `push`, NAME can be a queue or a topic.
     if argument == "name" and ctx.parent is not None:
         yield from ("queue", "topic") if ctx.parent.parent is None else (ctx.parent.command.name or "",)
@@ -84,7 +88,7 @@ def check_order(command: click.Command, ctx: click.Context) -> None:
     """Raise OutOfOrder if the queue name and the body or job arguments appear to be swapped."""
     names = [param.name or "" for param in command.params if isinstance(param, click.Argument)]
     is_queue = names[:1] == ["queue"] or command.name == "push"
-    if not is_queue or len(names) != 2 or names[1] not in FREE:
+    if not is_queue or len(names) != 2 or names[1] not in FREE_TEXT_ARGUMENTS:
         return
 
     first, second = (ctx.params.get(name) for name in names)
@@ -109,7 +113,7 @@ def option_hint(error: click.NoSuchOption) -> str:
         return f"{advice}; see {error.ctx.command_path} --help"
     for name in (param.opts[0] for param in error.ctx.command.params if isinstance(param, click.Argument)):
         if translate_option(error.option_name, name_command(error.ctx), [name]):
-            form = " ".join([error.ctx.command_path, *usage(error.ctx.command)])
+            form = " ".join([error.ctx.command_path, *list_argument_names(error.ctx.command)])
             return f"give {name.upper()} as an argument, without {error.option_name}: `{form}`"
     if not error.possibilities and any(param.name == "arguments" for param in error.ctx.command.params):
         example = f'{{"{error.option_name.lstrip("-")}": 3}}'
@@ -128,7 +132,7 @@ def arguments_hint(error: click.ClickException, context: click.Context) -> str:
 
     # The command takes no arguments but has --tasks, so the user probably typed a module name, as in `penstock up
     # squares`.
-    if not (names := usage(context.command)) and "--tasks" in option_names:
+    if not (names := list_argument_names(context.command)) and "--tasks" in option_names:
         return f"name the module with the tasks: `{path} --tasks MODULE`"
     quotes = ", with JSON in single quotes" if not is_missing and {*"{}"} & {*error.format_message()} else ""
     return f"type `{' '.join([path, *names])}`{quotes}, or see {path} --help"

@@ -29,8 +29,8 @@ def show_results(table: ResultTable, csv: str | None, as_json: bool) -> None:
         columns, rows = table.read_all()
         rows = [converter.convert({name: row.get(name) for name in columns}) for row in rows]
         if not as_json and not sys.stdout.isatty():  # Other tables need no header in a pipe, but these columns vary.
-            output.print_line("\t".join(map(output.cell, columns)))
-        output.rows(rows, columns, as_json)
+            output.print_line("\t".join(map(output.format_cell, columns)))
+        output.print_rows(rows, columns, as_json)
     else:
         _save_csv(table, csv, converter)
 
@@ -38,7 +38,7 @@ def show_results(table: ResultTable, csv: str | None, as_json: bool) -> None:
         output.warn(warning, as_json)
     if csv not in (None, STDOUT) and not as_json:
         total = table.counts.total()
-        output.note(f"{csv} has {total:,} row{'' if total == 1 else 's'}")
+        output.print_note(f"{csv} has {total:,} row{'' if total == 1 else 's'}")
 
 
 def _save_csv(table: ResultTable, target: str, converter: _CellConverter) -> None:
@@ -47,8 +47,10 @@ def _save_csv(table: ResultTable, target: str, converter: _CellConverter) -> Non
         for row in table.iterate_rows():
             state = {LateName(name): value for name, value in row.state.items()}
             sheet.add(converter.convert(row.point) | state, converter.convert(row.result))
-        if sheet.shortened:
-            converter.warnings.add(f"{sheet.shortened:,} cells are cut off at {CELL_MAX:,} characters: {WHOLE_VALUES}")
+        if sheet.shortened_count:
+            converter.warnings.add(
+                f"{sheet.shortened_count:,} cells are cut off at {CELL_MAX:,} characters: {WHOLE_VALUES}"
+            )
         _write_lines(sheet.lines() if table.counts else [",".join(table.empty_columns).encode() + b"\r\n"], target)
 
 

@@ -16,12 +16,12 @@ from ...protocol.refusal_texts import QUEUE_OR_TOPIC, parse_missing
 # The object types that each command group works on.
 KINDS: Final = {"queue": ["queue"], "job": ["queue"], "topic": ["topic"], "group": ["topic"]}
 # For a missing object of these types, the hint suggests `penstock TYPE create NAME`.
-CREATED: Final = ("queue", "topic", "table")
+CREATABLE_KINDS: Final = ("queue", "topic", "table")
 # The minimum similarity, from 0 to 1, for suggesting an existing name. `wrok` and `work` score 0.75.
-SIMILAR: Final = 0.7
+SIMILARITY_MIN: Final = 0.7
 
 
-def corrected(error: NotFound, context: click.Context) -> NotFound:
+def add_name_suggestion(error: NotFound, context: click.Context) -> NotFound:
     """Return a NotFound error that suggests a similar existing name, and the command that lists all names.
 
     If `error` is not about a missing name, it is returned unchanged.
@@ -38,26 +38,26 @@ def corrected(error: NotFound, context: click.Context) -> NotFound:
         hint = f"{error.hint}; {hint}"
 
     try:
-        names = _names(context, kinds)
+        names = _list_names(context, kinds)
     except PenstockError:
         return error
 
     # The user named the dead-letter queue of an existing queue. It is created only when a message dies.
     if name.removesuffix(DEAD_SUFFIX) in names:
         return NotFound(message, hint)
-    if swapped_line := _in_order(context, name, names):
+    if swapped_line := _swap_arguments(context, name, names):
         return NotFound(message, f"did you mean `{swapped_line}`?")
-    if similar := get_close_matches(name, names, 1, SIMILAR):
+    if similar := get_close_matches(name, names, 1, SIMILARITY_MIN):
         return NotFound(f"{message}; did you mean {similar[0]!r}?", hint)
 
     if group == "job":  # Suggest starting the pool, because a queue created by hand would have no workers.
-        hint = f"start its pool, which creates it: `{_pool_of(name)}`; or {hint}"
-    elif kinds[0] in CREATED:
+        hint = f"start its pool, which creates it: `{_format_pool_command(name)}`; or {hint}"
+    elif kinds[0] in CREATABLE_KINDS:
         hint = f"{hint}; `penstock {kinds[0]} create {name}` creates it"
     return NotFound(message, hint)
 
 
-def _in_order(context: click.Context, name: str, names: list[str]) -> str:
+def _swap_arguments(context: click.Context, name: str, names: list[str]) -> str:
     """Return the command line with its first two arguments swapped if the second is an existing name, or ""."""
     arguments = [param.name or "" for param in context.command.params if isinstance(param, click.Argument)]
     values = [value for argument in arguments if isinstance(value := context.params.get(argument), str)]
@@ -66,7 +66,7 @@ def _in_order(context: click.Context, name: str, names: list[str]) -> str:
     return shlex.join([*context.command_path.split(), values[1], name, *values[2:]])
 
 
-def _names(context: click.Context, kinds: list[str]) -> list[str]:
+def _list_names(context: click.Context, kinds: list[str]) -> list[str]:
     with context.obj.connect(read_only=context.obj.local) as client:
         lists = {
             "table": client.list_tables, "schedule": client.schedules.list,
@@ -77,7 +77,7 @@ def _names(context: click.Context, kinds: list[str]) -> list[str]:
         return [counts.name for counts in client.overview().queues.values() if counts.kind in kinds]
 
 
-def _pool_of(queue: str) -> str:
+def _format_pool_command(queue: str) -> str:
     """Return the command that starts a pool for `queue`."""
     from ...client.jobs.commands import COMMANDS_QUEUE  # Imported late to keep startup fast.
     from ...client.jobs.functions import FUNCTIONS_QUEUE

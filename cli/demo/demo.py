@@ -81,23 +81,23 @@ def forecast(options: Options, jobs: int, ranks: int, series: Path | None, plot:
         output.print_line(f"{report.done:,} of {jobs:,} jobs were done in {report.seconds:.1f} s, and {failure_text}.")
         output.print_line(f"NumPy has checked every result. The largest difference is {report.max_error:.1e}.")
     else:
-        output.rows([output.jsonable(row) for row in report.rows], COLUMNS, as_json=False, title="first results")
-        _summarize(report, "generated series" if series is None else f"series of {series}")
+        output.print_rows([output.jsonable(row) for row in report.rows], COLUMNS, as_json=False, title="first results")
+        _print_summary(report, "generated series" if series is None else f"series of {series}")
         if macro_report is not None:
-            _summarize(
+            _print_summary(
                 macro_report, "real series of the US economy, 1959 to 2009 (FRED and Bureau of Labor Statistics)"
             )
 
     if plot is not None:
         draw(report, plot)
-        output.note(f"the plot is in {plot}")
-    return OK if _is_right(report) and (macro_report is None or _is_right(macro_report)) else FAILED
+        output.print_note(f"the plot is in {plot}")
+    return OK if _is_correct(report) and (macro_report is None or _is_correct(macro_report)) else FAILED
 
 
 def _run_forecasts(jobs: int, ranks: int, series: Path | None) -> DemoReport:
     from ...compute.forecast.demo import run_demo
 
-    with PrivateDaemon() as daemon, output.progress() as bar:
+    with PrivateDaemon() as daemon, output.make_progress_bar() as bar:
         bar_task = bar.add_task("forecast", total=jobs)
 
         def show_progress(done: int, failed: int, total: int) -> None:
@@ -116,8 +116,8 @@ def _run_with_failover(jobs: int, ranks: int, series: Path | None) -> tuple[Demo
     facts: dict[str, Any] = {}
     # The demo expects each job to run once, so the pool must keep its leases even if it reconnects slowly.
     with PrivateCluster(3, '[limits]\nreconnect_timeout = "50s"\n') as cluster, connect(cluster.endpoints) as client:
-        output.note(f"Three nodes have started, and have elected node {client.cluster().primary} as the primary.")
-        output.note(f"A pool of {ranks} MPI {'rank' if ranks == 1 else 'ranks'} now computes {jobs:,} forecasts.")
+        output.print_note(f"Three nodes have started, and have elected node {client.cluster().primary} as the primary.")
+        output.print_note(f"A pool of {ranks} MPI {'rank' if ranks == 1 else 'ranks'} now computes {jobs:,} forecasts.")
         # Without this limit, the count of finished jobs could jump far beyond the middle.
         client.create_queue(QUEUE, max_leased=max(ranks, jobs // 20))
 
@@ -130,25 +130,27 @@ def _run_with_failover(jobs: int, ranks: int, series: Path | None) -> tuple[Demo
                 pause_s = monotonic() - start_s
                 elected = client.cluster().primary
                 facts.update(killed=killed, done_before=done, elected=elected, pause_s=round(pause_s, 4))
-                output.note(f"After {done:,} jobs, node {killed} was killed with SIGKILL.")
-                output.note(f"Node {elected} was elected, and served clients after a pause of {pause_s:.2f} s.")
+                output.print_note(f"After {done:,} jobs, node {killed} was killed with SIGKILL.")
+                output.print_note(f"Node {elected} was elected, and served clients after a pause of {pause_s:.2f} s.")
 
         return run_demo(tuple(cluster.endpoints), jobs, ranks, series, kill_halfway), {"failover": facts}
 
 
-def _is_right(report: DemoReport) -> bool:
+def _is_correct(report: DemoReport) -> bool:
     return report.done == report.jobs == sum(report.jobs_by_rank) and report.max_error <= ERROR_MAX
 
 
-def _summarize(report: DemoReport, series: str) -> None:
-    output.note(f"{series}:")
-    output.note(
+def _print_summary(report: DemoReport, series: str) -> None:
+    output.print_note(f"{series}:")
+    output.print_note(
         f"  {report.done} of {report.jobs} jobs done, {report.failed} failed, in {report.seconds:.3f} s: "
         f"{report.jobs_per_second:,.0f} jobs/s; largest difference from numpy.polyfit {report.max_error:.1e}"
     )
     for rank, count in enumerate(report.jobs_by_rank):
-        output.note(f"  MPI rank {rank} computed {count} {'job' if count == 1 else 'jobs'}")
-    output.note(f"  one collective job on all ranks computed the mean error of past forecasts: {report.past_error:.4g}")
+        output.print_note(f"  MPI rank {rank} computed {count} {'job' if count == 1 else 'jobs'}")
+    output.print_note(
+        f"  one collective job on all ranks computed the mean error of past forecasts: {report.past_error:.4g}"
+    )
 
 
 @demo.command()
@@ -166,7 +168,7 @@ def failover(options: Options, kills: int) -> int:
     system.require_linux("`penstock demo failover`")
     from .failover import run
 
-    with _live_table(options.json) as show:
+    with _open_live_table(options.json) as show:
         verdict, seconds = run(kills, show)
 
     if options.json:
@@ -182,7 +184,7 @@ def failover(options: Options, kills: int) -> int:
         )
     else:
         _print_verdict(verdict, seconds)
-    return OK if verdict.good else FAILED
+    return OK if verdict.is_ok else FAILED
 
 
 def _print_verdict(verdict: Verdict, seconds: float) -> None:
@@ -196,7 +198,7 @@ def _print_verdict(verdict: Verdict, seconds: float) -> None:
 
 
 @contextmanager
-def _live_table(as_json: bool) -> Iterator[Show | None]:
+def _open_live_table(as_json: bool) -> Iterator[Show | None]:
     """Yield a function that redraws a live table on stderr, or None with --json or if stderr is not a terminal."""
     from rich.console import Console
     from rich.live import Live
@@ -206,16 +208,16 @@ def _live_table(as_json: bool) -> Iterator[Show | None]:
         yield None
         return
     with Live(console=console, auto_refresh=False, transient=True) as live:
-        yield lambda drill, infos: live.update(_drill_table(drill, infos), refresh=True)
+        yield lambda drill, infos: live.update(_make_drill_table(drill, infos), refresh=True)
 
 
-def _drill_table(drill: Drill, infos: dict[int, ClusterInfo | None]) -> Table:
+def _make_drill_table(drill: Drill, infos: dict[int, ClusterInfo | None]) -> Table:
     from rich.table import Table
 
     elapsed_s = monotonic() - drill.started_s
     table = Table(
         "node", "role", "term", "applied", "lag",
-        title=f"{len(drill.kills_s)} of {drill.kills} kills, {elapsed_s:.0f} s: {drill.doing}",
+        title=f"{len(drill.kills_s)} of {drill.kills} kills, {elapsed_s:.0f} s: {drill.activity}",
     )  # fmt: skip
 
     primary = next((info for info in infos.values() if info is not None and info.role == "primary"), None)
@@ -225,6 +227,6 @@ def _drill_table(drill: Drill, infos: dict[int, ClusterInfo | None]) -> Table:
             table.add_row(str(node), "killed" if node == drill.killed else "down", "", "", "", style="red")
             continue
         style = "green" if info.role == "primary" else ""
-        lag = output.cell(lags.get(node))
+        lag = output.format_cell(lags.get(node))
         table.add_row(str(node), info.role, str(info.term), str(info.applied), lag, style=style)
     return table

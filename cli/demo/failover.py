@@ -28,10 +28,10 @@ if TYPE_CHECKING:
 
 _CONTEXT: Final = multiprocessing.get_context("spawn")
 NODES: Final = 3
-FLOW_S: Final = 1.0  # Seconds under load between a restart and the next kill.
+LOAD_S: Final = 1.0  # Seconds under load between a restart and the next kill.
 RECOVER_S: Final = 30.0  # The seconds that the demo waits for anything to happen, such as a restarted node catching up.
 DRAIN_S: Final = 60.0  # Seconds that the consumer may take to empty the queue at the end.
-SHOW_S: Final = 0.25  # Seconds between updates of the live table.
+REFRESH_INTERVAL_S: Final = 0.25  # Seconds between updates of the live table.
 
 
 @dataclass
@@ -43,7 +43,7 @@ class Drill:
     started_s: float = field(default_factory=monotonic)
     kills_s: list[float] = field(default_factory=list)
     killed: int | None = None  # The node that is currently down.
-    doing: str = "starting"
+    activity: str = "starting"
 
 
 Show = Callable[[Drill, "dict[int, ClusterInfo | None]"], None]
@@ -59,14 +59,14 @@ def run(kills: int, show: Show | None) -> tuple[Verdict, float]:
         drill = Drill(kills, cluster)
         _create_queue(cluster)
         histories = cluster.folder / "producer.jsonl", cluster.folder / "consumer.jsonl"
-        with _workers(cluster, *histories) as (producer, consumer, stop):
-            waiter = _Watch(drill, [producer, consumer], show)
-            confirmed = _Confirmed(histories[0])
+        with _run_workers(cluster, *histories) as (producer, consumer, stop):
+            waiter = _Waiter(drill, [producer, consumer], show)
+            confirmed = _ConfirmationCounter(histories[0])
             waiter.wait(lambda: confirmed.count() > 0, "nothing was published")
             for _ in range(kills):
                 _kill_once(drill, waiter, confirmed)
 
-            drill.doing = "draining"
+            drill.activity = "draining"
             stop.set()
             waiter.wait(
                 lambda: not producer.is_alive() and not consumer.is_alive(), "the queue was not emptied", DRAIN_S
@@ -79,16 +79,16 @@ def run(kills: int, show: Show | None) -> tuple[Verdict, float]:
         return judge(produced, consumed, drill.kills_s), times_s[-1] - times_s[0]
 
 
-def _kill_once(drill: Drill, waiter: _Watch, confirmed: _Confirmed) -> None:
+def _kill_once(drill: Drill, waiter: _Waiter, confirmed: _ConfirmationCounter) -> None:
     cluster = drill.cluster
-    drill.doing = "load on all nodes"
+    drill.activity = "load on all nodes"
     load_started_s = monotonic()
-    waiter.wait(lambda: monotonic() - load_started_s > FLOW_S, "the clock did not advance")
+    waiter.wait(lambda: monotonic() - load_started_s > LOAD_S, "the clock did not advance")
 
     primary = cluster.settle()
     confirmed_before = confirmed.count()
     drill.killed = primary
-    drill.doing = f"node {primary} was killed"
+    drill.activity = f"node {primary} was killed"
     drill.kills_s.append(monotonic())
     cluster.nodes[primary].kill()
     # Wait for more than ten new confirmations, because a few may have been sent just before the kill.
@@ -96,7 +96,7 @@ def _kill_once(drill: Drill, waiter: _Watch, confirmed: _Confirmed) -> None:
         lambda: confirmed.count() > confirmed_before + 10, "nothing was published after the kill of the primary"
     )
 
-    drill.doing = f"node {primary} starts again"
+    drill.activity = f"node {primary} starts again"
     cluster.nodes[primary].start()
     drill.killed = None
     cluster.settle(RECOVER_S)
@@ -110,7 +110,7 @@ def _create_queue(cluster: PrivateCluster) -> None:
 
 
 @contextmanager
-def _workers(
+def _run_workers(
     cluster: PrivateCluster, producer_history: Path, consumer_history: Path
 ) -> Iterator[tuple[SpawnProcess, SpawnProcess, Event]]:
     """Run the producer and the consumer; kill them at the end if they still run."""
@@ -130,14 +130,14 @@ def _workers(
             worker.join()
 
 
-class _Watch:
+class _Waiter:
     """Waits for a condition. Meanwhile it updates the live table, and fails if the producer or the consumer fails."""
 
     def __init__(self, drill: Drill, workers: list[SpawnProcess], show: Show | None) -> None:
         self._drill = drill
         self._workers = workers
         self._show = show
-        self._shown_s = 0.0
+        self._refreshed_s = 0.0
 
     def wait(self, condition: Callable[[], Any], failure_message: str, timeout_s: float = RECOVER_S) -> None:
         """Wait until `condition` returns true.
@@ -148,28 +148,28 @@ class _Watch:
         def poll() -> bool:
             if any(worker.exitcode for worker in self._workers):
                 raise Refused("the producer or the consumer failed", "its error is printed above")
-            self._look()
+            self._refresh_table()
             return bool(condition())
 
         wait_until(poll, failure_message, timeout_s)
 
-    def _look(self) -> None:
-        if self._show is not None and monotonic() - self._shown_s > SHOW_S:
+    def _refresh_table(self) -> None:
+        if self._show is not None and monotonic() - self._refreshed_s > REFRESH_INTERVAL_S:
             self._show(self._drill, {node: self._drill.cluster.info(node) for node in self._drill.cluster.nodes})
-            self._shown_s = monotonic()
+            self._refreshed_s = monotonic()
 
 
-class _Confirmed:
+class _ConfirmationCounter:
     """Counts the confirmed publishes in the file to which the demo's producer appends its events."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._read = self._count = 0
+        self._bytes_read = self._count = 0
 
     def count(self) -> int:
         with self._path.open("rb") as file:
-            file.seek(self._read)
+            file.seek(self._bytes_read)
             whole_lines = file.read().rpartition(b"\n")[0]
-        self._read += len(whole_lines)
+        self._bytes_read += len(whole_lines)
         self._count += whole_lines.count(b'"confirmed"')
         return self._count

@@ -34,7 +34,7 @@ class Verdict:
     duplicates: int
 
     @property
-    def good(self) -> bool:
+    def is_ok(self) -> bool:
         """Whether no message was lost or duplicated."""
         return self.lost == 0 and self.duplicates == 0
 
@@ -54,23 +54,23 @@ def judge(produced: Iterable[Event], consumed: Iterable[Event], kills_s: Sequenc
 
     The queue must have been empty at the end of the run.
     """
-    offsets, confirmed_s = _confirmed(produced)
-    deliveries, ack_requested, acked_s = _consumed(consumed)
+    offsets, confirmed_s = _collect_confirmations(produced)
+    deliveries, ack_requested, acked_s = _summarize_consumer(consumed)
     lost = sum(1 for number in offsets if number not in ack_requested)
     return Verdict(
-        gaps_s=gaps(confirmed_s, kills_s),
+        gaps_s=find_gaps(confirmed_s, kills_s),
         acknowledged=len(offsets),
         completed=len(acked_s),
         lost=lost,
         duplicates=sum(
             1
             for number, message_deliveries in deliveries.items()
-            if _duplicated(message_deliveries, offsets.get(number), acked_s.get(number))
+            if _is_duplicated(message_deliveries, offsets.get(number), acked_s.get(number))
         ),
     )
 
 
-def gaps(confirmed_s: Sequence[float], kills_s: Sequence[float]) -> list[float]:
+def find_gaps(confirmed_s: Sequence[float], kills_s: Sequence[float]) -> list[float]:
     """Return, for each kill of the primary, the longest pause between two confirmed publishes before the next kill."""
     gaps_s = []
     for kill_s, next_s in pairwise([*kills_s, float("inf")]):
@@ -81,7 +81,7 @@ def gaps(confirmed_s: Sequence[float], kills_s: Sequence[float]) -> list[float]:
     return gaps_s
 
 
-def _confirmed(produced: Iterable[Event]) -> tuple[dict[int, int], list[float]]:
+def _collect_confirmations(produced: Iterable[Event]) -> tuple[dict[int, int], list[float]]:
     """Return the offset of each confirmed message, and the times of all confirmations."""
     offsets: dict[int, int] = {}
     times_s: list[float] = []
@@ -93,7 +93,7 @@ def _confirmed(produced: Iterable[Event]) -> tuple[dict[int, int], list[float]]:
     return offsets, times_s
 
 
-def _consumed(
+def _summarize_consumer(
     consumed: Iterable[Event],
 ) -> tuple[dict[int, list[tuple[float, int]]], set[int], dict[int, float]]:
     """Summarize the consumer's history.
@@ -117,7 +117,7 @@ def _consumed(
     return deliveries, ack_requested, acked_s
 
 
-def _duplicated(deliveries: list[tuple[float, int]], offset: int | None, acked_s: float | None) -> bool:
+def _is_duplicated(deliveries: list[tuple[float, int]], offset: int | None, acked_s: float | None) -> bool:
     """Return whether a message was delivered after its ack was confirmed, or was stored at two offsets."""
     offsets = {stored_at for _, stored_at in deliveries} | (set() if offset is None else {offset})
     return len(offsets) > 1 or (acked_s is not None and any(at_s > acked_s for at_s, _ in deliveries))

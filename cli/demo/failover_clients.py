@@ -19,11 +19,11 @@ from ...common.errors import LeaseLost, SessionExpired, Timeout
 from ..local.processes import end_with_parent
 
 QUEUE: Final = "failover"
-PATIENCE: Final = "60s"
+RETRY_FOR: Final = "60s"
 BATCH: Final = 10  # The number of messages per publish.
 PACE_S: Final = 0.002  # Seconds to pause between a confirmation and the next publish.
-RECEIVE: Final = 200  # The maximum number of messages per receive.
-BODY: Final = 100  # The size of a message in bytes.
+RECEIVE_BATCH: Final = 200  # The maximum number of messages per receive.
+BODY_BYTES: Final = 100  # The size of a message in bytes.
 
 
 class History:
@@ -45,11 +45,11 @@ def produce(endpoints: list[str], path: Path, stop: Event, parent_pid: int) -> N
     end_with_parent(parent_pid)
     history = History(path)
     first = 0
-    client = connect(endpoints, retry_for=PATIENCE, name="failover producer")
+    client = connect(endpoints, retry_for=RETRY_FOR, name="failover producer")
     with client, client.producer(QUEUE) as producer:
         while not stop.is_set():
             history.add("sent", first, BATCH)
-            offset = producer.send_many([_body(first + index) for index in range(BATCH)]).wait()
+            offset = producer.send_many([_encode_body(first + index) for index in range(BATCH)]).wait()
             history.add("confirmed", first, BATCH, offset)
             first += BATCH
             time.sleep(PACE_S)
@@ -65,10 +65,10 @@ def consume(endpoints: list[str], path: Path, stop: Event, parent_pid: int) -> N
     """
     end_with_parent(parent_pid)
     history = History(path)
-    client = connect(endpoints, retry_for=PATIENCE, name="failover consumer")
-    with client, client.consumer(QUEUE, prefetch=RECEIVE) as consumer:
+    client = connect(endpoints, retry_for=RETRY_FOR, name="failover consumer")
+    with client, client.consumer(QUEUE, prefetch=RECEIVE_BATCH) as consumer:
         while True:
-            messages = consumer.receive_many(RECEIVE, timeout=0.2)
+            messages = consumer.receive_many(RECEIVE_BATCH, timeout=0.2)
             if messages:
                 _ack(consumer, messages, history)
             elif stop.is_set() and client.describe(QUEUE).unfinished == 0:
@@ -77,7 +77,7 @@ def consume(endpoints: list[str], path: Path, stop: Event, parent_pid: int) -> N
 
 
 def _ack(consumer: Consumer, messages: list[Message], history: History) -> None:
-    numbers = [_number(message.body) for message in messages]
+    numbers = [_decode_number(message.body) for message in messages]
     deliveries = [(number, message.offset, message.attempt) for number, message in zip(numbers, messages, strict=True)]
     history.add("delivered", deliveries)
     history.add("asked", numbers)
@@ -94,9 +94,9 @@ def _ack(consumer: Consumer, messages: list[Message], history: History) -> None:
         history.add("acked", numbers)
 
 
-def _body(number: int) -> bytes:
-    return number.to_bytes(8, "big") + bytes(BODY - 8)
+def _encode_body(number: int) -> bytes:
+    return number.to_bytes(8, "big") + bytes(BODY_BYTES - 8)
 
 
-def _number(body: bytes) -> int:
+def _decode_number(body: bytes) -> int:
     return int.from_bytes(body[:8], "big")

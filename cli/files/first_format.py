@@ -13,7 +13,9 @@ from ...protocol.limits import INTEGER_MAX
 from ...protocol.queue_options import QUEUE
 from .stored import Line, Record
 
-NOWHERE: Final = INTEGER_MAX - 1  # A placeholder for a dead letter's original offset, which format 1 does not record.
+UNKNOWN_OFFSET: Final = (
+    INTEGER_MAX - 1
+)  # A placeholder for a dead letter's original offset, which format 1 does not record.
 
 
 def from_first_format(lines: Iterable[Line]) -> Iterator[Line]:
@@ -28,7 +30,7 @@ def from_first_format(lines: Iterable[Line]) -> Iterator[Line]:
                 creates.append(line)
             case {"message": id}:
                 queue, _, offset = id.rpartition("/")
-                messages.setdefault(queue, []).append((int(offset), _message(line)))
+                messages.setdefault(queue, []).append((int(offset), _convert_message(line)))
             case {"group": _, "topic": topic}:
                 groups.setdefault(topic, []).append(line)
             case _:
@@ -37,7 +39,7 @@ def from_first_format(lines: Iterable[Line]) -> Iterator[Line]:
     yield from creates
     for name in sorted(messages.keys() - {line.record["name"] for line in creates}):
         # Format 1 has no line that creates a dead-letter queue, so add one.
-        yield _line({"create": QUEUE, "name": name, "options": {"max_failures": None}})
+        yield _make_line({"create": QUEUE, "name": name, "options": {"max_failures": None}})
 
     for name in sorted(messages.keys() | groups):
         queue_messages = sorted(messages.get(name, []), key=lambda message: message[0])
@@ -47,21 +49,21 @@ def from_first_format(lines: Iterable[Line]) -> Iterator[Line]:
             *(offset + 1 for offset, _ in queue_messages[-1:]),
             *(line.record["next"] for line in groups.get(name, [])),
         ]
-        yield _line({"end_of": name, "next": max(end_offsets)})
+        yield _make_line({"end_of": name, "next": max(end_offsets)})
         yield from groups.get(name, [])
 
     yield from other_lines
 
 
-def _line(record: Record) -> Line:
+def _make_line(record: Record) -> Line:
     return Line(record, 0)
 
 
-def _message(line: Line) -> Line:
+def _convert_message(line: Line) -> Line:
     """Convert a message of a format 1 export, moving a dead letter's failure details into its headers."""
     record = dict(line.record)
     if (dead := record.pop("dead", None)) is not None:
-        record["added"] = {ORIGIN_QUEUE: dead["of"], ORIGIN_OFFSET: NOWHERE, FAILURES: 1, REASON: dead["reason"]}
+        record["added"] = {ORIGIN_QUEUE: dead["of"], ORIGIN_OFFSET: UNKNOWN_OFFSET, FAILURES: 1, REASON: dead["reason"]}
         record["added"] |= {ORIGIN_GROUP: dead["group"]} if dead["group"] else {}
         record["added"] |= {ERROR: dead["error"]} if "error" in dead else {}
     return line._replace(record=record)

@@ -28,19 +28,19 @@ from ...protocol.queue_options import BY_USER, OPTIONS, QUEUE, RETRY_OPTIONS, TA
 from ...protocol.version import LONG_LIFE_PROTOCOL, PROTOCOLS, RESULTS_PROTOCOL
 from ..common import output
 from .first_format import from_first_format
-from .rows import parse_row, parts
-from .stored import Line, Record, body_of, headers_of, requests, without_incarnations
+from .rows import parse_row, split_into_batches
+from .stored import Line, Record, body_of, build_restore_requests, headers_of, without_incarnations
 
 if TYPE_CHECKING:
     from ...client import Client
 
 FORMATS: Final = (1, 2, 3, 4)
 RESTORE_REVISION: Final = 9  # The first protocol revision in which nodes can restore jobs with their original state.
-OF_QUEUES: Final = ("message", "ended", "end_of", "acked", "history", "saved", "id", "group")
-OTHERS: Final = ("task", "watch", "notice", "pool")
+QUEUE_RECORD_TYPES: Final = ("message", "ended", "end_of", "acked", "history", "saved", "id", "group")
+OTHER_RECORD_TYPES: Final = ("task", "watch", "notice", "pool")
 # The record types of an export that `penstock import` counts, and the names under which it prints the counts.
-COUNTED: Final = {"message": "messages", "ended": "ended", "group": "groups"}
-OF_SCHEDULES: Final = ("queue", "cron", "tz", "every_ms", "missed", "overlap")
+COUNT_NAMES: Final = {"message": "messages", "ended": "ended", "group": "groups"}
+SCHEDULE_FIELDS: Final = ("queue", "cron", "tz", "every_ms", "missed", "overlap")
 ANY_QUEUE: Final = "import"  # A request for a value names a queue only for its rights, and an admin has all of them.
 KINDS: Final = (QUEUE, TOPIC, TABLE)  # These share their names.
 ROLE = "role"
@@ -54,14 +54,14 @@ class Importer:
     `warn` is called with everything that the new broker will lack.
     """
 
-    def __init__(self, client: Client, users: bool, warn: Callable[[str], None] = output.note) -> None:
+    def __init__(self, client: Client, users: bool, warn: Callable[[str], None] = output.print_note) -> None:
         self._warn = cache(warn)  # Each warning is given once.
         self._is_current = client._connection.session.revision >= PROTOCOLS[RESULTS_PROTOCOL].revision
         self._client = client
-        self._users = users
+        self._imports_users = users
         self._counts: Counter[str] = Counter()
         self._id = ""  # The id of this import, derived from the file's first line.
-        self._number = 0  # A counter from which the deduplication ids of the import's requests are made.
+        self._request_number = 0  # A counter from which the deduplication ids of the import's requests are made.
         # Maps each schedule's name to the deduplication id of the request that creates it.
         self._schedules: dict[str, str] = {}
         self._to_resume: list[str] = []
@@ -84,7 +84,7 @@ class Importer:
             raise PermissionDenied(f"{identity.user} may not import", hint)
 
         try:
-            self._import(self._lines(self._counted(lines)))
+            self._import(self._parse_export(self._count_lines(lines)))
         except PenstockError:
             raise
         except (AttributeError, KeyError, TypeError, ValueError) as error:
@@ -96,35 +96,35 @@ class Importer:
         for name, record in self._queues.items():  # These results stay only for their children, which exist by now.
             for first, count in record.get("forgotten", ()):
                 for offset in range(first, first + count, CANCEL_MAX):
-                    self._change(
+                    self._send_once(
                         "job_forget",
                         {"queue": name, "offset": offset, "count": min(CANCEL_MAX, first + count - offset)},
                     )
         for name in self._to_resume:
-            self._change("resume", {"name": name})
-        self._change("transact", {}, wire.pack_payload([]), "end")
+            self._send_once("resume", {"name": name})
+        self._send_once("transact", {}, wire.pack_payload([]), "end")
         return dict(self._counts)
 
-    def _counted(self, lines: Iterable[str]) -> Iterator[str]:
+    def _count_lines(self, lines: Iterable[str]) -> Iterator[str]:
         for line in lines:
             self._lines_read += 1
             yield line
 
     def _import(self, lines: Iterator[Line]) -> None:
-        for kind, run in groupby(lines, _kind):
+        for kind, run in groupby(lines, _get_record_type):
             match kind:
                 case "create":
                     self._create([line.record for line in run])
                 case "table":
                     for table, rows in groupby(run, lambda line: line.record["table"]):
-                        for part in parts(rows, lambda line: line.length, RESTORED_MAX):
-                            self._write(table, [line.record for line in part])
+                        for part in split_into_batches(rows, lambda line: line.length, RESTORED_MAX):
+                            self._write_rows(table, [line.record for line in part])
                 case "part":
                     for line in run:
                         self._add_part(line.record)
                 case "once":
-                    for part in parts(run, lambda line: line.length, RESTORED_MAX):
-                        self._keep_answers([line.record for line in part])
+                    for part in split_into_batches(run, lambda line: line.length, RESTORED_MAX):
+                        self._restore_answers([line.record for line in part])
                 case "schedule":
                     for line in run:
                         self._add_schedule(line.record)
@@ -132,18 +132,18 @@ class Importer:
                     for line in run:
                         self._add_other(line.record)
                 case _:
-                    for args, payload, counts in requests(run):
+                    for args, payload, counts in build_restore_requests(run):
                         if not args["first"] and INCARNATION in self._queues.get(args["queue"], ()):
                             args[INCARNATION] = self._queues[args["queue"]][INCARNATION]
-                        self._change("restore", args, payload)
-                        self._counts.update({COUNTED[kind]: counts[kind] for kind in counts.keys() & COUNTED})
+                        self._send_once("restore", args, payload)
+                        self._counts.update({COUNT_NAMES[kind]: counts[kind] for kind in counts.keys() & COUNT_NAMES})
 
-    def _change(self, op: str, args: Record, payload: bytes | None = None, id: str = "") -> Record:
+    def _send_once(self, op: str, args: Record, payload: bytes | None = None, id: str = "") -> Record:
         """Send a request that the broker applies only once, however often this file is imported.
 
         Return the body of the reply.
         """
-        reply = self._client._run(_request(op, {**args, "once": self._full(id or self._next_id())}, payload))
+        reply = self._client._run(_request(op, {**args, "once": self._make_once_id(id or self._next_id())}, payload))
         if op == "restore" and reply.get("differs"):
             raise InvalidArgument(
                 "the input differs from the interrupted import, or that import used another version of Penstock",
@@ -152,43 +152,43 @@ class Importer:
         return reply
 
     def _next_id(self) -> str:
-        self._number += 1
-        return str(self._number)
+        self._request_number += 1
+        return str(self._request_number)
 
-    def _full(self, id: str) -> str:
+    def _make_once_id(self, id: str) -> str:
         return f"{self._id}/{id}"
 
-    def _is_made(self, id: str) -> bool:
+    def _is_already_sent(self, id: str) -> bool:
         """Return whether an earlier import of this file has already made the request with this deduplication `id`."""
-        return self._client.answered(self._full(id)) is not None
+        return self._client.answered(self._make_once_id(id)) is not None
 
-    def _lines(self, lines: Iterator[str]) -> Iterator[Line]:
+    def _parse_export(self, lines: Iterator[str]) -> Iterator[Line]:
         """Validate the export's header line, and return the lines between the header and the end marker."""
         header_line = next(lines, "")
-        header = _parsed(header_line)
+        header = _parse_record(header_line)
         if "penstock" not in header or header.get("format") not in FORMATS:
             raise InvalidArgument(
                 f"the input begins with {shown(header_line.strip())}",
                 "pass the output of `penstock export` from this version",
             )
 
-        self._id = sha256(f"{self._users}{header_line.rstrip()}\n".encode()).hexdigest()[:16]
-        if self._is_made("end"):
+        self._id = sha256(f"{self._imports_users}{header_line.rstrip()}\n".encode()).hexdigest()[:16]
+        if self._is_already_sent("end"):
             raise AlreadyExists("this file was imported already: nothing was imported", "import into an empty cluster")
         if left_behind := header.get("left_behind"):
             self._warn(f"the export lacks {'; '.join(left_behind)}")
 
-        body_lines = _until_end(lines) if self._is_current else self._for_older(_until_end(lines))
+        body_lines = _until_end(lines) if self._is_current else self._downgrade_lines(_until_end(lines))
         if self._client._connection.session.revision < INCARNATIONS_REVISION:
             body_lines = map(without_incarnations, body_lines)
         return from_first_format(body_lines) if header["format"] == 1 else body_lines
 
-    def _for_older(self, lines: Iterator[Line]) -> Iterator[Line]:
+    def _downgrade_lines(self, lines: Iterator[Line]) -> Iterator[Line]:
         """Leave out what a broker before 0.5.0 cannot import."""
         for record, length in lines:
             newer_fields = {"runs", "holders", "saved_ms", "parents", *["headers"] * ("ended" in record)}
             newer_fields |= {"kept", "text", "base64"} if "kept" in record else set()
-            is_known = next(iter(record)) not in (*OTHERS, "acked")
+            is_known = next(iter(record)) not in (*OTHER_RECORD_TYPES, "acked")
             if not is_known or newer_fields & record.keys():
                 self._warn("a broker before 0.5.0 gets no notices, task options, or details of finished jobs")
             if is_known:
@@ -200,10 +200,10 @@ class Importer:
         records_by_id = {
             f"create/{index}": record
             for index, record in enumerate(records)
-            if self._users or record["create"] not in (ROLE, USER)
+            if self._imports_users or record["create"] not in (ROLE, USER)
         }
         self._check_valid(records)
-        self._check_free(records_by_id)
+        self._check_names_free(records_by_id)
 
         for id, record in records_by_id.items():
             kind = record["create"]
@@ -212,11 +212,11 @@ class Importer:
                 self._schedules[name] = id
                 continue
             if kind == ROLE:
-                self._change("role_set", {"name": name, "grants": record["grants"]}, id=id)
+                self._send_once("role_set", {"name": name, "grants": record["grants"]}, id=id)
             elif kind == USER:
                 args = {"name": name, "roles": record["roles"], "disabled": record["disabled"], "create": True}
                 try:
-                    self._change("user_set", args, id=id)
+                    self._send_once("user_set", args, id=id)
                 except AlreadyExists:
                     continue  # Keep an existing user, such as the admin who runs the import.
             else:
@@ -225,15 +225,15 @@ class Importer:
                     args |= {"explicit": True} if record.get("explicit") else {}
                 elif any(record["options"].get(option, ()) == OPTIONS[option].default for option in RETRY_OPTIONS):
                     self._warn("a broker before 0.6.0 lets tasks override a queue's option that is set to its default")
-                self._change("create", args, id=id)
+                self._send_once("create", args, id=id)
                 if kind != TABLE:
                     self._queues[name] = record
-                    self._change("pause", {"name": name})
+                    self._send_once("pause", {"name": name})
                     self._to_resume += [] if record.get("paused") else [name]
-                    self._keep_arrays(name, record.get("arrays", []), id)
+                    self._declare_arrays(name, record.get("arrays", []), id)
             self._counts[f"{kind}s"] += 1
 
-    def _keep_arrays(self, queue: str, arrays: list[Record], id: str) -> None:
+    def _declare_arrays(self, queue: str, arrays: list[Record], id: str) -> None:
         """Declare the job arrays of a new queue, unless the broker is too old to have arrays."""
         if not self._is_current:
             return
@@ -244,12 +244,12 @@ class Importer:
             }
             for start in range(0, len(array["jobs"]), ARRAY_RANGES_MAX):
                 args["jobs"] = array["jobs"][start : start + ARRAY_RANGES_MAX]
-                args["array"] = self._change("job_keep", args, id=f"{id}/{number}/{start}")["array"]
+                args["array"] = self._send_once("job_keep", args, id=f"{id}/{number}/{start}")["array"]
 
     def _check_valid(self, records: list[Record]) -> None:
         """Raise InvalidArgument if the broker would refuse a name, an option, a role or a user."""
         client = self._client
-        has_users = self._users or self._client.whoami().kind is not None
+        has_users = self._imports_users or self._client.whoami().kind is not None
         users = {user.name for user in client.users.list()} if has_users else set()
         roles = {role.name for role in client.users.roles()} if has_users else set()
         roles |= {entry["name"] for entry in records if entry["create"] == ROLE}
@@ -266,28 +266,28 @@ class Importer:
                     raise InvalidArgument("the name is invalid or reserved", f"give {Name.words}")
                 if names[kind in KINDS or kind, name] > 1:
                     raise InvalidArgument("the file has this name twice", "repeat the export")
-                if kind == ROLE and self._users:
+                if kind == ROLE and self._imports_users:
                     OPERATIONS["role_set"].check({"name": name, "grants": (*record["grants"],)})
-                elif kind == USER and self._users and (unknown := {*record["roles"]} - roles):
+                elif kind == USER and self._imports_users and (unknown := {*record["roles"]} - roles):
                     raise InvalidArgument(f"there is no role {min(unknown)}", "create it with `penstock role set`")
                 elif kind not in (ROLE, USER, SCHEDULE):
                     _check_options(kind, record["options"], tables, has_users)
             except InvalidArgument as error:
                 raise InvalidArgument(f"{kind} {name}: {error.message}; nothing was imported", error.hint) from error
 
-        if not self._users and (
+        if not self._imports_users and (
             missing_users := {entry["name"] for entry in records if entry["create"] == USER} - users
         ):
             self._warn(f"without --users, the jobs and watches of {', '.join(sorted(missing_users))} belong to nobody")
             self._warn("their `once` keys are not imported, so a repeated request submits its jobs again")
 
-    def _check_free(self, records_by_id: dict[str, Record]) -> None:
+    def _check_names_free(self, records_by_id: dict[str, Record]) -> None:
         """Raise AlreadyExists if a name in `records_by_id` is taken by an object that this import did not create."""
         client = self._client
         names = {info.name for infos in (client.list_queues(), client.list_topics()) for info in infos}
         names |= {info.name for info in client.list_tables()}
         schedules = {info.name for info in client.schedules.list()}
-        roles = {role.name: {*role.grants} for role in client.users.roles()} if self._users else {}
+        roles = {role.name: {*role.grants} for role in client.users.roles()} if self._imports_users else {}
 
         existing: list[str] = []
         for id, record in records_by_id.items():
@@ -295,7 +295,9 @@ class Importer:
             name = record["name"]
             if kind == USER or (kind == ROLE and roles.get(name) in (None, {*record["grants"]})):
                 continue
-            if name in (schedules if kind == SCHEDULE else roles if kind == ROLE else names) and not self._is_made(id):
+            if name in (
+                schedules if kind == SCHEDULE else roles if kind == ROLE else names
+            ) and not self._is_already_sent(id):
                 existing.append(f"{kind} {name}")
 
         if existing:
@@ -308,8 +310,8 @@ class Importer:
 
     # -- table rows, values, answers and schedules ---------------------------------------------------------------------
 
-    def _write(self, table: str, records: list[Record]) -> None:
-        with self._client.transaction(self._full(self._next_id())) as transaction:
+    def _write_rows(self, table: str, records: list[Record]) -> None:
+        with self._client.transaction(self._make_once_id(self._next_id())) as transaction:
             for record in records:
                 key, value, ttl = parse_row({name: value for name, value in record.items() if name != "table"})
                 if ttl is None or ttl > 0:
@@ -335,10 +337,10 @@ class Importer:
             for queue in queues[1:]:
                 self._client._run(_request("value_put", {**args, "queue": queue}, None))
 
-    def _keep_answers(self, records: list[Record]) -> None:
+    def _restore_answers(self, records: list[Record]) -> None:
         answers = [[record.get("user"), record["once"], record["until_ms"]] for record in records]
         payload = wire.pack_payload([body_of(record) for record in records])
-        self._counts["answers"] += self._change("restore_answers", {"answers": answers}, payload)["restored"]
+        self._counts["answers"] += self._send_once("restore_answers", {"answers": answers}, payload)["restored"]
 
     def _add_other(self, record: Record) -> None:
         args: Record = record
@@ -355,7 +357,7 @@ class Importer:
                 args = {"queue": queue, "watch": [user, fields]}
                 self._counts["watches"] += 1
                 self._check_destination(fields["to"])
-        self._change("restore_other", args)
+        self._send_once("restore_other", args)
 
     def _check_destination(self, name: str) -> None:
         if name not in self._destinations:
@@ -368,17 +370,17 @@ class Importer:
     def _add_schedule(self, record: Record) -> None:
         name = record["schedule"]
         header = headers_of(record)
-        args: Record = {name: record[name] for name in OF_SCHEDULES if name in record}
+        args: Record = {name: record[name] for name in SCHEDULE_FIELDS if name in record}
         # A paused schedule gets no first due time, because it could fire before we pause it.
         if "next_ms" in record and not record["paused"]:
             args["first_ms"] = record["next_ms"]
 
         payload = wire.pack_payload([body_of(record)], [header] if header else None)
-        self._change(
+        self._send_once(
             "schedule_add", {"name": name, **args, **record["options"]}, payload, self._schedules.get(name, "")
         )
         if record["paused"]:
-            self._change("schedule_pause", {"name": name})
+            self._send_once("schedule_pause", {"name": name})
         self._counts["schedules"] += 1
 
 
@@ -401,11 +403,11 @@ def _until_end(lines: Iterator[str]) -> Iterator[Line]:
     """
     number = 1
     for number, line in enumerate(lines, 2):
-        record = _parsed(line)
+        record = _parse_record(line)
         kind = next(iter(record), "")
         if kind == "end" and record["end"] == number - 1:
             return
-        if kind not in ("create", "part", "table", "once", "schedule", *OF_QUEUES, *OTHERS):
+        if kind not in ("create", "part", "table", "once", "schedule", *QUEUE_RECORD_TYPES, *OTHER_RECORD_TYPES):
             raise InvalidArgument(f"line {number} is {shown(line.strip())}", "repeat the export")
         for field in ("text", "base64"):
             if not isinstance(record.get(field, ""), str):
@@ -419,7 +421,7 @@ def _until_end(lines: Iterator[str]) -> Iterator[Line]:
     )
 
 
-def _parsed(line: str) -> Record:
+def _parse_record(line: str) -> Record:
     """Return the JSON object in `line`, or {} if the line does not hold one."""
     try:
         record = json.loads(line)
@@ -428,10 +430,10 @@ def _parsed(line: str) -> Record:
     return record if isinstance(record, dict) else {}
 
 
-def _kind(line: Line) -> str:
+def _get_record_type(line: Line) -> str:
     """Return the record type of an export line. All records about the contents of queues and topics get the type ""."""
     kind = next(iter(line.record))
-    return "" if kind in OF_QUEUES else str(kind)
+    return "" if kind in QUEUE_RECORD_TYPES else str(kind)
 
 
 def _request(op: str, args: Record, payload: bytes | None) -> Steps[Record]:

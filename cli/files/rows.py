@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from ...client import Client, Row, Table
 
 END = "end"
-NAMES = {"key", "value", "packed", "expires"}
+ROW_FIELDS = {"key", "value", "packed", "expires"}
 # A table row read from a file: its value, the seconds until it expires, and the length of its line.
 FileRow: TypeAlias = tuple[Any, float | None, int]
 T = TypeVar("T")
@@ -86,7 +86,7 @@ def import_rows(
     `once` is an id that makes the import idempotent. Return the counts of rows written, deleted and, with `once`,
     written by an earlier run.
     """
-    value_max = _value_max(client, name)
+    value_max = _fetch_value_max(client, name)
     rows: dict[str, FileRow] = {}
     declared_count: int | None = None
     for number, line in enumerate(lines, 1):
@@ -96,7 +96,7 @@ def import_rows(
         if isinstance(row, dict) and row.keys() == {END} and type(row[END]) is int:
             declared_count = row[END]
         else:
-            key, value, ttl = _row_of(row, number, value_max)
+            key, value, ttl = _check_row(row, number, value_max)
             rows[key] = value, ttl, len(line)
 
     if declared_count is None and replace:
@@ -128,7 +128,7 @@ def write_rows(client: Client, name: str, rows: dict[str, FileRow], once: str | 
     If a batch is refused, the error's hint and its `stored` attribute give the number of rows written so far.
     """
     written = repeated = 0
-    for batch in parts(rows, lambda key: rows[key][2], CHANGES_MAX):
+    for batch in split_into_batches(rows, lambda key: rows[key][2], CHANGES_MAX):
         live_keys = [key for key in batch if (ttl := rows[key][1]) is None or ttl > 0]
         try:
             with client.transaction(None if once is None else f"{once}/{_checksum(name, rows, batch)}") as transaction:
@@ -156,7 +156,7 @@ def _checksum(name: str, rows: dict[str, FileRow], keys: list[str]) -> str:
     return f"{crc32(values.pack([name, *([key, rows[key][0]] for key in keys)])):08x}"
 
 
-def _value_max(client: Client, name: str) -> int:
+def _fetch_value_max(client: Client, name: str) -> int:
     """Return the table's maximum value size in bytes, or the global maximum if the user may not see the table."""
     try:
         return client.table(name).describe().max_value
@@ -164,7 +164,7 @@ def _value_max(client: Client, name: str) -> int:
         return VALUE_MAX
 
 
-def _row_of(row: Any, number: int, value_max: int) -> tuple[str, Any, float | None]:
+def _check_row(row: Any, number: int, value_max: int) -> tuple[str, Any, float | None]:
     """Return a row's key, value and seconds until expiry.
 
     Raise InvalidArgument for anything that the broker would refuse, so that the import fails before any row is written.
@@ -190,7 +190,7 @@ def parse_row(row: Any) -> tuple[str, Any, float | None]:
     Raise InvalidArgument for an invalid time. A malformed row raises ValueError, KeyError or a similar error.
     """
     value = values.unpack(b64decode(row["packed"], validate=True)) if "packed" in row else row["value"]
-    if not KEY.fits(row["key"]) or not row.keys() <= NAMES:
+    if not KEY.fits(row["key"]) or not row.keys() <= ROW_FIELDS:
         raise ValueError(row)
     expires = row.get("expires")
     return row["key"], value, None if expires is None else _seconds_until(expires)
@@ -204,7 +204,7 @@ def _seconds_until(expires: Any) -> float:
     return remaining_s
 
 
-def parts(items: Iterable[T], size_of: Callable[[T], int], count_max: int) -> Iterator[list[T]]:
+def split_into_batches(items: Iterable[T], size_of: Callable[[T], int], count_max: int) -> Iterator[list[T]]:
     """Split `items` into lists that each fit into one request. `size_of` returns an item's size in bytes."""
     part: list[T] = []
     size = 0

@@ -19,16 +19,19 @@ from ...protocol.incarnations import INCARNATION, INCARNATIONS
 from ...protocol.limits import PARENTS_MAX, RESTORED_MAX
 
 Record: TypeAlias = dict[str, Any]
-BODIES: Final = 1_000  # The most messages in one request.
+BODIES_MAX: Final = 1_000  # The most messages in one request.
 BODIES_BYTES: Final = 4 << 20
 # The most bytes of metadata in one `restore` request. Metadata goes into the request's header, which is limited to 1
 # MiB.
 ROWS_BYTES: Final = 512 << 10
 LISTS: Final = ("messages", "ended", "records", "saved", "ids", "groups")
 DETAILS: Final = ("runs", "attempts", "kept", "acked")  # Brokers before 0.5.0 do not know these lists.
-KEPT: Final = {"parents": "after", "incarnations": "incarnations"}  # The fields that become stored properties.
+STORED_PROPERTIES: Final = {
+    "parents": "after",
+    "incarnations": "incarnations",
+}  # The fields that become stored properties.
 # Consecutive messages are restored as one entry of a request if they differ only in these fields.
-OWN: Final = ("message", "text", "base64", "headers", "id", "due_ms")
+PER_MESSAGE_FIELDS: Final = ("message", "text", "base64", "headers", "id", "due_ms")
 
 
 class Line(NamedTuple):
@@ -38,7 +41,7 @@ class Line(NamedTuple):
     length: int
 
 
-class Stored(NamedTuple):
+class RestoreRequest(NamedTuple):
     """A `restore` request: its arguments, its payload, and how many export lines of each record type it contains."""
 
     args: Record
@@ -46,14 +49,14 @@ class Stored(NamedTuple):
     counts: dict[str, int]
 
 
-def requests(lines: Iterable[Line]) -> Iterator[Stored]:
+def build_restore_requests(lines: Iterable[Line]) -> Iterator[RestoreRequest]:
     """Yield the `restore` requests for `lines`. Each request continues at the offset where the previous one ended."""
-    builder = _Part("", 0)
+    builder = _RequestBuilder("", 0)
     for line in lines:
         queue = _queue_of(line.record)
         if queue != builder.queue:
             yield from builder.take()
-            builder = _Part(queue, 0)
+            builder = _RequestBuilder(queue, 0)
         elif builder.is_full(line):
             yield from builder.take()
         builder.add(line)
@@ -87,16 +90,16 @@ def _queue_of(record: Record) -> str:
     return str(next(iter(record.values()))).rpartition("/")[0]
 
 
-class _Part:
+class _RequestBuilder:
     """Collects the export lines that go into one `restore` request."""
 
     def __init__(self, queue: str, first: int) -> None:
         self.queue = queue
         self._first = first
         self._end = first
-        self._begin()
+        self._reset()
 
-    def _begin(self) -> None:
+    def _reset(self) -> None:
         self._rows: dict[str, list[list[Any]]] = {name: [] for name in (*LISTS, *DETAILS)}
         self._bodies: dict[str, list[bytes]] = {"messages": [], "ended": [], "saved": []}
         self._headers: dict[str, list[dict[str, Any] | None]] = {name: [] for name in self._bodies}
@@ -109,28 +112,28 @@ class _Part:
         """Return whether `line` no longer fits into this request."""
         size = _body_size(line.record)
         return (
-            max(map(len, self._rows.values())) >= RESTORED_MAX or len(self._bodies["messages"]) >= BODIES
+            max(map(len, self._rows.values())) >= RESTORED_MAX or len(self._bodies["messages"]) >= BODIES_MAX
             or self._bodies_bytes + size > BODIES_BYTES or self._rows_bytes + line.length - size > ROWS_BYTES
-            or self._ranges + _ranges_of(line.record) > PARENTS_MAX
+            or self._ranges + _count_ranges(line.record) > PARENTS_MAX
         )  # fmt: skip
 
-    def take(self) -> Iterator[Stored]:
+    def take(self) -> Iterator[RestoreRequest]:
         """Yield the collected request, unless it is empty, and start a new one."""
         if any(self._rows.values()) or self._end > self._first:
             bodies = [body for section_bodies in self._bodies.values() for body in section_bodies]
             headers = [header for section_headers in self._headers.values() for header in section_headers]
             rows = {name: section_rows for name, section_rows in self._rows.items() if section_rows or name in LISTS}
             args = {"queue": self.queue, "first": self._first, "end": self._end, **rows}
-            yield Stored(args, wire.pack_payload(bodies, headers if any(headers) else None), self._counts)
+            yield RestoreRequest(args, wire.pack_payload(bodies, headers if any(headers) else None), self._counts)
         self._first = self._end
-        self._begin()
+        self._reset()
 
     def add(self, line: Line) -> None:
         record = line.record
         size = _body_size(line.record)
         self._bodies_bytes += size
         self._rows_bytes += line.length - size
-        self._ranges += _ranges_of(record)
+        self._ranges += _count_ranges(record)
 
         kind = next(iter(record))
         self._counts[kind] = self._counts.get(kind, 0) + 1
@@ -145,18 +148,18 @@ class _Part:
                 get = record.get
                 self._rows["records"].append(
                     [
-                        _offset(record), get("count", 1), get("failures", []), body_of(record), get("progress"),
+                        _parse_offset(record), get("count", 1), get("failures", []), body_of(record), get("progress"),
                         get("lines", []), get("dropped", 0), get("again"), get("start"), get("saved"),
                         get("interruptions", 0),
                     ]
                 )  # fmt: skip
                 if "runs" in record or "saved_ms" in record:
-                    attempts = [_offset(record), get("saved_ms", 0), get("runs", []), get("holders", [])]
+                    attempts = [_parse_offset(record), get("saved_ms", 0), get("runs", []), get("holders", [])]
                     self._rows["attempts"].append(attempts)
             case "acked":
-                self._rows["acked"].append([_offset(record), record["count"]])
+                self._rows["acked"].append([_parse_offset(record), record["count"]])
             case "saved":
-                self._rows["saved"].append([_offset(record), record["name"]])
+                self._rows["saved"].append([_parse_offset(record), record["name"]])
                 self._add_body("saved", record)
             case "id":
                 offset = int(record["job"].rpartition("/")[2])
@@ -170,12 +173,12 @@ class _Part:
         self._headers[name].append(headers_of(record))
 
     def _add_message(self, record: Record) -> None:
-        offset = _offset(record)
+        offset = _parse_offset(record)
         get = record.get
         has_parents = bool(record.get("after"))
         shape = json.dumps(
             [
-                {name: value for name, value in record.items() if name not in OWN},
+                {name: value for name, value in record.items() if name not in PER_MESSAGE_FIELDS},
                 "id" in record,
                 record.get("due_ms") if has_parents else "due_ms" in record,
             ]
@@ -192,7 +195,7 @@ class _Part:
                 ]
             )  # fmt: skip
             self._shape = shape
-            if stored_properties := {name: record[key] for key, name in KEPT.items() if key in record}:
+            if stored_properties := {name: record[key] for key, name in STORED_PROPERTIES.items() if key in record}:
                 self._rows["kept"].append([offset, stored_properties])
 
         row = rows[-1]
@@ -206,7 +209,7 @@ class _Part:
         self._end = offset + 1
 
     def _add_ended(self, record: Record) -> None:
-        offset = _offset(record)
+        offset = _parse_offset(record)
         count = record.get("count", 1)
         get = record.get
         has_body = "text" in record or "base64" in record
@@ -225,11 +228,11 @@ class _Part:
         self._end = offset + count
 
 
-def _offset(record: Record) -> int:
+def _parse_offset(record: Record) -> int:
     return int(next(iter(record.values())).rpartition("/")[2])
 
 
-def _ranges_of(record: Record) -> int:
+def _count_ranges(record: Record) -> int:
     """Return how many parent jobs and consumer-group offset ranges an export line lists."""
     return sum(len(record.get(name, ())) for name in ("after", "parents", "done", "tried"))
 

@@ -8,12 +8,12 @@ import click
 
 from ..common import output
 from ..common.exit_codes import FAILED, OK
-from ..common.flags import given
+from ..common.flags import select_given_options
 from ..common.json_text import parse_json
 from ..common.message_flags import message_flags
 from ..common.options import Command, Options, complete_names
-from .idle import explain_if_idle, queued
-from .search import note_reading_limit
+from .idle import explain_if_idle, find_queued_job
+from .search import explain_empty_search
 from .submit import arguments_for, pool_flags, spec_of, task_of, task_options
 
 queue_argument = click.argument("queue", shell_complete=complete_names("queue"))
@@ -47,14 +47,14 @@ def call(
       penstock job call forecast '{"assets": [0, 1, 2]}' --timeout 10s
     """
     value = parse_json(arguments, "ARGUMENTS")
-    job_options = given(values)
+    job_options = select_given_options(values)
     local_task = task_of(options, queue, tasks, task)
     spec = spec_of(queue, task, local_task, job_options)
     if local_task is not None:
         local_task._prepare((), arguments_for(local_task, value))
 
     with options.connect() as client:
-        with explain_if_idle(client, lambda: queued(client, queue, own=True), options):
+        with explain_if_idle(client, lambda: find_queued_job(client, queue, only_submitted_here=True), options):
             result = client._run(client._call(queue, value, spec, options.timeout, keep, spec.options))
         output.print_json(result)
 
@@ -73,10 +73,10 @@ def drain(options: Options, queue: str) -> int:
     """
     exit_code = OK
     with options.connect() as client:
-        with explain_if_idle(client, lambda: queued(client, queue), options):
+        with explain_if_idle(client, lambda: find_queued_job(client, queue), options):
             outcomes = client.drain(queue, timeout=options.timeout)
         if not outcomes:
-            note_reading_limit(client, queue, options.json)
+            explain_empty_search(client, queue, options.json)
 
         for outcome in outcomes:
             error = outcome.error
@@ -88,5 +88,5 @@ def drain(options: Options, queue: str) -> int:
                 continue
             output.print_json(outcome.value)
             if error is not None:
-                output.note(f"error: {error.message}")
+                output.print_note(f"error: {error.message}")
     return exit_code

@@ -17,8 +17,8 @@ from uuid import UUID
 
 from ...common.errors import InvalidArgument, shown
 from ...common.spreadsheets.csv_rows import Padded
-from ...common.spreadsheets.csv_writer import Text, unguarded
-from ...common.spreadsheets.numerals import COMMA, OTHER, Number, mark_in, plain_number
+from ...common.spreadsheets.csv_writer import Text, strip_apostrophe
+from ...common.spreadsheets.numerals import COMMA, OTHER_MARK, Number, guess_decimal_mark, normalize_number
 from ...common.spreadsheets.table_file import Cell, TableFile
 from ..common.json_text import parse_json
 
@@ -30,14 +30,21 @@ LABEL: Final = "label"  # The kind of a column that is only shown with the resul
 WORD: Final = "word"  # The kind of a column whose cells are words of a command, and labels too.
 MISSING: Final = object()
 NA: Final = "NA"  # R writes a missing value like this.
-GAPS: Final = ("n/a", "#n/a", "<na>", "na", "null")  # Other programs' missing values, which are not skipped.
-LONG: Final = 19  # An integer with this many digits could be a serial number or a seed.
-WIDE: Final = 400  # A longer cell is not a number.
-PROSE: Final = ("untyped", "word")
+MISSING_MARKERS: Final = ("n/a", "#n/a", "<na>", "na", "null")  # Other programs' missing values, which are not skipped.
+LONG_INTEGER_DIGITS: Final = 19  # An integer with this many digits could be a serial number or a seed.
+NUMBER_LENGTH_MAX: Final = 400  # A longer cell is not a number.
+LONG_TEXT_TRAITS: Final = ("untyped", "word")
 VERSION: Final = re.compile(r"\d+\.[1-9]\d*0|\d+E\d+")  # The version 3.10 or the well 2E3 only look like numbers.
-FLAGS: Final = {"true": True, "false": False, "wahr": True, "falsch": False, "vrai": True, "faux": False}
+BOOLEAN_WORDS: Final = {"true": True, "false": False, "wahr": True, "falsch": False, "vrai": True, "faux": False}
 # These words are booleans only in a column that is declared to hold booleans.
-ANSWERS: Final = FLAGS | {"yes": True, "no": False, "1": True, "0": False, "ja": True, "nein": False}
+DECLARED_BOOLEAN_WORDS: Final = BOOLEAN_WORDS | {
+    "yes": True,
+    "no": False,
+    "1": True,
+    "0": False,
+    "ja": True,
+    "nein": False,
+}
 NOT_FINITE: Final = re.compile(r"[+-]?inf(inity)?|nan", re.IGNORECASE)
 # A postcode or a phone number. As a number, it would lose its leading zeros or its plus sign.
 CODE: Final = re.compile(r"0\d+|\+\d{7,}")
@@ -57,15 +64,15 @@ def kind_of(annotation: Any) -> str | None:
     if origin is typing.Annotated:
         return kind_of(arguments[0])
     if origin is typing.Literal:
-        return _common({kind_of(type(value)) for value in arguments if value is not None})
+        return _merge_kinds({kind_of(type(value)) for value in arguments if value is not None})
     if origin in (typing.Union, types.UnionType):
-        return _common({kind_of(member_type) for member_type in arguments if member_type is not type(None)})
+        return _merge_kinds({kind_of(member_type) for member_type in arguments if member_type is not type(None)})
 
     cls = origin or annotation
     if annotation in (Any, object, None) or not isinstance(cls, type):
         return None
     if issubclass(cls, Enum):
-        return _common({kind_of(type(member.value)) for member in cls})
+        return _merge_kinds({kind_of(type(member.value)) for member in cls})
     if issubclass(cls, Decimal):
         return "decimal"
     if issubclass(cls, (PurePath, UUID)):
@@ -73,7 +80,7 @@ def kind_of(annotation: Any) -> str | None:
     return next((base.__name__ for base in (bool, int, float, str, datetime, date) if issubclass(cls, base)), "json")
 
 
-def _common(kinds: set[str | None]) -> str | None:
+def _merge_kinds(kinds: set[str | None]) -> str | None:
     if kinds == {"int", "float"}:
         return "float"
     if len(kinds) == 1:
@@ -82,38 +89,47 @@ def _common(kinds: set[str | None]) -> str | None:
 
 
 @lru_cache(maxsize=4096, typed=True)
-def _traits(text: str) -> tuple[str, ...]:
+def _find_traits(text: str) -> tuple[str, ...]:
     """Describe what a filled cell could be. A trait that starts with a decimal separator holds only for it."""
     base_traits = () if type(text) is Text else ("untyped",)
-    if text.isascii() and text.isdecimal() and text[0] != "0" and len(text) < LONG:
+    if text.isascii() and text.isdecimal() and text[0] != "0" and len(text) < LONG_INTEGER_DIGITS:
         return (*base_traits, "number")
     if text == NA:
         return ("NA",)
-    if text.lower() in FLAGS:
+    if text.lower() in BOOLEAN_WORDS:
         return (*base_traits, "flag")
     if NOT_FINITE.fullmatch(text):
         return (*base_traits, "not finite")
 
-    numbers_by_mark = {mark: number for mark in OTHER if (number := plain_number(text, mark)) is not None}
+    numbers_by_mark = {mark: number for mark in OTHER_MARK if (number := normalize_number(text, mark)) is not None}
     if not numbers_by_mark or not all(math.isfinite(float(candidate)) for candidate in numbers_by_mark.values()):
-        return (*base_traits, "word", *["gap"] * (text.lower() in GAPS), *["guarded"] * (unguarded(text) is not None))
+        return (
+            *base_traits,
+            "word",
+            *["gap"] * (text.lower() in MISSING_MARKERS),
+            *["guarded"] * (strip_apostrophe(text) is not None),
+        )
     if _is_code(text):
         return (*base_traits, "code")
 
-    traits = [*base_traits, "number", f"mark {mark_in(text)}", *["comma"] * (COMMA in text)]
+    traits = [*base_traits, "number", f"mark {guess_decimal_mark(text)}", *["comma"] * (COMMA in text)]
     for mark, number in numbers_by_mark.items():
         is_whole = number.lstrip("+-").isdecimal()
         has_other_digits = number != text.replace("\u2212", "-") and (text.isascii() or not text.isdecimal())
         traits += [mark + "fraction"] * (not is_whole) + [mark + "changed"] * has_other_digits
-        traits += [mark + "inexact"] * (not _gives_back(text, number, is_whole))
-    return (*traits, *["long"] * (len(text) >= LONG and is_whole), *["version"] * bool(VERSION.fullmatch(text)))
+        traits += [mark + "inexact"] * (not _round_trips(text, number, is_whole))
+    return (
+        *traits,
+        *["long"] * (len(text) >= LONG_INTEGER_DIGITS and is_whole),
+        *["version"] * bool(VERSION.fullmatch(text)),
+    )
 
 
 def _is_code(text: str) -> bool:
-    return CODE.fullmatch(text) is not None or (text.isdecimal() and int(text[: LONG + 2]) >= 2**64)
+    return CODE.fullmatch(text) is not None or (text.isdecimal() and int(text[: LONG_INTEGER_DIGITS + 2]) >= 2**64)
 
 
-def _gives_back(text: str, number: str, is_whole: bool) -> bool:
+def _round_trips(text: str, number: str, is_whole: bool) -> bool:
     """Return whether printing a number gives the digits that were typed."""
     if type(text) is Number or is_whole:
         return type(text) is Number or str(int(number)) == number
@@ -133,12 +149,14 @@ class Cells:
         self, table: TableFile, columns: Sequence[int], declared: Mapping[str, str | None], mark: str | None
     ) -> None:
         self._table, self.notes = table, list[str]()
-        self._first: dict[int, dict[str, Cell]] = {column: {} for column in columns}  # The first cell with each trait.
+        self._first_cell_by_trait: dict[int, dict[str, Cell]] = {
+            column: {} for column in columns
+        }  # The first cell with each trait.
         declared_kinds = {column: declared.get(table.header.cells[column]) for column in columns}
-        self._survey([column for column in columns if declared_kinds[column] != "json"])
+        self._collect_traits([column for column in columns if declared_kinds[column] != "json"])
 
         self._kinds = {
-            column: self._inferred(column, kind) if kind in (None, LABEL, WORD) else str(kind)
+            column: self._infer_kind(column, kind) if kind in (None, LABEL, WORD) else str(kind)
             for column, kind in declared_kinds.items()
         }
         numeric_columns = [
@@ -147,77 +165,81 @@ class Cells:
         cells_with_mark = (
             cell
             for column_index in numeric_columns
-            for trait, cell in self._first[column_index].items()
+            for trait, cell in self._first_cell_by_trait[column_index].items()
             if trait.startswith("mark")
         )
-        self.mark = mark or table.decimal_mark(
+        self.mark = mark or table.find_decimal_mark(
             cells_with_mark,
             "name the decimal separator: --decimal , or --decimal ., or keep a column as typed with --type COLUMN=str",
         )
 
-        self._as_typed = {
+        self._verbatim_columns = {
             column_index
             for column_index in numeric_columns
-            if declared_kinds[column_index] in (LABEL, WORD) and self._has(column_index, "inexact")
+            if declared_kinds[column_index] in (LABEL, WORD) and self._find_cell_with(column_index, "inexact")
         }
         for column in numeric_columns:
-            if declared_kinds[column] == LABEL and column in self._as_typed:
+            if declared_kinds[column] == LABEL and column in self._verbatim_columns:
                 self._kinds[column] = "str"
             elif self._kinds[column] == NUMBER and declared_kinds[column] is None:
                 self._kinds[column] = (
-                    REAL if self._has(column, "fraction") or self._has(column, "not finite") else "int"
+                    REAL
+                    if self._find_cell_with(column, "fraction") or self._find_cell_with(column, "not finite")
+                    else "int"
                 )
-                self._note_doubts(column)
+                self._note_doubtful_numbers(column)
 
         changed = [
             cell
             for column_index in numeric_columns
-            if self._kinds[column_index] != "str" and (cell := self._has(column_index, "changed"))
+            if self._kinds[column_index] != "str" and (cell := self._find_cell_with(column_index, "changed"))
         ]
         if changed := [entry for entry in changed if not (mark and entry[2].count(mark) == 1) and not (
             declared_kinds[entry[1]] == WORD and entry[2].endswith("%")
         )]:  # fmt: skip
             readings = (
-                f"{shown(text)} as {plain_number(text, self.mark)} in {table.header.cells[column_index]!r}"
+                f"{shown(text)} as {normalize_number(text, self.mark)} in {table.header.cells[column_index]!r}"
                 for _, column_index, text in changed
             )
-            self.notes.append(f"reading {', '.join(readings)}; {self._keeps(changed[0][1])}")
+            self.notes.append(f"reading {', '.join(readings)}; {self._format_keep_text_hint(changed[0][1])}")
 
-    def _survey(self, columns: Sequence[int]) -> None:
-        column_states = [(column, self._first[column], set[tuple[str, ...]]()) for column in columns]
+    def _collect_traits(self, columns: Sequence[int]) -> None:
+        column_states = [(column, self._first_cell_by_trait[column], set[tuple[str, ...]]()) for column in columns]
         for line, cells in self._table.lines:
             for column, first_cells, seen_traits in column_states:
                 if (text := cells[column]) and (
-                    traits := _traits(text) if len(text) < WIDE else PROSE
+                    traits := _find_traits(text) if len(text) < NUMBER_LENGTH_MAX else LONG_TEXT_TRAITS
                 ) not in seen_traits:
                     seen_traits.add(traits)
                     for trait in traits:
                         first_cells.setdefault(trait, (line, column, text))
 
-    def _has(self, column: int, trait: str) -> Cell | None:
-        return self._first[column].get(trait) or self._first[column].get(self.mark + trait)
+    def _find_cell_with(self, column: int, trait: str) -> Cell | None:
+        return self._first_cell_by_trait[column].get(trait) or self._first_cell_by_trait[column].get(self.mark + trait)
 
-    def _keeps(self, column: int) -> str:
-        return f"--type {_word(self._table.header.cells[column] + '=str')} keeps the text"
+    def _format_keep_text_hint(self, column: int) -> str:
+        return f"--type {_quote_word(self._table.header.cells[column] + '=str')} keeps the text"
 
-    def _note(self, cell: Cell, text: str) -> None:
-        self.notes.append(f"{self._table.where(*cell[:2])} has {shown(cell[2])}, {text}")
+    def _add_note(self, cell: Cell, text: str) -> None:
+        self.notes.append(f"{self._table.describe_position(*cell[:2])} has {shown(cell[2])}, {text}")
 
-    def _note_doubts(self, column: int) -> None:
+    def _note_doubtful_numbers(self, column: int) -> None:
         for trait in ("version", "long"):
-            if cell := self._has(column, trait):
-                self._note(cell, f"which is read as the number {self.value(*cell)}; {self._keeps(column)}")
+            if cell := self._find_cell_with(column, trait):
+                self._add_note(
+                    cell, f"which is read as the number {self.read_value(*cell)}; {self._format_keep_text_hint(column)}"
+                )
 
-    def _inferred(self, column: int, role: str | None) -> str:
-        first_cells = self._first[column]
+    def _infer_kind(self, column: int, role: str | None) -> str:
+        first_cells = self._first_cell_by_trait[column]
         number_cell = first_cells.get("number")
         flag_cell = first_cells.get("flag")
         word_cell = first_cells.get("word") or flag_cell
 
         if "guarded" in first_cells:
-            self._note(first_cells["guarded"], "which keeps its apostrophe")
+            self._add_note(first_cells["guarded"], "which keeps its apostrophe")
         if role is None and first_cells.keys() == {"NA"}:
-            self._note(first_cells["NA"], "which is passed as a string, because the column has nothing else")
+            self._add_note(first_cells["NA"], "which is passed as a string, because the column has nothing else")
 
         if flag_cell and not first_cells.keys() & {"number", "word", "code", "not finite"}:
             return "bool"
@@ -234,54 +256,57 @@ class Cells:
             conflict = gap_cell, flag_cell
         if conflict:
             raise InvalidArgument(
-                f"{self._table.where(conflict[0][0], column)} has {shown(conflict[0][2])}, "
+                f"{self._table.describe_position(conflict[0][0], column)} has {shown(conflict[0][2])}, "
                 f"but line {conflict[1][0]} has {shown(conflict[1][2])}",
                 "correct the cell or empty it, pass the column as strings with "
-                f"--type {_word(self._table.header.cells[column] + '=str')}, or name the header with --header-line",
+                f"--type {_quote_word(self._table.header.cells[column] + '=str')}, or name the header with "
+                "--header-line",
             )
 
         if role is None and flag_cell:
-            self._note(flag_cell, "which is passed as a string, because the column has other words too")
+            self._add_note(flag_cell, "which is passed as a string, because the column has other words too")
         return "str" if word_cell else NUMBER
 
-    def value(self, line: int, column: int, text: str) -> Any:
+    def read_value(self, line: int, column: int, text: str) -> Any:
         """Return the value of a cell, or MISSING."""
         kind = self._kinds[column]
         if kind == "str":
             return (text.whole if type(text) is Padded else str(text)) or MISSING
         if not text or (text == NA and kind != ANY):
             return MISSING
-        if column in self._as_typed:
+        if column in self._verbatim_columns:
             return str(text)
         if kind == "json":
-            return parse_json(text, self._table.where(line, column), 'write it as JSON, such as [1, 2] or {"a": 1}')
+            return parse_json(
+                text, self._table.describe_position(line, column), 'write it as JSON, such as [1, 2] or {"a": 1}'
+            )
         try:
-            return self._converted(kind, text)
+            return self._convert(kind, text)
         except (ValueError, KeyError, ArithmeticError):
             raise InvalidArgument(
-                f"{self._table.where(line, column)}: the value is {shown(text)}",
+                f"{self._table.describe_position(line, column)}: the value is {shown(text)}",
                 f"give {EXAMPLES.get(kind, 'a number')}, or leave the cell empty",
             ) from None
 
-    def word(self, column: int, text: str) -> str:
+    def read_word(self, column: int, text: str) -> str:
         """Return a cell as a word of a command. A number keeps its digits, but gets a decimal point."""
         if self._kinds[column] == "str" and type(text) is Padded:
             return text.whole
         if self._kinds[column] not in ("int", "float", NUMBER) or text.endswith("%"):
             return str(text)
-        return plain_number(text, self.mark) or str(text)
+        return normalize_number(text, self.mark) or str(text)
 
-    def _converted(self, kind: str, text: str) -> Any:
+    def _convert(self, kind: str, text: str) -> Any:
         if kind == "bool":
-            return ANSWERS[text.lower()]
+            return DECLARED_BOOLEAN_WORDS[text.lower()]
         if kind in ("date", "datetime"):
             if match := DAY_FIRST.match(text):
                 text = f"{match[3]}-{match[2]:0>2}-{match[1]:0>2}{text[match.end() :]}"
             return date.fromisoformat(text) if kind == "date" else datetime.fromisoformat(text)
 
-        number = plain_number(text, self.mark)
+        number = normalize_number(text, self.mark)
         if kind == ANY and (number is None or _is_code(text)):
-            return FLAGS.get(text.lower(), str(text))
+            return BOOLEAN_WORDS.get(text.lower(), str(text))
         if number is None:
             if kind not in ("int", "decimal") and NOT_FINITE.fullmatch(text):
                 return float(text)
@@ -301,5 +326,5 @@ class Cells:
         return int(exact)
 
 
-def _word(text: str) -> str:
+def _quote_word(text: str) -> str:
     return text if re.fullmatch(r"[\w=.-]+", text) else repr(text)

@@ -49,17 +49,17 @@ def debug(options: Options, id: str, current: bool, tasks: str | None, data: str
     # Imported late to keep startup fast.
     import pdb
 
-    from ...compute.debugging.running import prepared
+    from ...compute.debugging.running import prepare_job
     from ...compute.protocol.job_errors import trace_of_user
-    from ..local.study import looked_at
+    from ..local.study import open_study_read_only
 
     def is_trusted(user: str) -> bool:
         question = f"This job runs code that {user} submitted, with your permissions. Run it?"
         return trust or click.confirm(question, err=True)
 
     with ExitStack() as stack:
-        client = stack.enter_context(options.connect() if data is None else looked_at(data))
-        call = stack.enter_context(prepared(client.job(id), current, is_trusted, tasks))
+        client = stack.enter_context(options.connect() if data is None else open_study_read_only(data))
+        call = stack.enter_context(prepare_job(client.job(id), current, is_trusted, tasks))
         try:
             result = call()
         except (Exception, SystemExit) as error:
@@ -70,6 +70,6 @@ def debug(options: Options, id: str, current: bool, tasks: str | None, data: str
             traceback.print_exception(type(error), error, trace or error.__traceback__)
             pdb.post_mortem(trace or error.__traceback__)
             return FAILED
-        output.note(f"{id} succeeds here, and is unchanged in the broker. Its result:")
+        output.print_note(f"{id} succeeds here, and is unchanged in the broker. Its result:")
         output.print_json(result)
         return OK

@@ -11,7 +11,7 @@ from ...common.errors import InvalidArgument, NotFound
 from ..common import output
 from ..common.exit_codes import OK, exit_code, print_error
 from ..common.options import Options
-from ..common.similar_names import corrected
+from ..common.similar_names import add_name_suggestion
 
 
 def for_each(options: Options, ids: Sequence[str], action: Callable[[str], dict[str, Any]]) -> int:
@@ -23,9 +23,11 @@ def for_each(options: Options, ids: Sequence[str], action: Callable[[str], dict[
             try:
                 rows.append(action(id))
             except (InvalidArgument, NotFound) as caught:
-                error = corrected(caught, click.get_current_context()) if isinstance(caught, NotFound) else caught
+                error = (
+                    add_name_suggestion(caught, click.get_current_context()) if isinstance(caught, NotFound) else caught
+                )
                 print_error(error, options.json)
                 first_error_code = first_error_code or exit_code(error)
     finally:  # Print what was done even if the loop is interrupted.
-        output.rows(rows, tuple(dict.fromkeys(name for row in rows for name in row)), options.json)
+        output.print_rows(rows, tuple(dict.fromkeys(name for row in rows for name in row)), options.json)
     return first_error_code

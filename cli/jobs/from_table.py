@@ -14,7 +14,7 @@ import click
 from ...common.errors import InvalidArgument, NotFound, shown
 from ...common.text.decoding import text_lines
 from ..common import output
-from ..common.flags import Decorated, decorated
+from ..common.flags import Decorated, apply_decorators
 from ..common.json_text import parse_json
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from .cells import Cells
     from .table_input import TableInput
 
-SHOWN_MAX: Final = 10  # The number of jobs that --dry-run prints.
+DRY_RUN_JOBS_MAX: Final = 10  # The number of jobs that --dry-run prints.
 
 
 class Row(NamedTuple):
@@ -36,7 +36,7 @@ class Row(NamedTuple):
 
 def table_flags(function: Decorated) -> Decorated:
     """Add --from and the options for reading its file to a command. `Source.take` collects their values."""
-    return decorated(function, [
+    return apply_decorators(function, [
         click.option(
             "--from", "from_file", metavar="FILE",
             help="Submit one job for each row of a CSV, TSV, .xlsx or .jsonl file, which may be compressed with gzip. "
@@ -55,7 +55,7 @@ def table_flags(function: Decorated) -> Decorated:
 
 
 @contextmanager
-def opened(path: str) -> Iterator[BinaryIO]:
+def open_input(path: str) -> Iterator[BinaryIO]:
     """Open a file that the user has named, or stdin for "-". Raises NotFound or InvalidArgument."""
     if path == "-":
         yield sys.stdin.buffer
@@ -92,7 +92,7 @@ class Source(NamedTuple):
             raise InvalidArgument(f"{flag} is given without --from", "name a spreadsheet, such as --from params.csv")
         return None
 
-    def arguments(self, signature: Signature | None, labels: Sequence[str]) -> Iterator[Row]:
+    def iter_arguments(self, signature: Signature | None, labels: Sequence[str]) -> Iterator[Row]:
         """Yield the arguments of a task for each row. An empty cell leaves its argument out."""
         from .cells import LABEL, MISSING, kind_of  # Imported late to keep startup fast.
 
@@ -100,7 +100,7 @@ class Source(NamedTuple):
             if content.is_json_lines:
                 yield from _read_objects(content, labels)
                 return
-            table, columns = self._table(content)
+            table, columns = self._read_table(content)
 
         names = [table.header.cells[column] for column in columns]
         for label in labels:
@@ -111,14 +111,17 @@ class Source(NamedTuple):
         if signature is not None:
             _check_fit(table.name, [name for name in names if name not in labels], signature)
             declared |= {name: kind_of(signature.hints.get(name)) for name in names if name not in labels}
-            string_names = [name for name in signature.needed if name in names and signature.hints.get(name) is str]
+            string_names = [
+                name for name in signature.required_names if name in names and signature.hints.get(name) is str
+            ]
             blanks = dict.fromkeys(string_names, "") | signature.blanks
             blanks = {name: blank for name, blank in blanks.items() if name in names}
 
-        cells = self._cells(table, columns, declared | dict.fromkeys(labels, LABEL))
+        cells = self._make_cells(table, columns, declared | dict.fromkeys(labels, LABEL))
         for line, texts in table.lines:
             values = (
-                (name, cells.value(line, column, texts[column])) for column, name in zip(columns, names, strict=True)
+                (name, cells.read_value(line, column, texts[column]))
+                for column, name in zip(columns, names, strict=True)
             )
             row_values = {name: value for name, value in values if value is not MISSING}
             row_labels = {name: row_values.pop(name) for name in labels if name in row_values}
@@ -126,7 +129,7 @@ class Source(NamedTuple):
                 line, row_values | {name: blank for name, blank in blanks.items() if name not in row_values}, row_labels
             )
 
-    def words(self) -> Iterator[Row]:
+    def iter_words(self) -> Iterator[Row]:
         """Yield the cells of each row as words for a command. All columns are labels, too."""
         from .cells import MISSING, WORD  # Imported late to keep startup fast.
 
@@ -139,26 +142,29 @@ class Source(NamedTuple):
                         row,
                     )
                 return
-            table, indexes = self._table(content)
+            table, indexes = self._read_table(content)
 
         columns = [(table.header.cells[index], index) for index in indexes]
-        cells = self._cells(table, indexes, {name: WORD for name, _ in columns})
+        cells = self._make_cells(table, indexes, {name: WORD for name, _ in columns})
         for line, texts in table.lines:
             labels = {
                 name: value
                 for name, index in columns
-                if (value := cells.value(line, index, texts[index])) is not MISSING
+                if (value := cells.read_value(line, index, texts[index])) is not MISSING
             }
-            yield Row(line, {name: cells.word(index, texts[index]) for name, index in columns}, labels)
+            yield Row(line, {name: cells.read_word(index, texts[index]) for name, index in columns}, labels)
 
-    def _cells(self, table: TableFile, columns: list[int], declared: dict[str, str | None]) -> Cells:
+    def _make_cells(self, table: TableFile, columns: list[int], declared: dict[str, str | None]) -> Cells:
         from .cells import Cells
 
         cells = Cells(
-            table, columns, declared | self._types([table.header.cells[column] for column in columns]), self.decimal
+            table,
+            columns,
+            declared | self._parse_types([table.header.cells[column] for column in columns]),
+            self.decimal,
         )
         for text in cells.notes:
-            self._note(text)
+            self._print_note(text)
         return cells
 
     @contextmanager
@@ -166,22 +172,22 @@ class Source(NamedTuple):
         from .table_input import unpack_table  # Imported late to keep startup fast.
 
         has_layout = any(option is not None for option in (self.sheet, self.header_line, self.delimiter))
-        with opened(self.from_file) as file, unpack_table(file, self.from_file, has_layout) as content:
+        with open_input(self.from_file) as file, unpack_table(file, self.from_file, has_layout) as content:
             yield content
 
-    def _table(self, content: TableInput) -> tuple[TableFile, list[int]]:
+    def _read_table(self, content: TableInput) -> tuple[TableFile, list[int]]:
         """Read the table, and return it with the indexes of its columns of values."""
         from ...common.spreadsheets.table_file import table_of  # Imported late to keep startup fast.
-        from .table_rows import LAYOUT_HINT, jobs_of
+        from .table_rows import LAYOUT_HINT, select_job_rows
 
         delimiter = "\t" if self.delimiter in ("tab", "\\t") else self.delimiter
         if delimiter is not None and (len(delimiter) != 1 or delimiter in '"\r\n'):
             raise InvalidArgument(f"--delimiter is {delimiter!r}", "give one character, such as ';', or tab")
         table = table_of(content.file, content.name, delimiter, self.header_line, self.sheet, LAYOUT_HINT)
         string_columns = [declaration.removesuffix("=str") for declaration in self.types]
-        return jobs_of(table, self.header_line is not None, string_columns, self._note)
+        return select_job_rows(table, self.header_line is not None, string_columns, self._print_note)
 
-    def _types(self, names: Sequence[str]) -> dict[str, str | None]:
+    def _parse_types(self, names: Sequence[str]) -> dict[str, str | None]:
         from .cells import KINDS
 
         kinds: dict[str, str | None] = {}
@@ -195,8 +201,8 @@ class Source(NamedTuple):
             _check_column(f"--type {declaration}", name, names)
         return kinds
 
-    def _note(self, text: str) -> None:
-        output.note(json.dumps({"warning": text}) if self.as_json else text)
+    def _print_note(self, text: str) -> None:
+        output.print_note(json.dumps({"warning": text}) if self.as_json else text)
 
 
 def _read_objects(content: TableInput, labels: Sequence[str]) -> Iterator[Row]:
@@ -227,8 +233,8 @@ def _check_column(option: str, name: str, names: Sequence[str]) -> None:
 def _check_fit(file: str, names: Sequence[str], signature: Signature) -> None:
     """Raise InvalidArgument if the task does not take one of these columns."""
     for name in names:
-        if name not in signature.known and not signature.takes_any:
-            similar = get_close_matches(name.lower(), signature.known - {*names}, 1)
+        if name not in signature.parameter_names and not signature.takes_any:
+            similar = get_close_matches(name.lower(), signature.parameter_names - {*names}, 1)
             fix = f"rename it to {similar[0]}, or " if similar else ""
             raise InvalidArgument(
                 f"{file} has the column {name!r}, but the task is {signature.text}",
@@ -238,10 +244,10 @@ def _check_fit(file: str, names: Sequence[str], signature: Signature) -> None:
 
 def print_dry_run(first_jobs: Sequence[Mapping[str, Any] | str], count: int, as_json: bool) -> None:
     """Print the first jobs, each as a JSON object or a line of text, and say how many jobs there are."""
-    for job in first_jobs[:SHOWN_MAX]:
+    for job in first_jobs[:DRY_RUN_JOBS_MAX]:
         if isinstance(job, str):
             output.print_line(job)
         else:
             output.print_json(job)
     if not as_json:
-        output.note(f"{count:,} {'job' if count == 1 else 'jobs'} would be submitted")
+        output.print_note(f"{count:,} {'job' if count == 1 else 'jobs'} would be submitted")

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from ...client import Client, Job
 
 # Each pause before checking again why jobs are not running is this many times longer than the previous pause.
-LOOK_AGAIN: Final = 10
+BACKOFF_FACTOR: Final = 10
 
 
 @contextmanager
@@ -26,23 +26,23 @@ def explain_if_idle(client: Client, list_waiting: Callable[[], Iterable[Job]], o
     `list_waiting` returns some of the unfinished jobs. With --json nothing is printed, because programs parse stderr
     for errors. From now on, the client outlasts an election.
     """
-    from ...client.jobs.idle import PATIENCE_S, why_not_taken
+    from ...client.jobs.idle import WARN_AFTER_S, explain_not_taken
 
     options.outlast_elections(client)
     stopping = threading.Event()
     log = logging.getLogger("penstock.idle")
 
     def report_reasons() -> None:
-        pause_s = PATIENCE_S
+        pause_s = WARN_AFTER_S
         reasons = dict[str, None]()
         while not reasons and not stopping.wait(pause_s):
-            pause_s *= LOOK_AGAIN
+            pause_s *= BACKOFF_FACTOR
             with suppress(PenstockError):  # The thread that waits for the jobs gets the same error and reports it.
-                reasons = dict.fromkeys(client._run(why_not_taken(job.queue, job.offset)) for job in list_waiting())
+                reasons = dict.fromkeys(client._run(explain_not_taken(job.queue, job.offset)) for job in list_waiting())
                 reasons.pop("", None)
         if not stopping.is_set():
             for reason in reasons:
-                output.note(reason)
+                output.print_note(reason)
 
     if not options.json:
         threading.Thread(target=report_reasons, name="penstock-idle-jobs", daemon=True).start()
@@ -54,7 +54,7 @@ def explain_if_idle(client: Client, list_waiting: Callable[[], Iterable[Job]], o
         log.disabled = False
 
 
-def queued(client: Client, queue: str, only_submitted_here: bool = False) -> Iterable[Job]:
+def find_queued_job(client: Client, queue: str, only_submitted_here: bool = False) -> Iterable[Job]:
     """Return a list with the newest job in `queue` that is waiting for a pool, or an empty list.
 
     With `only_submitted_here`, consider only the jobs that this client has submitted.

@@ -19,18 +19,26 @@ from .call import call, drain
 from .debug import debug
 from .each import for_each
 from .idle import explain_if_idle
-from .ids import checked_id, id_argument, id_or_queue, ids_argument
+from .ids import check_id, id_argument, ids_argument, parse_id_or_queue
 from .notify import notify
 from .outputs import Outputs
 from .results import COLUMNS as OUTCOME_COLUMNS
-from .results import note_first_error, note_mixed_code, note_pickles, note_retries, outcomes_of, row_of, wait_for
+from .results import (
+    make_outcome_row,
+    outcomes_of,
+    print_first_error,
+    report_retries,
+    wait_for,
+    warn_if_pickle,
+    warn_of_mixed_code,
+)
 from .retry import retry
 from .run import run
-from .search import ids_or_queue, list_jobs, note_reading_limit, searched_queue, times_of
+from .search import choose_search_queue, explain_empty_search, ids_or_queue, list_jobs, times_of
 from .show import show_job, show_log
 from .stats import stats, timeline
 from .submit import submit
-from .table import named_jobs, save_csv, save_parquet
+from .table import save_csv, save_parquet, select_jobs
 
 if TYPE_CHECKING:
     from ...client import JobArray
@@ -72,13 +80,13 @@ def show(options: Options, id: str) -> None:
     Example:
       penstock job show forecast/17
     """
-    with options.reading() as client:
+    with options.connect_for_reading() as client:
         jobs = client.job_array(id)
         if len(jobs) == 1:
             show_job(jobs[0], options)
         else:
-            output.one({"id": jobs.id, "jobs": len(jobs), "statuses": jobs.statuses()}, options.json)
-            note_retries(jobs, options)
+            output.print_item({"id": jobs.id, "jobs": len(jobs), "statuses": jobs.statuses()}, options.json)
+            report_retries(jobs, options)
 
 
 @job.command()
@@ -122,19 +130,21 @@ def wait(options: Options, ids: tuple[str, ...], latest: bool) -> int:
         result_code = OK
         reported_ids = set[str]()
         for array in arrays:
-            row, has_succeeded = row_of(next(outcomes_of(array))) if len(array) == 1 else _outcome_of_all(array)
+            row, has_succeeded = (
+                make_outcome_row(next(outcomes_of(array))) if len(array) == 1 else _summarize_array(array)
+            )
             result_code = result_code if has_succeeded else FAILED
             row.pop("result", None)  # Results are printed by `job result`, not by this command.
-            output.rows([row], OUTCOME_COLUMNS, options.json)
-            note_mixed_code(array, options)
+            output.print_rows([row], OUTCOME_COLUMNS, options.json)
+            warn_of_mixed_code(array, options)
             if not has_succeeded:
                 for first, *_ in (
                     ()
                     if options.json
                     else [status_range for status_range in array.ranges() if status_range[2] == "cancelled"][:1]
                 ):
-                    note_first_error(next(outcomes_of(client.job_array(f"{array.queue}/{first}"))), reported_ids)
-                note_retries(array, options)
+                    print_first_error(next(outcomes_of(client.job_array(f"{array.queue}/{first}"))), reported_ids)
+                report_retries(array, options)
     return result_code
 
 
@@ -142,7 +152,7 @@ job.add_command(drain)
 
 
 @job.command()
-@click.argument("id", nargs=-1, required=True, callback=id_or_queue, metavar="ID")
+@click.argument("id", nargs=-1, required=True, callback=parse_id_or_queue, metavar="ID")
 @click.option(
     "--wait", default="0", type=duration, help="Wait up to this long for the job to finish.  [default: do not wait]"
 )
@@ -194,24 +204,24 @@ def result(
     ):
         raise InvalidArgument(f"{formats[0]} and {formats[1]} are both given", "give one of them")
     if csv is None and parquet is None:
-        checked_id(id)
+        check_id(id)
 
     with options.connect() as client:
-        jobs = named_jobs(client, id, latest)
+        jobs = select_jobs(client, id, latest)
         if csv is not None or parquet is not None:
             jobs._run(jobs._check_exist())
             if wait:
                 options.outlast_elections(client)
                 jobs.wait(timeout=wait)
-            note_mixed_code(jobs, options, is_table=True)
+            warn_of_mixed_code(jobs, options, is_table=True)
             return save_csv(jobs, csv) if csv is not None else save_parquet(jobs, str(parquet))
 
-        note_retries(jobs, options)
+        report_retries(jobs, options)
         try:
             with explain_if_idle(client, lambda: jobs[-1:], options):
                 if len(jobs) == 1 and not is_raw:
                     output.print_json(value := jobs[0].result(timeout=wait))
-                    note_pickles(value, options)
+                    warn_if_pickle(value, options)
                     return OK
                 jobs.wait(timeout=wait)
         except Timeout as timeout_error:
@@ -222,7 +232,7 @@ def result(
                 "wait longer, such as --wait 10m; `penstock job explain` shows why it does not run",
             ) from timeout_error
 
-        note_mixed_code(jobs, options)
+        warn_of_mixed_code(jobs, options)
         if is_raw:
             return Outputs(client, jobs, options.json).print_all() and FAILED
 
@@ -231,13 +241,13 @@ def result(
         has_pickles = False
         for outcome in outcomes_of(jobs):
             output.print_json(outcome.value)
-            has_pickles = has_pickles or note_pickles(outcome.value, options)
+            has_pickles = has_pickles or warn_if_pickle(outcome.value, options)
             error = outcome.error
             if error is not None:
                 code = code or exit_code(error)
-                print_error(error, as_json=True) if options.json else output.note(f"error: {error.message}")
+                print_error(error, as_json=True) if options.json else output.print_note(f"error: {error.message}")
                 if not options.json:
-                    note_first_error(outcome, reported_ids)
+                    print_first_error(outcome, reported_ids)
     return code
 
 
@@ -255,13 +265,13 @@ def cancel(options: Options, /, ids: tuple[str, ...], is_all: bool, **wanted: An
       penstock job cancel render/0-99
       penstock job cancel render --task frame --submitter anna
     """
-    queue = searched_queue(ids, is_all, wanted)
+    queue = choose_search_queue(ids, is_all, wanted)
     with options.connect() as client:
         if queue is not None:
             matches = client.jobs(queue, status="unfinished", **wanted)
-            output.one({"queue": queue, "cancelled": matches.cancel(), **times_of(wanted)}, options.json)
+            output.print_item({"queue": queue, "cancelled": matches.cancel(), **times_of(wanted)}, options.json)
             if not matches:
-                note_reading_limit(client, queue, options.json)
+                explain_empty_search(client, queue, options.json)
             return OK
 
         def cancel_one(id: str) -> dict[str, Any]:
@@ -288,19 +298,19 @@ def forget(options: Options, /, ids: tuple[str, ...], is_all: bool, **wanted: An
       penstock job forget render/0-99
       penstock job forget render --until 2d
     """
-    queue = searched_queue(ids, is_all, wanted)
+    queue = choose_search_queue(ids, is_all, wanted)
     with options.connect() as client:
         if queue is not None:
             matches = client.jobs(queue, status="ended", **wanted)
-            output.one({"queue": queue, "forgotten": matches.forget(), **times_of(wanted)}, options.json)
+            output.print_item({"queue": queue, "forgotten": matches.forget(), **times_of(wanted)}, options.json)
             if not matches:
-                note_reading_limit(client, queue, options.json)
+                explain_empty_search(client, queue, options.json)
             return OK
         return for_each(options, ids, lambda id: {"id": id, "forgotten": client.job_array(id).forget()})
 
 
 @job.command()
-@click.argument("id", nargs=-1, required=True, callback=id_or_queue, metavar="ID|QUEUE")
+@click.argument("id", nargs=-1, required=True, callback=parse_id_or_queue, metavar="ID|QUEUE")
 @click.pass_obj
 def explain(options: Options, id: str) -> None:
     """Explain why a job is not running.
@@ -321,15 +331,15 @@ def explain(options: Options, id: str) -> None:
                     raise NotFound(f"no job of yours in {id} waits for a consumer", limit)
                 raise NotFound(f"no job of {id} waits for a consumer", f"see all of them: penstock job list {id}")
             id = oldest[0].id
-            output.note(f"{id} is the oldest job that waits.")
+            output.print_note(f"{id} is the oldest job that waits.")
 
         reasons = client.job(id).explain()
         if reasons[0].code == "unknown":
             raise NotFound(reasons[0].text)
-        output.rows((reason._asdict() for reason in reasons), ("code", "text"), options.json)
+        output.print_rows((reason._asdict() for reason in reasons), ("code", "text"), options.json)
 
 
-def _outcome_of_all(jobs: JobArray) -> tuple[dict[str, Any], bool]:
+def _summarize_array(jobs: JobArray) -> tuple[dict[str, Any], bool]:
     """Return a row that counts an array's jobs by status, and whether all of them succeeded."""
     counts = jobs.wait(timeout=0)
     status = ", ".join(f"{count} {name}" for name, count in sorted(counts.items()))

@@ -10,7 +10,7 @@ from ...common.errors import InvalidArgument, PenstockError, ProtocolError
 from ...protocol.notices import check_destination
 from ..common import output
 from ..common.options import Command, Options, complete_names
-from .ids import id_of
+from .ids import parse_id
 
 if TYPE_CHECKING:
     from ...client import Client
@@ -26,7 +26,10 @@ notify_option = click.option(
 
 @click.command(cls=Command)
 @click.argument(
-    "id", nargs=-1, metavar="ID", callback=lambda *callback_args: id_of(*callback_args) if callback_args[-1] else None
+    "id",
+    nargs=-1,
+    metavar="ID",
+    callback=lambda *callback_args: parse_id(*callback_args) if callback_args[-1] else None,
 )
 @click.option("--to", metavar="NAME", help=TO_HELP)
 @off_option
@@ -48,22 +51,24 @@ def notify(options: Options, id: str | None, to: str | None, off: bool, is_list:
       penstock job notify --list
     """
     if is_list and not (id or to or off):
-        _list(options)
+        _print_notices(options)
         return
     if is_list or id is None or to is None:
         raise click.UsageError("Give both ID and --to, or only --list.")
     with options.connect() as client:
         _watch_jobs(client, id, to, off)
-    _tell(options, {"id": id, "to": to, "off": off}, f"{to} {'gets no' if off else 'will get'} notices about {id}")
+    _print_confirmation(
+        options, {"id": id, "to": to, "off": off}, f"{to} {'gets no' if off else 'will get'} notices about {id}"
+    )
 
 
-def _list(options: Options) -> None:
-    from ..notify.listing import pending  # Imported late to keep startup fast.
+def _print_notices(options: Options) -> None:
+    from ..notify.listing import list_pending_notices  # Imported late to keep startup fast.
 
     with options.connect() as client:
-        if (rows := pending(client)) is None:
+        if (rows := list_pending_notices(client)) is None:
             raise InvalidArgument("the broker cannot list notices", "upgrade it to version 0.5.0 or later")
-    output.rows(rows, COLUMNS, options.json, shown=("kind", "about", "to", "user", "problem"))
+    output.print_rows(rows, COLUMNS, options.json, terminal_columns=("kind", "about", "to", "user", "problem"))
 
 
 @click.command(name="notify", cls=Command)
@@ -84,15 +89,15 @@ def notify_of_queue(options: Options, name: str, dead: bool, to: str, off: bool)
     if not dead:
         raise InvalidArgument("--dead is missing", f"write `penstock queue notify {name} --dead --to {to}`")
     with options.connect() as client:
-        _ask(client, "queue_notify", queue=name, to=to, off=off)
+        _send_request(client, "queue_notify", queue=name, to=to, off=off)
     text = f"{to} {'gets no' if off else 'will get'} notices about the dead jobs of {name}"
-    _tell(options, {"queue": name, "to": to, "off": off}, text)
+    _print_confirmation(options, {"queue": name, "to": to, "off": off}, text)
 
 
 def check_notify(client: Client, to: str | None) -> None:
     """Check the value of --notify, before any job is submitted."""
     if to is not None:
-        check_destination(to, _ask(client, "destinations")["names"])
+        check_destination(to, _send_request(client, "destinations")["names"])
 
 
 def watch_submitted(client: Client, id: str, to: str | None) -> None:
@@ -107,13 +112,13 @@ def watch_submitted(client: Client, id: str, to: str | None) -> None:
 
 
 def _watch_jobs(client: Client, id: str, to: str, off: bool) -> None:
-    from ...client.types.job_ids import distinct, parse_array_id  # Imported late to keep startup fast.
+    from ...client.types.job_ids import merge_spans, parse_array_id  # Imported late to keep startup fast.
 
     queue, spans = parse_array_id(id)
-    _ask(client, "job_notify", queue=queue, jobs=distinct(spans), to=to, off=off)
+    _send_request(client, "job_notify", queue=queue, jobs=merge_spans(spans), to=to, off=off)
 
 
-def _ask(client: Client, op: str, **args: Any) -> dict[str, Any]:
+def _send_request(client: Client, op: str, **args: Any) -> dict[str, Any]:
     from ...client.connection.operations import ask  # Imported late to keep startup fast.
 
     try:
@@ -122,5 +127,5 @@ def _ask(client: Client, op: str, **args: Any) -> dict[str, Any]:
         raise InvalidArgument("the broker cannot send notices", "upgrade it to version 0.4.0 or later") from error
 
 
-def _tell(options: Options, fields: dict[str, Any], text: str) -> None:
-    output.print_json(fields) if options.json else output.note(text)
+def _print_confirmation(options: Options, fields: dict[str, Any], text: str) -> None:
+    output.print_json(fields) if options.json else output.print_note(text)

@@ -14,7 +14,7 @@ from difflib import get_close_matches
 from typing import Any, Final, NamedTuple
 
 from ...common.errors import InvalidArgument
-from .placeholders import NO_FORMATS, OF_FILES, Warn, find_formats, has_placeholder, placeholders_of_lists
+from .placeholders import FILE_PLACEHOLDER, NO_FORMATS, Warn, find_formats, find_list_placeholders, has_placeholder
 
 # The first alternative only skips double braces.
 PLACEHOLDER: Final = re.compile(r"\{\{[^{}]*\}\}|(?<!\$)\{([^{}]*)\}")
@@ -61,7 +61,7 @@ class OptionTemplates:
             for name in (name for name in _find_names(template) if name not in names):
                 if find_formats([f"{{{name}}}"], names):
                     self._warn_once(f"{{{name}}} in {option} is passed as it is: {NO_FORMATS}")
-                elif _is_gap_in_path(name, option, template) or _is_mistake(name, template, names):
+                elif _is_placeholder_in_path(name, option, template) or _is_mistake(name, template, names):
                     self._warn_once(f"{{{name}}} in {option} is passed as it is; you can use {choices}")
         return bool(used_names)
 
@@ -72,9 +72,9 @@ class OptionTemplates:
                 continue
             for name in _find_names(template):
                 text = f"{{{name}}}"
-                is_of_list = OF_FILES.fullmatch(text) and (not name.isdecimal() or has_placeholder([template]))
+                is_of_list = FILE_PLACEHOLDER.fullmatch(text) and (not name.isdecimal() or has_placeholder([template]))
                 is_index = name == "index" or find_formats([text], ["index"])
-                if is_of_list or is_index or _is_gap_in_path(name, option, template):
+                if is_of_list or is_index or _is_placeholder_in_path(name, option, template):
                     self._warn_once(
                         f"{text} in {option} is passed as it is: a list fills in only the command, "
                         "whereas --array and --from fill in --env and --cwd too"
@@ -127,7 +127,7 @@ def _fill(template: str, values: Mapping[str, str]) -> str:
     return PLACEHOLDER.sub(lambda match: values.get(match[1], match[0]), template)
 
 
-def _is_gap_in_path(name: str, option: str, template: str) -> bool:
+def _is_placeholder_in_path(name: str, option: str, template: str) -> bool:
     """Return whether `name` is a word or nothing in a path, as in run_{i}.txt or run_{}.txt.
 
     The templates of other programs have spaces or punctuation that file names rarely have.
@@ -146,7 +146,7 @@ def _is_mistake(name: str, template: str, names: Collection[str]) -> bool:
         return False
     is_whole_part = name.isidentifier() and text in template.split("/")
     is_misspelled = get_close_matches(name.lower(), [known_name.lower() for known_name in names], 1, 0.8)
-    return bool(name == "index" or is_whole_part or is_misspelled or placeholders_of_lists([text]))
+    return bool(name == "index" or is_whole_part or is_misspelled or find_list_placeholders([text]))
 
 
 def _is_json(text: str) -> bool:

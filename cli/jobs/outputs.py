@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 import msgpack
 
-from ...client.jobs.commands import WAS_CONFINED, WHOLE_OUTPUT, check_of, is_excerpt
+from ...client.jobs.commands import WAS_CONFINED, WHOLE_OUTPUT, checksum_excerpt, is_excerpt
 from ...client.types.job_errors import other_host_in
 from ...common.errors import CommandFailed, InvalidArgument, NotFound, PenstockError, visible
 from ...protocol import values
@@ -26,7 +26,7 @@ from .results import outcomes_of
 if TYPE_CHECKING:
     from ...client import Client, JobArray, JobOutcome
 
-LOOK_S = 0.2
+POLL_INTERVAL_S = 0.2
 AHEAD_MAX = 5_000  # The most jobs whose statuses are read at once.
 SIGNAL_MAX = 64  # The highest number of a signal on Linux.
 NOT_KEPT = "it was not kept, which needs `job run` with --wait or --keep-output, and a pool of 0.5.0 or later"
@@ -46,12 +46,12 @@ class Outputs:
         self._client = client
         self._jobs = jobs
         self._as_json = as_json
-        self._frees = forgets_long_outputs
-        self._printed = 0
-        self._cancelled = 0
-        self._code = OK
-        self._next_s = 0.0
-        self._failed: set[int] = set()  # The indexes of the commands that have failed.
+        self._forgets_long_outputs = forgets_long_outputs
+        self._printed_count = 0
+        self._cancelled_count = 0
+        self._first_exit_code = OK
+        self._next_poll_s = 0.0
+        self._failed_indexes: set[int] = set()  # The indexes of the commands that have failed.
         self._has_confined_failure = False
 
     def print_finished(self) -> None:
@@ -59,52 +59,54 @@ class Outputs:
         shows_progress = (
             sys.stdout.isatty() and sys.stderr.isatty()
         )  # Output would be mixed up with the progress display.
-        if not shows_progress and (started_s := time.monotonic()) >= self._next_s:
-            ranges = self._next(AHEAD_MAX).ranges()
+        if not shows_progress and (started_s := time.monotonic()) >= self._next_poll_s:
+            ranges = self._take_unprinted(AHEAD_MAX).ranges()
             count = sum(
                 count for _, count, _ in takewhile(lambda status_range: status_range[2] not in UNFINISHED, ranges)
             )
-            for outcome in outcomes_of(self._next(count)):
-                self._print(outcome)
+            for outcome in outcomes_of(self._take_unprinted(count)):
+                self._print_outcome(outcome)
             # In a long array, the broker skips more and more outcomes for each poll, so the polls get rarer.
-            self._next_s = started_s + max(LOOK_S, 4 * (time.monotonic() - started_s))
+            self._next_poll_s = started_s + max(POLL_INTERVAL_S, 4 * (time.monotonic() - started_s))
 
     def print_all(self, bodies: Iterable[bytes] = ()) -> int:
         """Wait for the remaining jobs and print their outputs. Return the exit code of the first that has failed.
 
         If the `bodies` of the jobs are given, the output ends with the command lines that have failed.
         """
-        for outcome in outcomes_of(self._next(len(self._jobs))):
-            self._print(outcome)
+        for outcome in outcomes_of(self._take_unprinted(len(self._jobs))):
+            self._print_outcome(outcome)
 
         if self._has_confined_failure and not self._as_json:
-            output.note(CONFINEMENT_HINT)
-        if self._cancelled > 1 and not self._as_json:
-            output.note(f"error: {self._cancelled:,} jobs were cancelled in all")
+            output.print_note(CONFINEMENT_HINT)
+        if self._cancelled_count > 1 and not self._as_json:
+            output.print_note(f"error: {self._cancelled_count:,} jobs were cancelled in all")
 
-        if self._failed and bodies and len(self._jobs) > 1 and not self._as_json:
+        if self._failed_indexes and bodies and len(self._jobs) > 1 and not self._as_json:
             from ...client.types.job_details import INDEX_VARIABLE  # Imported late to keep startup fast.
 
-            output.note(f"error: {len(self._failed):,} of {len(self._jobs):,} commands failed:")
+            output.print_note(f"error: {len(self._failed_indexes):,} of {len(self._jobs):,} commands failed:")
             for index, body in enumerate(bodies):
-                if index in self._failed:
+                if index in self._failed_indexes:
                     call = values.unpack(body)
                     number = (call.get("env") or {}).get(INDEX_VARIABLE)
                     is_used = number is not None and INDEX_VARIABLE in str(call["command"])
-                    output.note(f"{INDEX_VARIABLE}={number} " * is_used + shlex.join(map(os.fsdecode, call["command"])))
-        return self._code or (FAILED if self._cancelled else OK)
+                    output.print_note(
+                        f"{INDEX_VARIABLE}={number} " * is_used + shlex.join(map(os.fsdecode, call["command"]))
+                    )
+        return self._first_exit_code or (FAILED if self._cancelled_count else OK)
 
-    def _next(self, count: int) -> JobArray:
+    def _take_unprinted(self, count: int) -> JobArray:
         """Return up to `count` of the first jobs whose outputs are not printed yet."""
         jobs = self._jobs
         spans = []
         for (first, size), index in zip(jobs._spans, jobs._starts, strict=False):
-            start = max(index, self._printed)
-            end = min(index + size, self._printed + count)
+            start = max(index, self._printed_count)
+            end = min(index + size, self._printed_count + count)
             spans += [(first + start - index, end - start)] * (start < end)
         return type(jobs)(jobs._connection, jobs.queue, spans, jobs._cursor)
 
-    def _print(self, outcome: JobOutcome) -> None:
+    def _print_outcome(self, outcome: JobOutcome) -> None:
         error = outcome.error
         result = outcome.value
         is_complete = True
@@ -126,20 +128,26 @@ class Outputs:
                 is_complete &= _print_stream(self._client, outcome.id, stream, result[stream])
             # The command was killed by a signal, perhaps at its time limit, which its own output does not show.
             if error is not None and result["exit_code"] < 0:
-                output.note(f"error: {error.message}")
+                output.print_note(f"error: {error.message}")
             elif error is not None and len(self._jobs) > 1:
                 host_text = f" on {host}" if (host := other_host_in(outcome.data)) else ""
-                output.note(f"error: job {outcome.id} exited with code {result['exit_code']}{host_text}")
-        elif error is not None and not (is_cancelled and self._cancelled):  # Further cancelled jobs are only counted.
+                output.print_note(f"error: job {outcome.id} exited with code {result['exit_code']}{host_text}")
+        elif error is not None and not (
+            is_cancelled and self._cancelled_count
+        ):  # Further cancelled jobs are only counted.
             print_error(error, as_json=False)
 
         if error is not None and not is_cancelled:
-            self._failed.add(self._printed)
-        if self._frees and is_long:
+            self._failed_indexes.add(self._printed_count)
+        if self._forgets_long_outputs and is_long:
             self._client.job(outcome.id).forget()
-        self._printed = self._printed + 1
-        self._cancelled = self._cancelled + is_cancelled
-        self._code = self._code or (OK if is_cancelled else _exit_code(error)) or (OK if is_complete else FAILED)
+        self._printed_count = self._printed_count + 1
+        self._cancelled_count = self._cancelled_count + is_cancelled
+        self._first_exit_code = (
+            self._first_exit_code
+            or (OK if is_cancelled else _shell_exit_code(error))
+            or (OK if is_complete else FAILED)
+        )
 
 
 def _has_exited_confined(error: CommandFailed) -> bool:
@@ -150,39 +158,41 @@ def _has_exited_confined(error: CommandFailed) -> bool:
 
 def _print_stream(client: Client, id: str, stream: str, text: str) -> bool:
     """Print one stream of a command, given the `text` in its result. Return False if it is incomplete."""
-    write = _writer(stream)
+    write = _make_writer(stream)
     if not is_excerpt(text):
         write(text.encode())
         return True
 
-    from ...client.connection.operations import saved_value  # Imported late to keep startup fast.
+    from ...client.connection.operations import fetch_saved_value  # Imported late to keep startup fast.
     from ...client.large import parts
 
     queue, _, offset = id.rpartition("/")
     try:
-        data = client._run(saved_value(queue, int(offset), WHOLE_OUTPUT + stream))
+        data = client._run(fetch_saved_value(queue, int(offset), WHOLE_OUTPUT + stream))
         head, *refs = pieces_of(data) if data is not None and is_stub(data) else [data or b""]
         assert not isinstance(head, Ref)
         checksum, full_output = msgpack.unpackb(head[:-5] + b"\xc0" if refs else head) if head else (None, None)
-        if checksum != check_of(text) or isinstance(full_output, str):  # It may be the output of an earlier attempt.
+        if checksum != checksum_excerpt(text) or isinstance(
+            full_output, str
+        ):  # It may be the output of an earlier attempt.
             write(text.encode())
-            raise NotFound(str(full_output) if checksum == check_of(text) else NOT_KEPT)
+            raise NotFound(str(full_output) if checksum == checksum_excerpt(text) else NOT_KEPT)
 
         write(full_output or b"")
         for ref in refs:
             assert isinstance(ref, Ref)
             start = 0
             while start < ref.size:  # The output is written between requests, because a pipe may block.
-                for part in client._run(parts.read_some(queue, int(offset), ref.id, start, ref.size))[1]:
+                for part in client._run(parts.read_next_parts(queue, int(offset), ref.id, start, ref.size))[1]:
                     write(part)
                     start += len(part)
     except PenstockError as error:
-        output.note(f"error: the {stream} of job {id} is incomplete: {error.message}")
+        output.print_note(f"error: the {stream} of job {id} is incomplete: {error.message}")
         return False
     return True
 
 
-def _writer(stream: str) -> Callable[[bytes], None]:
+def _make_writer(stream: str) -> Callable[[bytes], None]:
     """Return a function that writes to a stream. A terminal gets text without control characters."""
     file = getattr(sys, stream)
     decoder = codecs.getincrementaldecoder("utf-8")("replace")
@@ -196,7 +206,7 @@ def _writer(stream: str) -> Callable[[bytes], None]:
     return write
 
 
-def _exit_code(error: PenstockError | None) -> int:
+def _shell_exit_code(error: PenstockError | None) -> int:
     """Return the command's exit code as a shell reports it: 128 plus the signal number if it was killed."""
     if not isinstance(error, CommandFailed):
         return OK if error is None else exit_code(error)

@@ -16,39 +16,41 @@ from typing import BinaryIO, Final
 from ...common.errors import InvalidArgument, shown
 from ...common.text.decoding import PART_BYTES, text_lines
 
-LIST: Final = ":::"
-LISTS: Final = (LIST, "::::")
+INLINE_LIST_MARK: Final = ":::"
+LIST_MARKS: Final = (INLINE_LIST_MARK, "::::")
 NAME_BYTES: Final = 1 << 17  # The most bytes that Linux allows in one word of a command.
-OF_FILES: Final = re.compile(r"(?<!\$)\{([1-9]?)(|\.|/|//|/\.|#)\}")
-OF_COLUMNS: Final = re.compile(r"\{\{(\w+)\}\}|(?<!\$)\{([^{}]+)\}")
-UNKNOWN: Final = re.compile(r"(?<!\$)\{(%|-\d[./]*|\d?=.*=)\}")  # Only GNU parallel has these placeholders.
+FILE_PLACEHOLDER: Final = re.compile(r"(?<!\$)\{([1-9]?)(|\.|/|//|/\.|#)\}")
+COLUMN_PLACEHOLDER: Final = re.compile(r"\{\{(\w+)\}\}|(?<!\$)\{([^{}]+)\}")
+UNSUPPORTED_PLACEHOLDER: Final = re.compile(
+    r"(?<!\$)\{(%|-\d[./]*|\d?=.*=)\}"
+)  # Only GNU parallel has these placeholders.
 # A name with a format, such as {seed:03d}. With a space after the colon, it is more likely an object of jq or YAML.
-FORMATTED: Final = re.compile(r"(?<![${])\{([^{}:!]+)(?:!|:(?! +[^\d ]))[^{}]*\}")
+FORMATTED_PLACEHOLDER: Final = re.compile(r"(?<![${])\{([^{}:!]+)(?:!|:(?! +[^\d ]))[^{}]*\}")
 NO_FORMATS: Final = "a placeholder cannot have a format"
-HIDDEN: Final = re.compile(r"(^|/)\.+[^/.]+\Z")
-CHANGES: Final[Mapping[str, Callable[[str], str]]] = {
+HIDDEN_FILE: Final = re.compile(r"(^|/)\.+[^/.]+\Z")
+PATH_TRANSFORMS: Final[Mapping[str, Callable[[str], str]]] = {
     "": lambda path: path,
     ".": lambda path: posixpath.splitext(path)[0],
     "/": posixpath.basename,
     "//": lambda path: posixpath.dirname(path.rstrip("/") or path[:1]) or ".",
     "/.": lambda path: posixpath.splitext(posixpath.basename(path))[0],
 }
-PARALLEL: Final = ("parallel", "env_parallel", "sem", "parset")  # These programs read `:::` themselves.
+PARALLEL_PROGRAMS: Final = ("parallel", "env_parallel", "sem", "parset")  # These programs read `:::` themselves.
 SHELL: Final = re.compile(r"(ba|da|z|k|mk|a|c|tc|fi)?sh|su|runuser|flock|script|(python|pypy)[\d.]*")
-EVALUATING: Final = re.compile(r"perl|ruby|node|Rscript|R|julia|lua|octave")
+INTERPRETER: Final = re.compile(r"perl|ruby|node|Rscript|R|julia|lua|octave")
 # These programs start the command that follows their own arguments.
 WRAPPER: Final = re.compile(
     r"env|time(out)?|(io)?nice|nohup|sudo|doas|stdbuf|setsid|xargs|flock|taskset|numactl|chrt|sshpass|srun|mpi(run|exec)"
 )
-WITH_BRACES: Final = re.compile(r"\b([gmn]?awk|jq|sed|perl)\b")
-POSITIONAL: Final = """pass it as an argument after the script: sh -c 'gzip < "$1" > "$2"' sh {} {.}.gz"""
+PROGRAM_WITH_BRACES: Final = re.compile(r"\b([gmn]?awk|jq|sed|perl)\b")
+POSITIONAL_HINT: Final = """pass it as an argument after the script: sh -c 'gzip < "$1" > "$2"' sh {} {.}.gz"""
 
 Warn = Callable[[str], None]
 
 
 def has_placeholder(argv: Sequence[str]) -> bool:
     """Return whether a command has a placeholder for a file, other than what could be a regular expression."""
-    matches = (match for word in argv for match in OF_FILES.finditer(word))
+    matches = (match for word in argv for match in FILE_PLACEHOLDER.finditer(word))
     return any(not match[1] or match[2] or _stands_alone(match) for match in matches)
 
 
@@ -65,31 +67,31 @@ def split_lists(
     There are no lists if the command calls GNU parallel, because `:::` is then meant for the command. Unless `appends`
     is true, that also holds for a command without a placeholder. Raises InvalidArgument.
     """
-    split_index = next((split_index for split_index, word in enumerate(command) if word in LISTS), len(command))
+    split_index = next((split_index for split_index, word in enumerate(command) if word in LIST_MARKS), len(command))
     argv = command[:split_index]
     lists = list[list[str]]()
     marks = list[str]()
 
-    handles_lists = (appends and split_index) or any(map(OF_FILES.search, argv))
-    if not handles_lists or any(posixpath.basename(word) in PARALLEL for word in argv):
+    handles_lists = (appends and split_index) or any(map(FILE_PLACEHOLDER.search, argv))
+    if not handles_lists or any(posixpath.basename(word) in PARALLEL_PROGRAMS for word in argv):
         return [*command], []
 
-    for word, following in pairwise([*command[split_index:], LIST]):
+    for word, following in pairwise([*command[split_index:], INLINE_LIST_MARK]):
         if word in (":::+", "::::+"):
             raise InvalidArgument(f"{word} is not supported", "put the pairs into a spreadsheet, and use --from FILE")
-        if word in LISTS and following in LISTS:
+        if word in LIST_MARKS and following in LIST_MARKS:
             raise InvalidArgument(f"nothing follows {word}", "list the files: penstock job run -- gzip {} ::: *.txt")
-        if word in LISTS:
+        if word in LIST_MARKS:
             marks.append(word)
-            lists += [[]] * (word == LIST)
-        elif marks[-1] == LIST:
+            lists += [[]] * (word == INLINE_LIST_MARK)
+        elif marks[-1] == INLINE_LIST_MARK:
             lists[-1].append(word)
         else:
             lists.append(read(word))
     return [*argv], lists
 
 
-def listed_in(file: BinaryIO, name: str, has_nulls: bool) -> Iterator[str]:
+def read_list_items(file: BinaryIO, name: str, has_nulls: bool) -> Iterator[str]:
     """Yield the lines of a file that are not empty, or with `has_nulls` the strings between its null bytes."""
     if not has_nulls:
         try:
@@ -112,9 +114,9 @@ def listed_in(file: BinaryIO, name: str, has_nulls: bool) -> Iterator[str]:
         yield remainder.decode(errors="surrogateescape")
 
 
-def commands_for_lists(argv: Sequence[str], lists: Sequence[Sequence[str]], warn: Warn) -> Iterator[list[str]]:
+def expand_lists(argv: Sequence[str], lists: Sequence[Sequence[str]], warn: Warn) -> Iterator[list[str]]:
     """Yield the command for each combination of items. Without a placeholder, the item is appended."""
-    placeholders = [match for word in argv for match in OF_FILES.finditer(word)]
+    placeholders = [match for word in argv for match in FILE_PLACEHOLDER.finditer(word)]
     # With one list, a{1} and a{2} could be regular expressions, and "{0} {1}" a format string.
     first_list_matches = [match for match in placeholders if match[1] == "1" and match[2] != "#"]
     has_unnumbered = any(not match[1] and match[2] != "#" for match in placeholders)
@@ -128,10 +130,10 @@ def commands_for_lists(argv: Sequence[str], lists: Sequence[Sequence[str]], warn
     def fill(match: re.Match[str]) -> str:
         if not applies(match):
             return match[0]
-        return str(number) if match[2] == "#" else CHANGES[match[2]](items[int(match[1] or 1) - 1])
+        return str(number) if match[2] == "#" else PATH_TRANSFORMS[match[2]](items[int(match[1] or 1) - 1])
 
     matches_by_word = [
-        [match for match in OF_FILES.finditer(word) if applies(match) and match[2] != "#"] for word in argv
+        [match for match in FILE_PLACEHOLDER.finditer(word) if applies(match) and match[2] != "#"] for word in argv
     ]
     if len(lists) > 1 and not all(
         0 < int(match[1] or 0) <= len(lists) for word_matches in matches_by_word for match in word_matches
@@ -145,13 +147,13 @@ def commands_for_lists(argv: Sequence[str], lists: Sequence[Sequence[str]], warn
         if any(map(applies, placeholders)):
             warn("each item is appended to the command, because {#} is its only placeholder")
         argv = [*argv, "{}"]
-        matches_by_word = [*matches_by_word, [*OF_FILES.finditer("{}")]]
+        matches_by_word = [*matches_by_word, [*FILE_PLACEHOLDER.finditer("{}")]]
 
     _refuse_code(
         argv, {index: word_matches[0][0] for index, word_matches in enumerate(matches_by_word) if word_matches}
     )
     for number, items in enumerate(product(*lists), 1):  # noqa: B007  # `fill` reads both variables.
-        yield [OF_FILES.sub(fill, word) for word in argv]
+        yield [FILE_PLACEHOLDER.sub(fill, word) for word in argv]
 
 
 def _warn_of_differences(
@@ -162,38 +164,40 @@ def _warn_of_differences(
         match.string for match in unfilled if match[1] == "1" or match[2] or _stands_alone(match)
     ):
         warn(f"{shown(word)} is passed as it is: there is one list, and {{}} stands for its item")
-    for text in dict.fromkeys(match[0] for word in argv for match in UNKNOWN.finditer(word)):
+    for text in dict.fromkeys(match[0] for word in argv for match in UNSUPPORTED_PLACEHOLDER.finditer(word)):
         hint = ": to give each command a GPU of its own, use --gpus 1" if text == "{%}" else ""
         warn(f"{text} is passed as it is, unlike in GNU parallel{hint}")
-    if any(match[2].endswith(".") for word in argv for match in OF_FILES.finditer(word)) and (
-        hidden_file := next((item for items in lists for item in items if HIDDEN.search(item)), None)
+    if any(match[2].endswith(".") for word in argv for match in FILE_PLACEHOLDER.finditer(word)) and (
+        hidden_file := next((item for items in lists for item in items if HIDDEN_FILE.search(item)), None)
     ):
         warn(f"{shown(hidden_file)} has no extension to remove, whereas GNU parallel would remove its whole name")
 
 
-def placeholders_of_lists(argv: Sequence[str]) -> list[str]:
+def find_list_placeholders(argv: Sequence[str]) -> list[str]:
     """Return the placeholders that a command has for a list, without those that are likely to mean something else."""
-    pattern = r"(?<!\$)\{(?:[#%]|1?[./]+)\}" + r"|^\{1?\}" * {"find", "xargs", *PARALLEL}.isdisjoint(argv)
+    pattern = r"(?<!\$)\{(?:[#%]|1?[./]+)\}" + r"|^\{1?\}" * {"find", "xargs", *PARALLEL_PROGRAMS}.isdisjoint(argv)
     return [*dict.fromkeys(text for word in argv for text in re.findall(pattern, word))]
 
 
 def find_formats(argv: Sequence[str], names: Collection[str]) -> list[str]:
     """Return the placeholders that add a format to one of these names, such as {seed:03d}."""
-    return [*dict.fromkeys(match[0] for word in argv for match in FORMATTED.finditer(word) if match[1] in names)]
+    return [
+        *dict.fromkeys(match[0] for word in argv for match in FORMATTED_PLACEHOLDER.finditer(word) if match[1] in names)
+    ]
 
 
 def check_columns(argv: Sequence[str], names: Collection[str], warn: Warn, needs_column: bool = True) -> None:
     """Raise InvalidArgument if the command misspells a column, would run a cell as code, or lacks a needed column."""
     placeholder_by_index = {}
-    has_script = any(map(WITH_BRACES.search, argv))
+    has_script = any(map(PROGRAM_WITH_BRACES.search, argv))
     names_by_spelling = {re.sub(r"\W", "_", name.lower()): name for name in names}
 
-    for text in placeholders_of_lists(argv):
+    for text in find_list_placeholders(argv):
         if text[1:-1] not in names:
             warn(f"{text} is passed as it is: with --from, only the names of columns are placeholders")
 
     for index, word in enumerate(argv):
-        for name in (match[2] for match in OF_COLUMNS.finditer(word) if match[2]):
+        for name in (match[2] for match in COLUMN_PLACEHOLDER.finditer(word) if match[2]):
             if name in names:
                 placeholder_by_index[index] = f"{{{name}}}"
             elif name.isidentifier() and (not has_script or get_close_matches(name, names, 1, 0.8)):
@@ -213,10 +217,10 @@ def check_columns(argv: Sequence[str], names: Collection[str], warn: Warn, needs
     _refuse_code(argv, placeholder_by_index)
 
 
-def command_for_row(argv: Sequence[str], row: Mapping[str, str]) -> list[str]:
+def fill_columns(argv: Sequence[str], row: Mapping[str, str]) -> list[str]:
     """Replace each {column} with its cell, and each {{name}} with {name}."""
     return [
-        OF_COLUMNS.sub(lambda match: f"{{{match[1]}}}" if match[1] else row.get(match[2], match[0]), word)
+        COLUMN_PLACEHOLDER.sub(lambda match: f"{{{match[1]}}}" if match[1] else row.get(match[2], match[0]), word)
         for word in argv
     ]
 
@@ -228,14 +232,16 @@ def _refuse_code(argv: Sequence[str], placeholder_by_index: Mapping[int, str]) -
     """
     for index, word in enumerate(argv):
         program = posixpath.basename(word)
-        code_indexes = range(index + 1, len(argv)) if _calls_shell(argv, index) else _scripts(program, argv, index)
+        code_indexes = (
+            range(index + 1, len(argv)) if _calls_shell(argv, index) else _find_script_indexes(program, argv, index)
+        )
         if unsafe_index := next(
             (code_index for code_index in code_indexes if code_index in placeholder_by_index), None
         ):
             raise InvalidArgument(
                 f"{program} would run {placeholder_by_index[unsafe_index]} in {shown(argv[unsafe_index])} as code, "
                 "whatever characters it has",
-                POSITIONAL,
+                POSITIONAL_HINT,
             )
 
 
@@ -249,11 +255,11 @@ def _calls_shell(argv: Sequence[str], index: int) -> bool:
     return program == "ssh" and (argv[index - 1] == "--" or not argv[index - 1].startswith("-"))
 
 
-def _scripts(program: str, argv: Sequence[str], program_index: int) -> list[int]:
+def _find_script_indexes(program: str, argv: Sequence[str], program_index: int) -> list[int]:
     """Return the indexes of the words that the interpreter at `program_index` takes as an inline script."""
     if SHELL.fullmatch(program):
         flag_letters = "c"
-    elif EVALUATING.fullmatch(program):
+    elif INTERPRETER.fullmatch(program):
         flag_letters = "eE"
     else:
         flag_letters = ""

@@ -20,14 +20,14 @@ if TYPE_CHECKING:
     from ...client import Client, Job, JobArray, JobOutcome
     from ...client.jobs.array_reading import ArrayWait
 
-Meanwhile = Callable[[], None] | None  # A function to call again and again during a wait.
+PollCallback = Callable[[], None] | None  # A function to call again and again during a wait.
 COLUMNS = ("id", "status", "error")
 
 
 def print_results(client: Client, jobs: JobArray, options: Options) -> int:
     """Wait for the submitted jobs and print their results in order. Return FAILED if any job did not succeed."""
     wait_for_submitted(client, jobs, options)
-    note_mixed_code(jobs, options)
+    warn_of_mixed_code(jobs, options)
     with suppress(PenstockError):  # The results matter more than the pool's warnings about the first job.
         for line in dict.fromkeys(line for job in jobs[:1] for line in job.describe().lines):
             if line.startswith(NOTE) or f" WARNING job {jobs[0].id} {NOTE}" in line:
@@ -38,7 +38,7 @@ def print_results(client: Client, jobs: JobArray, options: Options) -> int:
     reported_ids = set[str]()
     for outcome in outcomes_of(jobs):
         try:
-            row, has_succeeded = row_of(outcome)
+            row, has_succeeded = make_outcome_row(outcome)
         except NotFound as error:  # The other results must still be printed.
             first_missing = first_missing or error
             if error is not first_missing:
@@ -50,8 +50,8 @@ def print_results(client: Client, jobs: JobArray, options: Options) -> int:
         elif has_succeeded:
             output.print_json(row["result"])
         else:
-            output.note(f"error: {row['error']}")
-            note_first_error(outcome, reported_ids)
+            output.print_note(f"error: {row['error']}")
+            print_first_error(outcome, reported_ids)
 
     if first_missing is not None:
         raise first_missing
@@ -65,7 +65,7 @@ def outcomes_of(jobs: JobArray) -> Iterator[JobOutcome]:
         yield from jobs._run(reader.more())
 
 
-def row_of(outcome: JobOutcome) -> tuple[dict[str, Any], bool]:
+def make_outcome_row(outcome: JobOutcome) -> tuple[dict[str, Any], bool]:
     """Return a row with a finished job's id, status, and result or error, and whether the job succeeded.
 
     Raise NotFound if the job has no stored outcome.
@@ -80,35 +80,35 @@ def row_of(outcome: JobOutcome) -> tuple[dict[str, Any], bool]:
             return {"id": outcome.id, "status": outcome.status, "error": error.message, **first}, False
 
 
-def note_first_error(outcome: JobOutcome, reported_ids: set[str]) -> None:
+def print_first_error(outcome: JobOutcome, reported_ids: set[str]) -> None:
     """Print the error of the earlier stage that has cancelled a job, unless its job is in `reported_ids` already."""
     if outcome._first is not None and (first := outcome._first[0]).id not in reported_ids:
         reported_ids.add(first.id)
         cause = first.status and (outcome.error and (outcome.error.__cause__ or outcome.error))
-        output.note(f"{outcome.id} did not run because of {first.name}" + (":" if cause else ""))
+        output.print_note(f"{outcome.id} did not run because of {first.name}" + (":" if cause else ""))
         if isinstance(cause, PenstockError):
-            output.note(getattr(cause, "traceback", "").rstrip() or cause.message)
+            output.print_note(getattr(cause, "traceback", "").rstrip() or cause.message)
 
 
-def note_retried(count: int) -> None:
+def print_retried_note(count: int) -> None:
     """Tell the user that some dead jobs were resubmitted, and that --latest shows the outcomes of the new jobs."""
     subject = "1 job was" if count == 1 else f"{count:,} jobs were"
-    output.note(f"{subject} submitted again: with --latest, `job wait` and `job result` take the retries")
+    output.print_note(f"{subject} submitted again: with --latest, `job wait` and `job result` take the retries")
 
 
-def note_retries(jobs: JobArray, options: Options) -> None:
+def report_retries(jobs: JobArray, options: Options) -> None:
     """Print a note if any of `jobs` were resubmitted. With --json, print nothing, because stderr is only for errors."""
-    if not options.json and (retries := jobs._run(jobs._latest_retries())):
-        note_retried(len(retries))
+    if not options.json and (retries := jobs._run(jobs._find_latest_retries())):
+        print_retried_note(len(retries))
 
 
-def note_mixed_code(jobs: JobArray, options: Options, is_table: bool = False) -> None:
+def warn_of_mixed_code(jobs: JobArray, options: Options, is_table: bool = False) -> None:
     """Warn if different versions of the code ran these jobs. With --json, the warning is a JSON object."""
-    if warning := jobs._run(jobs._mixed_code(is_table)):
+    if warning := jobs._run(jobs._describe_mixed_code(is_table)):
         output.warn(warning, options.json)
 
 
-def note_pickles(result: object, options: Options) -> bool:
+def warn_if_pickle(result: object, options: Options) -> bool:
     """Explain a result that an executor has pickled, and return whether it is one."""
     if is_pickle := isinstance(result, bytes) and result.startswith((b"\x80\x04", b"\x80\x05")):
         advice = "read it with the executor's future; the script of a study gets it again without running the call"
@@ -116,27 +116,27 @@ def note_pickles(result: object, options: Options) -> bool:
     return is_pickle
 
 
-def note_other_code(options: Options) -> None:
+def show_code_warnings(options: Options) -> None:
     """Print the warning about results of other code in the style of this command, until the command ends."""
     click.get_current_context().with_resource(output.showing_warnings("penstock.code", options.json))
 
 
 def wait_for(
-    client: Client, arrays: Sequence[JobArray], name: str, options: Options, on_poll: Meanwhile = None
+    client: Client, arrays: Sequence[JobArray], name: str, options: Options, on_poll: PollCallback = None
 ) -> None:
     """Wait for the jobs to finish, or raise Timeout. On a terminal, show their progress under the label `name`."""
     from ...client.connection.steps import Deadline  # Imported late to keep startup fast.
     from ...client.display.waiting import shown
-    from ...client.jobs.idle import first_untaken
+    from ...client.jobs.idle import find_first_untaken
 
     deadline = Deadline(options.timeout)
-    waits = [(array, array._waiting(deadline)) for array in arrays]
+    waits = [(array, array._new_wait(deadline)) for array in arrays]
 
     def find_unfinished_jobs() -> Iterator[Job]:
         """Return one unfinished job from each array, preferring a job that no running pool accepts."""
         for array, wait in waits:
             if not wait.over:
-                untaken = client._run(first_untaken(array.queue, wait._spans))
+                untaken = client._run(find_first_untaken(array.queue, wait._spans))
                 yield client.job(f"{array.queue}/{wait.waits_for if untaken is None else untaken}")
 
     with shown(client, arrays, name) as display, explain_if_idle(client, find_unfinished_jobs, options):
@@ -155,7 +155,7 @@ def wait_for(
                 poll(array, wait)
 
 
-def wait_for_submitted(client: Client, jobs: JobArray, options: Options, on_poll: Meanwhile = None) -> None:
+def wait_for_submitted(client: Client, jobs: JobArray, options: Options, on_poll: PollCallback = None) -> None:
     """Wait like `wait_for`, and print the job ids if the wait is interrupted or fails.
 
     The user has not seen the ids yet. The jobs keep running, so submitting them again would run them twice.
@@ -168,5 +168,5 @@ def wait_for_submitted(client: Client, jobs: JobArray, options: Options, on_poll
             error.hint = f"{continue_hint}; {error.hint}" if error.hint else continue_hint
         raise
     except (KeyboardInterrupt, SystemExit):  # Ctrl-C or SIGTERM.
-        output.note(continue_hint)
+        output.print_note(continue_hint)
         raise

@@ -11,7 +11,7 @@ from ..common import output
 from ..common.exit_codes import OK
 from ..common.options import Command, Options, duration
 from .each import for_each
-from .search import dead_of_queue, ids_or_queue, note_reading_limit, searched_queue, times_of
+from .search import accept_legacy_dead_option, choose_search_queue, explain_empty_search, ids_or_queue, times_of
 
 if TYPE_CHECKING:
     from ...client import Client, JobArray
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 @click.option("--cores", type=click.IntRange(min=1), help="Cores that the new jobs need per rank.")
 @click.option("--memory", metavar="SIZE", help="Memory that the new jobs need per rank, such as 4GiB.")
 @click.option("--time-limit", type=duration, help="Time limit of the new jobs.")
-@dead_of_queue
+@accept_legacy_dead_option
 @click.pass_obj
 def retry(
     options: Options,
@@ -64,14 +64,14 @@ def retry(
       penstock job retry forecast/0-99 --memory 16GiB
       penstock job retry forecast --status done,cancelled --task backtest
     """
-    from ...client.jobs.reruns import changes_of, statuses_of  # Imported late to keep startup fast.
+    from ...client.jobs.reruns import pack_changes, parse_statuses  # Imported late to keep startup fast.
 
     needs = {name: wanted.pop(name) for name in ("cores", "memory", "time_limit")}
-    statuses = statuses_of("dead" if status is None else status)
-    is_default_retry = statuses == {"dead"} and not changes_of(**needs)
+    statuses = parse_statuses("dead" if status is None else status)
+    is_default_retry = statuses == {"dead"} and not pack_changes(**needs)
     has_filter = any(value is not None for value in wanted.values())
     is_all |= status is not None and not has_filter and not any("/" in id for id in ids)
-    queue = searched_queue(ids, is_all, wanted)
+    queue = choose_search_queue(ids, is_all, wanted)
     if limit is not None and not is_all:
         raise InvalidArgument("limit is given without --all", "retry the jobs of a smaller range or time")
 
@@ -80,11 +80,13 @@ def retry(
             if is_all and is_default_retry:
                 retried = client.retry_dead(queue, limit=limit, fresh=fresh)
             else:
-                retried = _found(client, queue, statuses, limit, wanted).retry(fresh=fresh, status=statuses, **needs)
+                retried = _find_jobs(client, queue, statuses, limit, wanted).retry(
+                    fresh=fresh, status=statuses, **needs
+                )
             row = {"queue": queue, "retried": len(retried), "retried_as": retried.id or None}
-            output.one(row | times_of(wanted), options.json)
+            output.print_item(row | times_of(wanted), options.json)
             if not retried:
-                note_reading_limit(client, queue, options.json)
+                explain_empty_search(client, queue, options.json)
             return OK
 
         def retry_one(id: str) -> dict[str, Any]:
@@ -97,13 +99,15 @@ def retry(
                 hint = "give its status with --status, once it is dead, done or cancelled"
                 raise InvalidArgument(f"job {job.id} is {job.status()}, not {' or '.join(sorted(statuses))}", hint)
             if not retried:
-                output.note(f"{id}: nothing was retried, since none of these jobs is {' or '.join(sorted(statuses))}")
+                output.print_note(
+                    f"{id}: nothing was retried, since none of these jobs is {' or '.join(sorted(statuses))}"
+                )
             return {"id": id, "retried_as": retried.id or None}
 
         return for_each(options, ids, retry_one)
 
 
-def _found(client: Client, queue: str, statuses: set[str], limit: int | None, filters: dict[str, Any]) -> JobArray:
+def _find_jobs(client: Client, queue: str, statuses: set[str], limit: int | None, filters: dict[str, Any]) -> JobArray:
     """Return the oldest `limit` jobs of a queue that have one of the statuses and match the filters."""
     from ...client.types.job_ids import spans_of
 

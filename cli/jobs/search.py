@@ -17,10 +17,10 @@ from ...protocol.job_status import SEARCHED, JobStatus
 from ...protocol.limits import ITEMS_MAX, OFFSET_MAX
 from ...protocol.queue_options import QUEUE
 from ..common import output
-from ..common.flags import Decorated, decorated
+from ..common.flags import Decorated, apply_decorators
 from ..common.options import Options, ReadCommand, complete_names
 from ..common.positions import moment
-from .ids import ids_of
+from .ids import parse_ids
 
 if TYPE_CHECKING:
     from ...client import Client, JobRow
@@ -29,11 +29,17 @@ COLUMNS: Final = (
     "id", "status", "task", "submitted", "waited", "ran", "attempt", "submitter", "retried_as", "progress", "reason",
 )  # fmt: skip
 SORTED_COLUMNS: Final = (*COLUMNS[:6], "memory", "cpu", *COLUMNS[6:])
-SPARE: Final = ("submitter", "waited", "attempt", "submitted", "cpu")  # A narrow terminal omits these, in this order.
+SPARE_COLUMNS: Final = (
+    "submitter",
+    "waited",
+    "attempt",
+    "submitted",
+    "cpu",
+)  # A narrow terminal omits these, in this order.
 
 # The most queues that one command searches. Each costs a request, and the broker must load it from disk.
 QUEUES_MAX: Final = 500
-PAGE: Final = 8  # The number of jobs in the first request to each queue when several queues are searched.
+FIRST_PAGE_SIZE: Final = 8  # The number of jobs in the first request to each queue when several queues are searched.
 
 
 def filter_options(function: Decorated) -> Decorated:
@@ -47,19 +53,19 @@ def filter_options(function: Decorated) -> Decorated:
         click.option("--text", help="Only jobs with this text in their arguments or in their error."),
         click.option("--tenant", help="Only jobs of this tenant."),
     ]
-    return decorated(function, flags)
+    return apply_decorators(function, flags)
 
 
 def ids_or_queue(function: Decorated) -> Decorated:
     """Add the arguments that select jobs either by id, or by a queue plus filters or --all."""
-    ids_argument = click.argument("ids", nargs=-1, callback=_named, metavar="ID...|QUEUE")
+    ids_argument = click.argument("ids", nargs=-1, callback=_parse_selection, metavar="ID...|QUEUE")
     all_option = click.option(
         "--all", "is_all", is_flag=True, help="Select every job in QUEUE that this command applies to."
     )
-    return decorated(function, [ids_argument, lambda command: filter_options(command), all_option])
+    return apply_decorators(function, [ids_argument, lambda command: filter_options(command), all_option])
 
 
-def dead_of_queue(function: Decorated) -> Decorated:
+def accept_legacy_dead_option(function: Decorated) -> Decorated:
     """Make a command accept `--dead --queue QUEUE`, the first release's spelling of `QUEUE --all`."""
 
     @click.option("--dead", is_flag=True, hidden=True)
@@ -73,14 +79,14 @@ def dead_of_queue(function: Decorated) -> Decorated:
     return run
 
 
-def _named(ctx: click.Context, param: click.Parameter, arguments: tuple[str, ...]) -> tuple[str, ...]:
+def _parse_selection(ctx: click.Context, param: click.Parameter, arguments: tuple[str, ...]) -> tuple[str, ...]:
     """Return the job ids or the queue name that the user gave. At least one is required unless --queue is given."""
     if not arguments and not ctx.params.get("queue"):
         raise click.MissingParameter(ctx=ctx, param=param)
-    return ids_of(ctx, param, arguments)
+    return parse_ids(ctx, param, arguments)
 
 
-def searched_queue(ids: Sequence[str], is_all: bool, filters: Mapping[str, Any]) -> str | None:
+def choose_search_queue(ids: Sequence[str], is_all: bool, filters: Mapping[str, Any]) -> str | None:
     """Return the queue to search, or None if `ids` are job ids. Raise InvalidArgument if the selection is ambiguous."""
     queues = [id for id in ids if "/" not in id]
     has_filter = any(value is not None for value in filters.values())
@@ -100,12 +106,12 @@ def searched_queue(ids: Sequence[str], is_all: bool, filters: Mapping[str, Any])
     return queues[0]
 
 
-def note_reading_limit(client: Client, queue: str | None, as_json: bool) -> None:
+def explain_empty_search(client: Client, queue: str | None, as_json: bool) -> None:
     """Say after a search without matches that the user's rights may be the cause. JSON output gets no note."""
     from .rights import describe_reading_limit  # Imported late to keep startup fast.
 
     if not as_json and (limit := describe_reading_limit(client, queue)):
-        output.note(f"no job was found, but {limit}")
+        output.print_note(f"no job was found, but {limit}")
 
 
 def times_of(filters: Mapping[str, Any]) -> dict[str, int]:
@@ -155,7 +161,7 @@ def list_jobs(
       penstock job list render --sort memory --limit 10
     """
     found_count = 0
-    with options.reading() as client:
+    with options.connect_for_reading() as client:
         wanted["arguments"] = options.json
         fetch_limit = (
             limit + 1 if sort is None else OFFSET_MAX
@@ -163,35 +169,39 @@ def list_jobs(
 
         def find(count: int, filters: dict[str, Any]) -> Iterator[JobRow]:
             if queue is None:
-                return _rows_of_all(client, oldest, count, filters)
-            return _rows(client, queue, oldest, count, filters, count)
+                return _search_all_queues(client, oldest, count, filters)
+            return _search_queue(client, queue, oldest, count, filters, count)
 
         rows = find(fetch_limit, wanted)
         if sort is not None:
-            rows = _worst(rows, sort, limit + 1)
+            rows = _select_largest(rows, sort, limit + 1)
 
         def format_rows() -> Iterator[dict[str, Any]]:
             nonlocal found_count
             for row in rows:
                 found_count += 1
                 if found_count <= limit:
-                    yield _fields(row) if options.json else _cells(row, sort is not None)
+                    yield _make_json_row(row) if options.json else _make_text_row(row, sort is not None)
 
-        output.rows(format_rows(), COLUMNS if sort is None else SORTED_COLUMNS, options.json, spare=SPARE)
+        output.print_rows(format_rows(), COLUMNS if sort is None else SORTED_COLUMNS, options.json, spare=SPARE_COLUMNS)
         if (
             not found_count
             and wanted["status"] == JobStatus.FAILED
             and any(find(1, wanted | {"status": JobStatus.DEAD}))
         ):
-            output.note("no job is waiting for a retry, but some have failed for good: list them with --status dead")
+            output.print_note(
+                "no job is waiting for a retry, but some have failed for good: list them with --status dead"
+            )
         elif not found_count:
-            note_reading_limit(client, queue, options.json)
+            explain_empty_search(client, queue, options.json)
 
     if found_count > limit:
-        output.note(f"there are more jobs than these {limit}: list them with --limit, such as --limit {10 * limit}")
+        output.print_note(
+            f"there are more jobs than these {limit}: list them with --limit, such as --limit {10 * limit}"
+        )
 
 
-def _worst(rows: Iterator[JobRow], sort: str, limit: int) -> Iterator[JobRow]:
+def _select_largest(rows: Iterator[JobRow], sort: str, limit: int) -> Iterator[JobRow]:
     """Return the jobs with the longest duration or the most memory. Jobs without that value are left out."""
     now = time.time()
 
@@ -205,7 +215,7 @@ def _worst(rows: Iterator[JobRow], sort: str, limit: int) -> Iterator[JobRow]:
     )
 
 
-def _rows(
+def _search_queue(
     client: Client, queue: str, oldest: bool, limit: int, filters: dict[str, Any], page_size: int
 ) -> Iterator[JobRow]:
     """Yield up to `limit` matching jobs of a queue.
@@ -224,11 +234,13 @@ def _rows(
             return
 
 
-def _rows_of_all(client: Client, oldest: bool, limit: int, filters: dict[str, Any]) -> Iterator[JobRow]:
+def _search_all_queues(client: Client, oldest: bool, limit: int, filters: dict[str, Any]) -> Iterator[JobRow]:
     """Return the matching jobs of all queues that the caller may read, merged by submission time."""
     used_queues = [counts for counts in client.overview().queues.values() if counts.kind == QUEUE and counts.published]
     if len(used_queues) > QUEUES_MAX:
-        output.note(f"there are {len(used_queues)} queues; these are the jobs of the {QUEUES_MAX} with the most work")
+        output.print_note(
+            f"there are {len(used_queues)} queues; these are the jobs of the {QUEUES_MAX} with the most work"
+        )
         used_queues = nlargest(
             QUEUES_MAX, used_queues, key=lambda counts: (counts.published - counts.settled, counts.published)
         )
@@ -238,10 +250,10 @@ def _rows_of_all(client: Client, oldest: bool, limit: int, filters: dict[str, An
     def rows_of(queue: str) -> Iterator[JobRow]:
         try:
             with suppress(NotFound):  # The queue was just deleted.
-                yield from _rows(client, queue, oldest, limit, filters, PAGE)
+                yield from _search_queue(client, queue, oldest, limit, filters, FIRST_PAGE_SIZE)
         except PermissionDenied as denied:  # The user may see this queue's statistics but not its jobs.
             if not denied_queues:
-                output.note(f"some jobs are left out: {denied}")
+                output.print_note(f"some jobs are left out: {denied}")
             denied_queues.append(queue)
 
     return merge(
@@ -249,14 +261,14 @@ def _rows_of_all(client: Client, oldest: bool, limit: int, filters: dict[str, An
     )
 
 
-def _fields(row: JobRow) -> dict[str, Any]:
+def _make_json_row(row: JobRow) -> dict[str, Any]:
     """Return a job's row for --json, plus the `offset` and `error` fields that Penstock's first release printed."""
     has_failed = row.status in (JobStatus.FAILED, JobStatus.DEAD)
     fields: dict[str, Any] = output.jsonable(row)
     return {**fields, "offset": int(row.id.rpartition("/")[2]), "error": row.reason if has_failed else None}
 
 
-def _cells(row: JobRow, is_sorted: bool = False) -> dict[str, Any]:
+def _make_text_row(row: JobRow, is_sorted: bool = False) -> dict[str, Any]:
     """Return a job's row for text output. In a sorted list, a running job shows how long it has run so far."""
     (started_at, ran_s) = row._times(time.time() if is_sorted and row.status == JobStatus.RUNNING else None)
     run = row.run
@@ -264,13 +276,13 @@ def _cells(row: JobRow, is_sorted: bool = False) -> dict[str, Any]:
     return cells | {
         "task": row.call or row.task,
         "submitted": output.time_of(None if row.submitted_at is None else round(row.submitted_at * 1000)),
-        "waited": _between(row.submitted_at, started_at),
-        "ran": _between(0, ran_s),
+        "waited": _format_duration(row.submitted_at, started_at),
+        "ran": _format_duration(0, ran_s),
         "memory": run and run.memory_bytes and size_text(run.memory_bytes) + " (over)" * run.over_memory,
-        "cpu": run and _between(0, run.cpu_seconds),
+        "cpu": run and _format_duration(0, run.cpu_seconds),
         "progress": None if row.progress is None else f"{row.progress:.0%} {row.text or ''}".rstrip(),
     }
 
 
-def _between(start: float | None, end: float | None) -> str | None:
+def _format_duration(start: float | None, end: float | None) -> str | None:
     return None if start is None or end is None else duration_text(max(0, round((end - start) * 1000)))

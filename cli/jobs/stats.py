@@ -47,27 +47,29 @@ def stats(options: Options, id: str) -> None:
     from ...client.types.job_ids import parse_array_id
 
     queue, spans = parse_array_id(id)
-    with options.reading() as client:
+    with options.connect_for_reading() as client:
         study = client._run(Summary(queue, spans).read(spans))
 
     if options.json:
         output.print_json(report.fields_of(study))
         return
 
-    output.one({"id": study.id, **report.headline(study)}, as_json=False)
-    output.section("functions", report.functions_of(study), FUNCTION_COLUMNS)
-    output.section("slowest", _readable(report.rows_of(study, study.slowest.jobs())), SLOWEST_COLUMNS, ["host"])
-    output.section("errors", report.errors_of(study), ERROR_COLUMNS, ())
+    output.print_item({"id": study.id, **report.headline(study)}, as_json=False)
+    output.print_section("functions", report.functions_of(study), FUNCTION_COLUMNS)
+    output.print_section(
+        "slowest", _format_rows(report.rows_of(study, study.slowest.jobs())), SLOWEST_COLUMNS, ["host"]
+    )
+    output.print_section("errors", report.errors_of(study), ERROR_COLUMNS, ())
 
     for sentence in report.advice_of(study):
         if sys.stdout.isatty():
-            for line in ["", *textwrap.wrap(output.cell(sentence), ADVICE_WIDTH, break_on_hyphens=False)]:
+            for line in ["", *textwrap.wrap(output.format_cell(sentence), ADVICE_WIDTH, break_on_hyphens=False)]:
                 output.print_line(line)
         else:
-            output.print_line(f"advice\t{output.cell(sentence)}")
+            output.print_line(f"advice\t{output.format_cell(sentence)}")
 
 
-def _readable(rows: list[dict[str, Any]]) -> Iterator[dict[str, Any]]:
+def _format_rows(rows: list[dict[str, Any]]) -> Iterator[dict[str, Any]]:
     for row in rows:
         yield row | {
             "duration": age_text(row["seconds"]),
@@ -95,7 +97,7 @@ def timeline(options: Options, id: str, out: str) -> None:
     from ...web.study_html import study_file
 
     (queue, spans), chart = parse_array_id(id), Timeline()
-    with options.reading() as client:
+    with options.connect_for_reading() as client:
         study = client._run(Summary(queue, spans).read(spans, chart.add))
     page = study_file(study, chart.data(study)).encode(errors="replace")
 
@@ -111,4 +113,4 @@ def timeline(options: Options, id: str, out: str) -> None:
     if options.json:
         output.print_json({"id": study.id, "jobs": study.total, "file": out})
     else:
-        output.note(f"wrote the timeline of {study.total:,} jobs to {out}")
+        output.print_note(f"wrote the timeline of {study.total:,} jobs to {out}")

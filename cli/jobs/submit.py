@@ -26,14 +26,14 @@ from ...protocol.job_needs import NEED_OPTIONS
 from ...protocol.values import unpack
 from ..common import output
 from ..common.exit_codes import OK
-from ..common.flags import Decorated, Decorator, decorated, flag, given
+from ..common.flags import Decorated, Decorator, apply_decorators, make_flag, select_given_options
 from ..common.json_text import EXAMPLE, parse_json
 from ..common.message_flags import message_flags
 from ..common.once import once_option
 from ..common.options import DEMO_TASKS, Command, Options, complete_names, duration
-from .from_table import SHOWN_MAX, Source, print_dry_run, table_flags
+from .from_table import DRY_RUN_JOBS_MAX, Source, print_dry_run, table_flags
 from .notify import check_notify, notify_option, watch_submitted
-from .results import note_other_code, print_results
+from .results import print_results, show_code_warnings
 from .submitted import (
     LINE,
     NUMBER,
@@ -42,7 +42,7 @@ from .submitted import (
     limit_dead,
     note_retention,
     print_ids,
-    stored_jobs,
+    report_partial_submission,
     submit_jobs,
 )
 
@@ -52,9 +52,9 @@ if TYPE_CHECKING:
 # The queue of the demo tasks. It is repeated here because importing them takes longer than submitting a job.
 FORECAST_QUEUE: Final = "forecast"
 INDEX: Final = "{index}"
-PART: Final = re.compile(r"(\d{1,18})(?:-(\d{1,18})(?::(\d{1,18}))?)?")
+RANGE_PATTERN: Final = re.compile(r"(\d{1,18})(?:-(\d{1,18})(?::(\d{1,18}))?)?")
 ARRAY_MAX: Final = 10_000_000
-EACH_LINE: Final = (
+JSON_LINES_HINT: Final = (
     "each line must be one JSON value: use `jq -c .` to reformat a file, or `jq -c '.[]'` to split a list"
 )
 NEEDS_HELP: Final = {
@@ -65,12 +65,12 @@ NEEDS_HELP: Final = {
 }
 
 
-def indices(text: str) -> Sequence[int]:
+def parse_indices(text: str) -> Sequence[int]:
     """Parse the numbers of --array, such as 1-500, 0-100:10 (every tenth) or 1,5,7-9. Duplicates are removed."""
     all_numbers: list[int] = []
     parts = text.split(",")
     for part in parts:
-        match = PART.fullmatch(part.strip())
+        match = RANGE_PATTERN.fullmatch(part.strip())
         if match is None or int(match[2] or match[1]) < int(match[1]) or match[3] == "0":
             raise click.BadParameter(f"{text!r} is not a range (give for example 1-500, 0-100:10 or 1,5,7-9)")
 
@@ -99,7 +99,9 @@ def pool_flags(function: Decorated) -> Decorated:
     limit = click.option(
         "--time-limit", type=duration, help="Stop the job after this time.  [default: the task's time limit]"
     )
-    return decorated(function, [limit, *(flag(name, kind, NEEDS_HELP[name]) for name, kind in NEED_OPTIONS.items())])
+    return apply_decorators(
+        function, [limit, *(make_flag(name, kind, NEEDS_HELP[name]) for name, kind in NEED_OPTIONS.items())]
+    )
 
 
 def job_flags(function: Decorated) -> Decorated:
@@ -107,7 +109,7 @@ def job_flags(function: Decorated) -> Decorated:
     flags: list[Decorator] = [
         click.option(
             "--array",
-            type=indices,
+            type=parse_indices,
             metavar="1-500",
             help="Submit one job for each number in a range, such as 1-500, 0-100:10 (every tenth) or 1,5,7-9.",
         ),
@@ -132,7 +134,7 @@ def job_flags(function: Decorated) -> Decorated:
             "only if it is unfinished (join), or replace it (replace).  [default: error]",
         ),
     ]
-    return decorated(function, flags)
+    return apply_decorators(function, flags)
 
 
 @click.command(cls=Command)
@@ -194,18 +196,27 @@ def submit(
     line_numbers = Numbers("Q")
     with PackedJobs() as packed, PackedJobs() as packed_labels:
         if source is not None:
-            _pack(
-                _rows(source, arguments, task_object, labels, line_numbers, packed_labels), None, packed, line_numbers
+            _pack_jobs(
+                _read_row_arguments(source, arguments, task_object, labels, line_numbers, packed_labels),
+                None,
+                packed,
+                line_numbers,
             )
         elif array is not None:
-            _pack(_array(parse_json("{}" if arguments is None else arguments, "ARGUMENTS"), array), task_object, packed)
+            _pack_jobs(
+                _expand_array(parse_json("{}" if arguments is None else arguments, "ARGUMENTS"), array),
+                task_object,
+                packed,
+            )
         elif arguments == "-":
-            with output.counted(text_lines(sys.stdin.buffer), "lines") as texts:
-                _pack(_values(texts, line_numbers), task_object, packed, line_numbers)
+            with output.show_count(text_lines(sys.stdin.buffer), "lines") as texts:
+                _pack_jobs(_parse_json_lines(texts, line_numbers), task_object, packed, line_numbers)
         elif arguments is not None:
-            _pack([parse_json(arguments, "ARGUMENTS", _meant(queue, arguments) or EXAMPLE)], task_object, packed)
+            _pack_jobs(
+                [parse_json(arguments, "ARGUMENTS", _suggest_usage(queue, arguments) or EXAMPLE)], task_object, packed
+            )
         else:
-            hint = _meant("QUEUE", queue) or "give a JSON value, - for the lines of stdin, or --from FILE"
+            hint = _suggest_usage("QUEUE", queue) or "give a JSON value, - for the lines of stdin, or --from FILE"
             raise InvalidArgument("ARGUMENTS is missing", hint)
 
         job_options = options_for(len(packed), **values) | packed_labels.as_labels()
@@ -219,7 +230,7 @@ def submit(
             spec = spec.with_headers({TYPED: True})
 
         if dry_run:
-            previews = [{"arguments": unpack(body)} for body in islice(packed, SHOWN_MAX)]
+            previews = [{"arguments": unpack(body)} for body in islice(packed, DRY_RUN_JOBS_MAX)]
             for preview, label_body in zip(previews, packed_labels, strict=False):
                 preview["labels"] = unpack(label_body)
             print_dry_run(previews, len(packed), options.json)
@@ -228,7 +239,9 @@ def submit(
         with options.connect() as client:
             check_notify(client, notify)
             check_max_dead(client, max_dead)
-            with stored_jobs(options, values["once"], array or line_numbers, LINE if line_numbers else NUMBER):
+            with report_partial_submission(
+                options, values["once"], array or line_numbers, LINE if line_numbers else NUMBER
+            ):
                 jobs = submit_jobs(client, spec, packed, options)
             limit_dead(client, jobs, max_dead)
             watch_submitted(client, jobs.id, notify)
@@ -242,17 +255,17 @@ def submit(
 
 def options_for(count: int, after_each: str | None, **values: Any) -> dict[str, Any]:
     """Return the options for `Client.submit_many`. Raise InvalidArgument if they do not fit `count` jobs."""
-    job_options = given(values)
+    job_options = select_given_options(values)
     if (id := job_options.pop("id", None)) is not None:
         if count != 1:
             raise InvalidArgument(f"--id is given for {count} jobs", "each job needs an id of its own")
         job_options["ids"] = [id]
     if after_each is not None:
-        job_options["afters"] = _one_each(after_each, count)
+        job_options["afters"] = _expand_parent_ids(after_each, count)
     return job_options
 
 
-def _one_each(id: str, count: int) -> list[str]:
+def _expand_parent_ids(id: str, count: int) -> list[str]:
     """Expand a job array id such as work/0-9 into job ids. Raise InvalidArgument unless there are `count` of them."""
     from ...client.types.job_ids import parse_array_id
 
@@ -266,7 +279,7 @@ def _one_each(id: str, count: int) -> list[str]:
     return [*ids_in(id)]
 
 
-def _pack(
+def _pack_jobs(
     job_arguments: Iterable[Any], task: Task[..., Any] | None, packed: PackedJobs, line_numbers: Sequence[int] = ()
 ) -> None:
     """Validate each job's arguments and add them to `packed`, or raise InvalidArgument.
@@ -307,7 +320,7 @@ def task_of(options: Options, queue: str, module: str | None, name: str | None) 
         module = DEMO_TASKS
     from ...compute.loading.task_module import default_task, load_tasks
 
-    note_other_code(options)
+    show_code_warnings(options)
     module_tasks = load_tasks(module, [queue]).values()
     tasks = {task.name: task for task in module_tasks if task.queue == queue}
     if not tasks:
@@ -332,7 +345,7 @@ def _is_served_by_demo(options: Options) -> bool:
     return bool(pools) and all(DEMO_TASKS in pool.tasks.split() for pool in pools)
 
 
-def _meant(queue: str, argument: str) -> str:
+def _suggest_usage(queue: str, argument: str) -> str:
     """Return a hint for a file name or for JSON that was typed in the wrong place, or ""."""
     quoted = shlex.quote(argument)
     if argument.lower().removesuffix(".gz").endswith((".csv", ".tsv", ".xlsx", ".jsonl")):
@@ -344,7 +357,7 @@ def _meant(queue: str, argument: str) -> str:
     )
 
 
-def _rows(
+def _read_row_arguments(
     source: Source,
     shared_json: str | None,
     task: Task[..., Any] | None,
@@ -362,7 +375,7 @@ def _rows(
             f"ARGUMENTS is {json.dumps(shared_arguments)}", 'with --from, give an object such as {"seed": 1}'
         )
 
-    for row in source.arguments(None if task is None else task._signature, labels):
+    for row in source.iter_arguments(None if task is None else task._signature, labels):
         line_numbers.append(row.line)
         if labels:
             packed_labels.add(row.labels)
@@ -375,24 +388,24 @@ def _rows(
         if task is not None and task._signature is not None:
             try:
                 arguments = task._signature.from_table(arguments)
-                arguments = task._converted(arguments, {}) or arguments
+                arguments = task._convert_arguments(arguments, {}) or arguments
             except InvalidArgument as error:
                 raise InvalidArgument(f"line {row.line}: {error.message}", error.hint) from error
         yield arguments
 
 
-def _values(texts: Iterable[str], line_numbers: Numbers[int]) -> Iterator[Any]:
+def _parse_json_lines(texts: Iterable[str], line_numbers: Numbers[int]) -> Iterator[Any]:
     """Yield the JSON value of each non-empty line, and append the line's number to `line_numbers`."""
     for number, text in enumerate(texts, 1):
         if text.strip():
             line_numbers.append(number)
-            yield parse_json(text, f"line {number}", EACH_LINE)
+            yield parse_json(text, f"line {number}", JSON_LINES_HINT)
 
 
-def _array(template: Any, numbers: Iterable[int]) -> Iterator[Any]:
+def _expand_array(template: Any, numbers: Iterable[int]) -> Iterator[Any]:
     """Return the arguments for each job of an array, with the job's number filled into `template`."""
     if INDEX in json.dumps(template, ensure_ascii=False):
-        return (_filled(template, number) for number in numbers)
+        return (_fill_index(template, number) for number in numbers)
     if not isinstance(template, dict):
         raise InvalidArgument(
             f"ARGUMENTS is {json.dumps(template)}, which has no place for the index",
@@ -401,12 +414,12 @@ def _array(template: Any, numbers: Iterable[int]) -> Iterator[Any]:
     return ({**template, "index": number} for number in numbers)
 
 
-def _filled(value: Any, number: int) -> Any:
+def _fill_index(value: Any, number: int) -> Any:
     """Replace {index} throughout `value`. The exact string "{index}" becomes an integer."""
     if isinstance(value, str):
         return number if value == INDEX else value.replace(INDEX, str(number))
     if isinstance(value, list):
-        return [_filled(item, number) for item in value]
+        return [_fill_index(item, number) for item in value]
     if isinstance(value, dict):
-        return {key.replace(INDEX, str(number)): _filled(item, number) for key, item in value.items()}
+        return {key.replace(INDEX, str(number)): _fill_index(item, number) for key, item in value.items()}
     return value

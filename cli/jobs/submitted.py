@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from ...common.errors import InvalidArgument, PenstockError, QueueFull
 from ...common.units import duration_text
 from ..common import output
-from ..common.once import go_on, warn_of_skipped
+from ..common.once import add_continue_hint, warn_of_skipped
 from ..common.options import Options
 
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ def submit_jobs(client: Client, spec: JobSpec, packed: PackedJobs, options: Opti
 
 def note_retention(client: Client, jobs: JobArray, options: Options) -> None:
     """Say how long the results of an array are kept. With --json, say nothing, because stderr is only for errors."""
-    from ...client.jobs.keeping import keep_longer, keeps_arrays  # Imported late to keep startup fast.
+    from ...client.jobs.keeping import keeps_arrays, suggest_longer_ttl  # Imported late to keep startup fast.
 
     if len(jobs) < 2 or options.json:
         return
@@ -62,8 +62,8 @@ def note_retention(client: Client, jobs: JobArray, options: Options) -> None:
         ttl_text = "the queue's --result-ttl"
 
     ttl_start = "the last job" if keeps_arrays(client._connection) else "each job"
-    output.note(
-        f"results are kept for {ttl_text} after {ttl_start} ends; for longer: {keep_longer(jobs.queue, ttl_ms)}"
+    output.print_note(
+        f"results are kept for {ttl_text} after {ttl_start} ends; for longer: {suggest_longer_ttl(jobs.queue, ttl_ms)}"
     )
 
 
@@ -89,7 +89,7 @@ def limit_dead(client: Client, jobs: JobArray, max_dead: int | None) -> None:
 
 
 @contextmanager
-def stored_jobs(
+def report_partial_submission(
     options: Options, once: str | None, numbers: Sequence[int] | None, position_word: str
 ) -> Iterator[None]:
     """If a submission fails partway, print the ids of the accepted jobs and add a hint on how to continue.
@@ -104,7 +104,7 @@ def stored_jobs(
         # Say where to continue only after QueueFull. After other errors, the broker may have stored later jobs too.
         if not isinstance(error, InvalidArgument):
             can_continue = error.stored and isinstance(error, QueueFull)
-            go_on(
+            add_continue_hint(
                 error,
                 once,
                 f"continue with {position_word} {numbers[error.stored]}" if numbers and can_continue else "",

@@ -13,7 +13,7 @@ from ...common.spreadsheets.csv_writer import CELL_MAX, Spreadsheet
 from ...protocol.job_status import RETRIED, JobStatus
 from ..common import output
 from ..common.exit_codes import OK
-from .results import note_retried
+from .results import print_retried_note
 
 if TYPE_CHECKING:
     from ...client import Client, JobArray
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 STDOUT = "-"
 
 
-def named_jobs(client: Client, id: str, latest: bool) -> JobArray:
+def select_jobs(client: Client, id: str, latest: bool) -> JobArray:
     """Return the jobs of an array or of a whole queue. With `latest`, a retry takes its original's place."""
     from ...client.types.job_ids import array_id, spans_of  # Imported late to keep startup fast.
     from .rights import describe_reading_limit
@@ -38,9 +38,11 @@ def named_jobs(client: Client, id: str, latest: bool) -> JobArray:
         raise NotFound(f"queue {id} has no jobs to save", "a queue keeps finished jobs for its --result-ttl")
 
     if rights_notice:
-        output.note(f"warning: {rights_notice}, so only those get a row, as long as they are kept")
+        output.print_note(f"warning: {rights_notice}, so only those get a row, as long as they are kept")
     elif len(jobs) < submitted_count:
-        output.note(f"warning: {submitted_count - len(jobs):,} of the queue's jobs are no longer kept, and get no row")
+        output.print_note(
+            f"warning: {submitted_count - len(jobs):,} of the queue's jobs are no longer kept, and get no row"
+        )
 
     if not latest:
         return jobs
@@ -51,35 +53,39 @@ def save_csv(jobs: JobArray, target: str) -> int:
     """Write the jobs as CSV to the file `target`, or to stdout for "-". Nothing is written until all rows are read."""
     counts = Counter[str]()
     with Spreadsheet() as sheet:
-        for row in _rows(jobs, target, counts):
+        for row in _read_rows(jobs, target, counts):
             sheet.add(*row)
         for warning in sheet.warnings:
-            output.note(f"warning: {warning}")
-        if sheet.shortened:
-            output.note(
-                f"warning: {sheet.shortened:,} of the cells had to be cut off after {CELL_MAX:,} characters, because "
-                "spreadsheets hold no more. Use --parquet to save whole values."
+            output.print_note(f"warning: {warning}")
+        if sheet.shortened_count:
+            output.print_note(
+                f"warning: {sheet.shortened_count:,} of the cells had to be cut off after {CELL_MAX:,} characters, "
+                "because spreadsheets hold no more. Use --parquet to save whole values."
             )
-        return _write(target, lambda file: file.writelines(sheet.lines()), counts)
+        return _write_table(target, lambda file: file.writelines(sheet.lines()), counts)
 
 
 def save_parquet(jobs: JobArray, target: str) -> int:
     """Write the jobs as a Parquet file, which keeps their values and types."""
-    from ...client.jobs.frames import library, to_arrow  # Imported late to keep startup fast.
+    from ...client.jobs.frames import import_library, to_arrow  # Imported late to keep startup fast.
 
-    parquet = library("pyarrow.parquet", "parquet")
+    parquet = import_library("pyarrow.parquet", "parquet")
     counts = Counter[str]()
     warnings: set[str] = set()
-    table, json_columns = to_arrow((row | call_columns for row, call_columns in _rows(jobs, target, counts)), warnings)
+    table, json_columns = to_arrow(
+        (row | call_columns for row, call_columns in _read_rows(jobs, target, counts)), warnings
+    )
 
     for warning in warnings:
-        output.note(f"warning: {warning}")
+        output.print_note(f"warning: {warning}")
     if json_columns:
-        output.note(f"warning: Parquet has no type for these columns, so they hold JSON: {', '.join(json_columns)}")
-    return _write(target, lambda file: parquet.write_table(table, file), counts)
+        output.print_note(
+            f"warning: Parquet has no type for these columns, so they hold JSON: {', '.join(json_columns)}"
+        )
+    return _write_table(target, lambda file: parquet.write_table(table, file), counts)
 
 
-def _rows(jobs: JobArray, target: str, counts: Counter[str]) -> Iterator[tuple[dict[str, Any], dict[str, Any]]]:
+def _read_rows(jobs: JobArray, target: str, counts: Counter[str]) -> Iterator[tuple[dict[str, Any], dict[str, Any]]]:
     """Yield the columns of each job and of its call, and count the jobs by status.
 
     Raise InvalidArgument if `target` cannot be written, and NotFound rather than overwrite it with only expired jobs.
@@ -102,14 +108,14 @@ def _rows(jobs: JobArray, target: str, counts: Counter[str]) -> Iterator[tuple[d
         hint = "a queue keeps them for its --result-ttl; name another file to save the table anyway"
         raise NotFound(f"the results of all these jobs have expired, so {target} stays as it is", hint)
     if counts[RETRIED]:
-        note_retried(counts[RETRIED])
+        print_retried_note(counts[RETRIED])
     for warning in table.warnings:
-        output.note(f"warning: {warning}")
+        output.print_note(f"warning: {warning}")
     for note in table.notes:
-        output.note(note)
+        output.print_note(note)
 
 
-def _write(target: str, write: Callable[[BinaryIO], None], counts: Counter[str]) -> int:
+def _write_table(target: str, write: Callable[[BinaryIO], None], counts: Counter[str]) -> int:
     if target == STDOUT:
         write(sys.stdout.buffer)
         sys.stdout.buffer.flush()
@@ -122,5 +128,5 @@ def _write(target: str, write: Callable[[BinaryIO], None], counts: Counter[str])
         raise InvalidArgument(f"{target} cannot be written: {error.strerror}", "name another file") from error
 
     statuses = ", ".join(f"{count:,} {status}" for status, count in counts.most_common())
-    output.note(f"{target} has a row for each of {counts.total():,} jobs: {statuses}")
+    output.print_note(f"{target} has a row for each of {counts.total():,} jobs: {statuses}")
     return OK

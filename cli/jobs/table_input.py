@@ -13,11 +13,11 @@ from contextlib import contextmanager
 from typing import Any, BinaryIO, Final, NamedTuple, cast
 
 from ...common.errors import InvalidArgument
-from ...common.text.decoding import PART_BYTES, WIDE
+from ...common.text.decoding import PART_BYTES, UTF16_BOMS
 
-GZIP: Final = b"\x1f\x8b"
-ZIP: Final = b"PK\x03\x04"
-JSON_LINES: Final = (".jsonl", ".ndjson")
+GZIP_MAGIC: Final = b"\x1f\x8b"
+ZIP_MAGIC: Final = b"PK\x03\x04"
+JSON_LINES_SUFFIXES: Final = (".jsonl", ".ndjson")
 JSON_START: Final = re.compile(r"""\s*(\[\s*)?\{\s*(["']|\}\s*$)""", re.MULTILINE)
 CHECKED_BYTES: Final = 256 << 20  # After a bad line, at most this much is unpacked to see whether the file is damaged.
 
@@ -31,7 +31,9 @@ class Packing(NamedTuple):
 
 
 PACKINGS: Final = {
-    GZIP: Packing("gzip twice", "gzip -dc"),  # The outer layer has been removed by the time that this is compared.
+    GZIP_MAGIC: Packing(
+        "gzip twice", "gzip -dc"
+    ),  # The outer layer has been removed by the time that this is compared.
     rb"BZh[1-9](1AY&SY|\x17rE8P)": Packing("bzip2", "bzip2 -dc"),
     rb"\xfd7zXZ\x00": Packing("xz", "xz -dc"),
     rb"\x5d\x00\x00": Packing("lzma", "xz -dc"),
@@ -54,7 +56,7 @@ class TableInput(NamedTuple):
     is_json_lines: bool
 
 
-class _Rewound(io.RawIOBase):
+class _RewoundStream(io.RawIOBase):
     """A stream that repeats the bytes that were already read from a file, and then continues with the file."""
 
     def __init__(self, head: bytes, file: BinaryIO) -> None:
@@ -78,14 +80,14 @@ def unpack_table(file: BinaryIO, path: str, has_layout: bool) -> Iterator[TableI
     """
     name = "stdin" if path == "-" else path
     head, file = _peek(file)
-    if not head.startswith(GZIP):
-        yield _recognize(file, head, path, name, has_layout, is_gzip=False)
+    if not head.startswith(GZIP_MAGIC):
+        yield _recognize_format(file, head, path, name, has_layout, is_gzip=False)
         return
 
     try:
         with gzip.GzipFile(fileobj=file, mode="rb") as unpacked:
             head, content = _peek(cast(BinaryIO, unpacked))
-            table = _recognize(content, head, path, name, has_layout, is_gzip=True)
+            table = _recognize_format(content, head, path, name, has_layout, is_gzip=True)
             try:
                 yield table
             except InvalidArgument:
@@ -104,17 +106,17 @@ def _peek(file: BinaryIO) -> tuple[bytes, BinaryIO]:
     head = file.read(PART_BYTES)
     if len(head) < PART_BYTES:  # A terminal would wait for more input if it were read again.
         return head, io.BytesIO(head)
-    return head, io.BufferedReader(_Rewound(head, file), PART_BYTES)
+    return head, io.BufferedReader(_RewoundStream(head, file), PART_BYTES)
 
 
-def _recognize(file: BinaryIO, head: bytes, path: str, name: str, has_layout: bool, is_gzip: bool) -> TableInput:
+def _recognize_format(file: BinaryIO, head: bytes, path: str, name: str, has_layout: bool, is_gzip: bool) -> TableInput:
     """Return the content with its format. JSON Lines stays a stream, whereas other tables are read into memory."""
     for pattern, packing in PACKINGS.items():
         if re.match(pattern, head):
             raise _make_refusal(packing, path, name, is_gzip)
 
-    has_suffix = path.lower().removesuffix(".gz").endswith(JSON_LINES)
-    is_zip = head.startswith(ZIP)
+    has_suffix = path.lower().removesuffix(".gz").endswith(JSON_LINES_SUFFIXES)
+    is_zip = head.startswith(ZIP_MAGIC)
     if (has_suffix and not is_zip) or (not has_layout and _is_json(head)):
         return TableInput(file, name, is_json_lines=True)
 
@@ -132,7 +134,7 @@ def _recognize(file: BinaryIO, head: bytes, path: str, name: str, has_layout: bo
 
 def _is_json(head: bytes) -> bool:
     """Return whether a file starts with a JSON object, unless that object is only the title of a CSV file."""
-    text = head.decode("utf-16" if head.startswith(WIDE) else "utf-8-sig", errors="replace")
+    text = head.decode("utf-16" if head.startswith(UTF16_BOMS) else "utf-8-sig", errors="replace")
     if not JSON_START.match(text):
         return False
 

@@ -10,15 +10,15 @@ from itertools import chain, islice, takewhile
 from typing import Final
 
 from ...common.errors import InvalidArgument, shown
-from ...common.spreadsheets.csv_rows import NOTHING, Line
-from ...common.spreadsheets.csv_writer import CUT, Text, unguarded
-from ...common.spreadsheets.numerals import OTHER, is_number, number
+from ...common.spreadsheets.csv_rows import NO_DELIMITER, Line
+from ...common.spreadsheets.csv_writer import CUT_SUFFIX, Text, strip_apostrophe
+from ...common.spreadsheets.numerals import OTHER_MARK, is_number, parse_number
 from ...common.spreadsheets.table_file import INDEX, Lines, TableFile, is_summary
 
 LAYOUT_HINT: Final = "; if the header or the delimiter is wrong, give --header-line or --delimiter"
-SAMPLE: Final = 1_000  # The number of rows that show what a table's rows look like.
-TAIL: Final = 8  # The number of last rows that may be totals or footnotes.
-MEANS: Final = ("mean", "average", "mittel")
+SAMPLE_ROWS: Final = 1_000  # The number of rows that show what a table's rows look like.
+TAIL_ROWS: Final = 8  # The number of last rows that may be totals or footnotes.
+MEAN_WORDS: Final = ("mean", "average", "mittel")
 # If a column has such words, "mean" or "sum" in its last row is one more method.
 METHOD: Final = re.compile(r"max(imum)?|min(imum)?|median|mode|avg|std|count|first|last|none|prod(uct)?|concat", re.I)
 STATISTIC: Final = re.compile(r"(s\.?d|st\.?d?\.? ?dev|std|se|sem|median|min|max|count|n|var(iance)?)\.?:?", re.I)
@@ -29,7 +29,7 @@ FOOTNOTE: Final = re.compile(
 Note = Callable[[str], None]
 
 
-def jobs_of(
+def select_job_rows(
     table: TableFile, has_header: bool, string_columns: Collection[str], warn: Note
 ) -> tuple[TableFile, list[int]]:
     """Return a table with only the rows that are jobs, and the indexes of its columns of values.
@@ -39,7 +39,7 @@ def jobs_of(
     """
     header = table.header
     location = f"{table.name}, line {table.header.number}"
-    sample = [*islice(table.lines, SAMPLE)]
+    sample = [*islice(table.lines, SAMPLE_ROWS)]
 
     if header.cells[0].startswith(("{", "[")):
         raise InvalidArgument(f"{location} looks like JSON", "write one object on each line, and nothing else")
@@ -60,12 +60,16 @@ def jobs_of(
         (table.hidden, "{} hides line {}, for example with a filter, but hidden rows give jobs too"),
     ):
         if numbers:
-            warn(text.format(table.name, _listed(numbers)))
+            warn(text.format(table.name, _format_line_numbers(numbers)))
 
-    skipped = set[int]() if header.cells[columns[0]] in string_columns else _not_jobs(table, sample, columns[0], warn)
+    skipped = (
+        set[int]()
+        if header.cells[columns[0]] in string_columns
+        else _find_skipped_lines(table, sample, columns[0], warn)
+    )
     if len(columns) == 1 and (header_copy := next((line for line in table.lines if line.cells == header.cells), None)):
         warn(f"line {header_copy.number} of {table.name} equals the header, and gives a job like any other row")
-    _note_odd_rows(table, warn)
+    _warn_of_odd_rows(table, warn)
 
     first_row = sample[0].cells
     if columns[0] and not any(first_row[columns[0] :]) and not any(map(is_number, first_row)):
@@ -74,10 +78,13 @@ def jobs_of(
     rows = table.lines
     if skipped:
         table = table._replace(lines=Lines(lambda: (line for line in rows if line.number not in skipped)))
-    return _unguarded(table, warn) if table.is_marked or header.cells[:2] == ["id", "status"] else table, columns
+    return _remove_apostrophes(table, warn) if table.is_marked or header.cells[:2] == [
+        "id",
+        "status",
+    ] else table, columns
 
 
-def _listed(numbers: Sequence[int]) -> str:
+def _format_line_numbers(numbers: Sequence[int]) -> str:
     return ", ".join(map(str, numbers[:10])) + " and more" * (len(numbers) > 10)
 
 
@@ -105,7 +112,7 @@ def _check_header(table: TableFile, sample: list[Line], is_single_column: bool, 
 
     names = header.cells[0].lstrip("# ").split()
     rows = [line.cells[0].split() for line in sample]
-    if table.delimiter == NOTHING and len(names) > 1 and all(len(row) == len(names) for row in rows):
+    if table.delimiter == NO_DELIMITER and len(names) > 1 and all(len(row) == len(names) for row in rows):
         numeric_columns = [column for column in zip(*rows, strict=True) if all(map(is_number, column))]
         problem = f"the columns of {table.name} seem to be separated by spaces"
         if len(numeric_columns) > 1 or (
@@ -115,12 +122,12 @@ def _check_header(table: TableFile, sample: list[Line], is_single_column: bool, 
         warn(f"{problem}, but it is read as a single column; --delimiter ' ' splits it")
 
 
-def _not_jobs(table: TableFile, sample: list[Line], column: int, warn: Note) -> set[int]:
+def _find_skipped_lines(table: TableFile, sample: list[Line], column: int, warn: Note) -> set[int]:
     """Return the line numbers of totals and comments. Raise InvalidArgument for a row that may or may not be a job."""
     type_option = f"--type {table.header.cells[column] + '=str'!r}"
     skipped = set[int]()
     hash_lines = list[int]()
-    tail = deque[Line](maxlen=TAIL + 1)
+    tail = deque[Line](maxlen=TAIL_ROWS + 1)
     row_count = 0
 
     are_hashes_data = (
@@ -144,9 +151,11 @@ def _not_jobs(table: TableFile, sample: list[Line], column: int, warn: Note) -> 
         row_count += 1
 
     if skipped:
-        warn(f"{table.name} has a comment in line {_listed(sorted(skipped))}, which gives no job")
+        warn(f"{table.name} has a comment in line {_format_line_numbers(sorted(skipped))}, which gives no job")
     if hash_lines:
-        warn(f"line {_listed(hash_lines)} of {table.name} starts with #, and gives a job like any other row")
+        warn(
+            f"line {_format_line_numbers(hash_lines)} of {table.name} starts with #, and gives a job like any other row"
+        )
     _check_footnotes(table, sample, [*tail], type_option, warn)
 
     def without_last(dropped_count: int) -> Lines:
@@ -154,10 +163,10 @@ def _not_jobs(table: TableFile, sample: list[Line], column: int, warn: Note) -> 
             lambda: islice((line for line in table.lines if line.number not in skipped), row_count - dropped_count)
         )
 
-    return skipped | _totals(table, [*tail], without_last, type_option, warn)
+    return skipped | _find_totals(table, [*tail], without_last, type_option, warn)
 
 
-def _totals(
+def _find_totals(
     table: TableFile, tail: list[Line], without_last: Callable[[int], Lines], type_option: str, warn: Note
 ) -> set[int]:
     """Return the line numbers of the totals among the last rows. `without_last(n)` has all but the last n rows."""
@@ -165,7 +174,9 @@ def _totals(
         *takewhile(lambda row: is_summary(row) or STATISTIC.fullmatch(next(filter(None, row.cells))), tail[:0:-1])
     ]
     totals = {
-        line.number for line in summary_rows if is_summary(line) and _sums_up(line, without_last(len(summary_rows)))
+        line.number
+        for line in summary_rows
+        if is_summary(line) and _is_total_row(line, without_last(len(summary_rows)))
     }
 
     for line in reversed(summary_rows):
@@ -183,12 +194,12 @@ def _totals(
     label_column = int(len(tail[-1].cells) > 2 and not table.header.cells[0])
     if not summary_rows and line.cells[label_column].lower() in ("", "all") and len(line.cells) > 1:
         as_total = Line(line.number, [*[""] * label_column, "total", *line.cells[label_column + 1 :]])
-        if _sums_up(as_total, without_last(1)):
+        if _is_total_row(as_total, without_last(1)):
             warn(f"line {line.number} of {table.name} has the sums of the other rows, but it gives a job too")
     return totals
 
 
-def _note_odd_rows(table: TableFile, warn: Note) -> None:
+def _warn_of_odd_rows(table: TableFile, warn: Note) -> None:
     """Point out subtotals, and cells into which a stray quotation mark may have merged rows."""
     subtotals = list[int]()
     merged = list[int]()
@@ -203,9 +214,15 @@ def _note_odd_rows(table: TableFile, warn: Note) -> None:
         previous = line
 
     if subtotals:
-        warn(f"line {_listed(subtotals)} of {table.name} looks like a subtotal, but gives a job like any other row")
+        warn(
+            f"line {_format_line_numbers(subtotals)} of {table.name} looks like a subtotal, but gives a job like any "
+            "other row"
+        )
     if merged:
-        warn(f"line {_listed(merged)} of {table.name} has a quoted cell that may have swallowed the next rows")
+        warn(
+            f"line {_format_line_numbers(merged)} of {table.name} has a quoted cell that may have swallowed the next "
+            "rows"
+        )
 
 
 def _check_footnotes(table: TableFile, sample: list[Line], tail: list[Line], type_option: str, warn: Note) -> None:
@@ -230,13 +247,13 @@ def _check_footnotes(table: TableFile, sample: list[Line], tail: list[Line], typ
             warn(f"line {line.number} of {table.name} has only its first cell, and gives a job like any other row")
 
 
-def _sums_up(candidate: Line, rows_above: Iterable[Line]) -> bool:
+def _is_total_row(candidate: Line, rows_above: Iterable[Line]) -> bool:
     """Return whether a row that starts with a word such as Total cannot be data, because of the rows above it."""
     label_column, label = next(
         (label_column, cell.lower()) for label_column, cell in enumerate(candidate.cells) if cell
     )
     value_columns = [column for column, cell in enumerate(candidate.cells) if cell and column != label_column]
-    sums = {(column, decimal_mark): 0.0 for column in value_columns for decimal_mark in OTHER}
+    sums = {(column, decimal_mark): 0.0 for column in value_columns for decimal_mark in OTHER_MARK}
     varying = set[int]()
     filled = {*range(len(candidate.cells))}
     row_count = 0
@@ -244,17 +261,17 @@ def _sums_up(candidate: Line, rows_above: Iterable[Line]) -> bool:
 
     for line in rows_above:
         for column, decimal_mark in sums:
-            sums[column, decimal_mark] += number(line.cells[column] or "0", decimal_mark)
+            sums[column, decimal_mark] += parse_number(line.cells[column] or "0", decimal_mark)
         varying.update(column for column in value_columns if line.cells[column] != candidate.cells[column])
         filled = {column for column in filled if line.cells[column]}
         is_method = is_method or bool(METHOD.fullmatch(line.cells[label_column])) or is_summary(line)
         row_count += 1
 
-    divisor = row_count if label.startswith(MEANS) else 1
+    divisor = row_count if label.startswith(MEAN_WORDS) else 1
     matching = {
         column
         for (column, decimal_mark), total in sums.items()
-        if total and math.isclose(total / divisor, number(candidate.cells[column], decimal_mark), rel_tol=1e-3)
+        if total and math.isclose(total / divisor, parse_number(candidate.cells[column], decimal_mark), rel_tol=1e-3)
     }
     has_gaps = any(not candidate.cells[column] for column in filled)
     if row_count < 2 or not matching & varying or (is_method and not has_gaps):
@@ -264,23 +281,25 @@ def _sums_up(candidate: Line, rows_above: Iterable[Line]) -> bool:
     return (
         has_gaps
         or varying <= matching
-        or not (label.startswith((*MEANS, "sum")) or candidate.cells[label_column].islower())
+        or not (label.startswith((*MEAN_WORDS, "sum")) or candidate.cells[label_column].islower())
     )
 
 
-def _unguarded(table: TableFile, warn: Note) -> TableFile:
+def _remove_apostrophes(table: TableFile, warn: Note) -> TableFile:
     """Remove the apostrophes with which `job result --csv` keeps spreadsheets from converting strings."""
     has_warned = table.header.cells[:2] == ["id", "status"]
 
     def strip_cell(number: int, column: int, text: str) -> str:
         nonlocal has_warned
-        if CUT.search(text, max(0, len(text) - 50)) and len(text) > SAMPLE:
-            raise InvalidArgument(f"{table.where(number, column)} was cut off when it was saved", "restore its value")
-        if (stripped := unguarded(text)) is None:
+        if CUT_SUFFIX.search(text, max(0, len(text) - 50)) and len(text) > SAMPLE_ROWS:
+            raise InvalidArgument(
+                f"{table.describe_position(number, column)} was cut off when it was saved", "restore its value"
+            )
+        if (stripped := strip_apostrophe(text)) is None:
             return text
         if not has_warned:
             has_warned = True
-            warn(f"{table.where(number, column)} has {shown(text)}, whose apostrophe only marks it as text")
+            warn(f"{table.describe_position(number, column)} has {shown(text)}, whose apostrophe only marks it as text")
         return Text(stripped)
 
     def strip_lines() -> Iterator[Line]:
@@ -291,5 +310,5 @@ def _unguarded(table: TableFile, warn: Note) -> TableFile:
                 )
             yield line
 
-    names = [unguarded(name) or name for name in table.header.cells]
+    names = [strip_apostrophe(name) or name for name in table.header.cells]
     return table._replace(header=Line(table.header.number, names), lines=Lines(strip_lines))

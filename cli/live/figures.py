@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
 
-from ...client.display.running import Running, running_jobs
+from ...client.display.running import Running, list_running_jobs
 from ...common.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError
 
 if TYPE_CHECKING:
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from ...client.types.info import PoolInfo
 
 T = TypeVar("T")
-KEPT: Final = 60  # The number of refreshes for which rates are remembered.
+HISTORY_LENGTH: Final = 60  # The number of refreshes for which rates are remembered.
 QUEUES, POOLS, NODES, CLIENTS = TABS = ("queues", "pools", "nodes", "clients")
 JOBS: Final = "jobs"  # The name of the `penstock top` page that shows the running jobs of one queue.
 
@@ -70,11 +70,11 @@ def take_sample(client: Client, overview: Overview, pages: Collection[str], open
         fetch(POOLS, client.pools),
         fetch(NODES, client.cluster),
         fetch(CLIENTS, client.users.clients),
-        fetch(JOBS, lambda: [*running_jobs(client, {opened: 0})]),
+        fetch(JOBS, lambda: [*list_running_jobs(client, {opened: 0})]),
         opened,
         refused,
         fetch(JOBS, lambda: cast("QueueInfo", client.describe(opened))),
-        overview._done(),
+        overview._done_counts(),
     )
 
 
@@ -93,7 +93,7 @@ class History:
 
     def __init__(self, interval_s: float) -> None:
         self.interval_s = interval_s  # Seconds between samples.
-        self.totals: deque[Rates] = deque(maxlen=KEPT)
+        self.totals: deque[Rates] = deque(maxlen=HISTORY_LENGTH)
         self.commits = 0.0
         self.rates_of: dict[str, deque[Rates]] = {}
         self._last: Sample | None = None
@@ -107,28 +107,28 @@ class History:
         if previous is None:
             return
 
-        self.totals.append(_rates(sample.totals))
+        self.totals.append(_rates_of(sample.totals))
         if previous.status["node"] == sample.status["node"] and sample.at > previous.at:
             commits = sample.status["counters"]["commits"] - previous.status["counters"]["commits"]
             self.commits = max(0, commits) / (sample.at - previous.at)  # The counter resets when the broker restarts.
 
         for name, counts in sample.queues.items():
             if (counts.published_rate or counts.settled_rate) and name not in self.rates_of:
-                self.rates_of[name] = deque(maxlen=KEPT)
+                self.rates_of[name] = deque(maxlen=HISTORY_LENGTH)
         for name, rates in [*self.rates_of.items()]:
-            rates.append(_rates(sample.queues[name]) if name in sample.queues else NONE)
+            rates.append(_rates_of(sample.queues[name]) if name in sample.queues else ZERO_RATES)
             if not any(map(any, rates)):
                 del self.rates_of[name]
 
-    def lately(self, name: str) -> Rates:
+    def average_rates(self, name: str) -> Rates:
         """Return a queue's rates, averaged over the last few refreshes."""
-        latest = [*self.rates_of.get(name, ())][-LATELY:] or [NONE]
+        latest = [*self.rates_of.get(name, ())][-AVERAGED_REFRESHES:] or [ZERO_RATES]
         return Rates(*(sum(column) / len(latest) for column in zip(*latest, strict=True)))
 
 
-NONE: Final = Rates(0.0, 0.0)
-LATELY: Final = 5  # The number of screen refreshes over which a queue's rates are averaged.
+ZERO_RATES: Final = Rates(0.0, 0.0)
+AVERAGED_REFRESHES: Final = 5  # The number of screen refreshes over which a queue's rates are averaged.
 
 
-def _rates(counts: QueueCounts) -> Rates:
+def _rates_of(counts: QueueCounts) -> Rates:
     return Rates(counts.published_rate, counts.settled_rate)

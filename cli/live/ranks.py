@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from rich.text import Text
 
-from ...client.display.lines import DIM, PROGRESS, Column, progress, table, words
+from ...client.display.lines import DIM, PROGRESS_WIDTH, Column, format_progress, render_parts, render_table
 from ...common.units import age_text, count_text, size_text
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ class Rank(NamedTuple):
     host: str
 
 
-def _job(rank: Rank) -> str:
+def _format_job(rank: Rank) -> str:
     worker = rank.worker
     if not worker.jobs:
         return "idle"
@@ -31,17 +31,17 @@ def _job(rank: Rank) -> str:
     return f"{worker.job or 'a job of another queue'}{others}"
 
 
-def _age(rank: Rank) -> str:
+def _format_age(rank: Rank) -> str:
     since_ms = rank.worker.since_ms
     # The age can be negative because the clocks of hosts differ.
     return "" if since_ms is None else age_text(max(0.0, rank.now_s - since_ms / 1000))
 
 
-def _cpu(rank: Rank) -> str:
+def _format_cpu(rank: Rank) -> str:
     return "" if rank.worker.cpu_percent is None else f"{rank.worker.cpu_percent} %"
 
 
-def _memory(rank: Rank) -> str:
+def _format_memory(rank: Rank) -> str:
     return "" if rank.worker.memory_bytes is None else size_text(rank.worker.memory_bytes)
 
 
@@ -49,29 +49,35 @@ def _dim_if_idle(rank: Rank) -> str:
     return "" if rank.worker.jobs else DIM
 
 
-HOST: Final[Column[Rank]] = Column("HOST", 8, lambda rank: rank.host, most=16, vanishes=1, left=True)
+HOST: Final[Column[Rank]] = Column("HOST", 8, lambda rank: rank.host, max_width=16, hide_rank=1, is_left=True)
 COLUMNS: Final[Sequence[Column[Rank]]] = (
     Column("RANK", 4, lambda rank: str(rank.worker.rank), _dim_if_idle),
-    Column("JOB", 14, _job, _dim_if_idle, most=20, left=True),
-    Column("TASK", 10, lambda rank: rank.worker.task, most=14, vanishes=3, left=True),
-    Column("PROGRESS", PROGRESS, lambda rank: progress(rank.worker.progress), lambda rank: "green", left=True),
-    Column("FOR", 7, _age),
-    Column("CPU", 5, _cpu, _dim_if_idle, vanishes=2),
-    Column("MEMORY", 8, _memory, _dim_if_idle, vanishes=4),
-    Column("", 1, lambda rank: rank.worker.text, most=200, vanishes=1, left=True),
+    Column("JOB", 14, _format_job, _dim_if_idle, max_width=20, is_left=True),
+    Column("TASK", 10, lambda rank: rank.worker.task, max_width=14, hide_rank=3, is_left=True),
+    Column(
+        "PROGRESS",
+        PROGRESS_WIDTH,
+        lambda rank: format_progress(rank.worker.progress),
+        lambda rank: "green",
+        is_left=True,
+    ),
+    Column("FOR", 7, _format_age),
+    Column("CPU", 5, _format_cpu, _dim_if_idle, hide_rank=2),
+    Column("MEMORY", 8, _format_memory, _dim_if_idle, hide_rank=4),
+    Column("", 1, lambda rank: rank.worker.text, max_width=200, hide_rank=1, is_left=True),
 )
 
 
-def pools_lines(pools: Sequence[PoolInfo], now_s: float, width: int, endpoints: Sequence[str] = ()) -> list[Text]:
+def render_pools(pools: Sequence[PoolInfo], now_s: float, width: int, endpoints: Sequence[str] = ()) -> list[Text]:
     """Return a header, then a summary line and the rank lines for each pool. `endpoints` are the pools' brokers."""
     columns = (*COLUMNS[:1], HOST, *COLUMNS[1:]) if any(pool.hosts for pool in pools) else COLUMNS
-    lines = table(columns, (), width)
+    lines = render_table(columns, (), width)
     for index, pool in enumerate(pools):
-        lines += _pool_lines(pool, columns, now_s, width, endpoints[index] if endpoints else "")
-    return lines if pools else [*lines, words([("no pool runs", DIM)], width)]
+        lines += _render_pool(pool, columns, now_s, width, endpoints[index] if endpoints else "")
+    return lines if pools else [*lines, render_parts([("no pool runs", DIM)], width)]
 
 
-def _pool_lines(
+def _render_pool(
     pool: PoolInfo, columns: Sequence[Column[Rank]], now_s: float, width: int, endpoint: str
 ) -> Iterator[Text]:
     failed = (f"{count_text(pool.failed)} failed", "red" if pool.failed else DIM)
@@ -80,21 +86,21 @@ def _pool_lines(
     busy = f"{pool.busy} of {pool.ranks} ranks busy"
     summary = ((pool.name, "bold"), phase, busy, f"{count_text(pool.done)} done", failed, f"{pool.in_hand} in hand")
     uptime = f"up {age_text(max(0.0, now_s - pool.started_ms / 1000))}"
-    yield words((*summary, restarts, uptime, f"{pool.host}:{pool.pid}", " ".join(pool.queues), endpoint), width)
+    yield render_parts((*summary, restarts, uptime, f"{pool.host}:{pool.pid}", " ".join(pool.queues), endpoint), width)
 
     ranks = [Rank(worker, now_s, pool.host_of(worker.rank)) for worker in pool.workers]
-    yield from table(columns, ranks, width)[1:]
+    yield from render_table(columns, ranks, width)[1:]
     if (unlisted_count := pool.ranks - len(pool.workers)) > 0 and pool.workers:
         yield Text(f"     and {unlisted_count} more ranks", DIM)
     for handler in pool.handlers:
-        yield _handler_line(handler, width)
+        yield _render_handler(handler, width)
 
 
-def _handler_line(handler: HandlerInfo, width: int) -> Text:
+def _render_handler(handler: HandlerInfo, width: int) -> Text:
     source = f"{handler.queue}, group {handler.group}" if handler.group else handler.queue
     phase = (handler.phase, {"running": "green", "failed": "red"}.get(handler.phase, "yellow"))
     failed = (f"{count_text(handler.failed)} failed", "red" if handler.failed else DIM)
     problem = (" ".join(handler.problem.split()), "red")
-    return words(
+    return render_parts(
         (f"  handler {handler.name}", phase, problem, f"{count_text(handler.done)} done", failed, source), width
     )

@@ -14,7 +14,7 @@ from .figures import Sample, take_sample
 if TYPE_CHECKING:
     from ...client import Client, Overview
 
-PATIENCE_S: Final = 2.0  # After this many seconds without an answer, the statistics are shown as stale.
+STALE_AFTER_S: Final = 2.0  # After this many seconds without an answer, the statistics are shown as stale.
 
 
 class Sampler:
@@ -23,12 +23,12 @@ class Sampler:
     def __init__(self, client: Client, interval_s: float, on_poll: Callable[[], None]) -> None:
         self._client = client
         self._interval_s = interval_s
-        self._ready = on_poll
-        self._asked = ("", "")
-        self._wanted = threading.Event()
-        self._stopping = False
+        self._on_poll = on_poll
+        self._selection = ("", "")
+        self._wakeup = threading.Event()
+        self._is_stopping = False
         # The time at which the current poll of the broker started, or None between polls.
-        self._asked_s: float | None = None
+        self._poll_started_s: float | None = None
         self._error = ""
         self._crash: BaseException | None = None
         self._latest: Sample | None = None
@@ -41,21 +41,21 @@ class Sampler:
         return self._latest
 
     @property
-    def trouble(self) -> str:
+    def stale_reason(self) -> str:
         """The reason why the statistics are stale, or "" if they are current."""
-        started_s = self._asked_s
-        if not self._error and started_s is not None and time.monotonic() - started_s > PATIENCE_S:
+        started_s = self._poll_started_s
+        if not self._error and started_s is not None and time.monotonic() - started_s > STALE_AFTER_S:
             return "the broker does not answer"
         return self._error
 
-    def ask(self, page: str, opened: str) -> None:
+    def select_page(self, page: str, opened: str) -> None:
         """Tell the thread which page of `penstock top` to fetch data for. If the page has changed, it polls at once.
 
         `opened` is the queue whose running jobs are shown, or "".
         """
-        if (page, opened) != self._asked:
-            self._asked = page, opened
-            self._wanted.set()
+        if (page, opened) != self._selection:
+            self._selection = page, opened
+            self._wakeup.set()
 
     def __enter__(self) -> Self:
         threading.Thread(target=self._run, name="penstock-top", daemon=True).start()
@@ -65,19 +65,19 @@ class Sampler:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         """Tell the thread to stop, without waiting for it. It exits at the latest when the client is closed."""
-        self._stopping = True
-        self._wanted.set()
+        self._is_stopping = True
+        self._wakeup.set()
 
     def _run(self) -> None:
         overview: Overview | None = None
         # The time of the next queue refresh. A key press does not trigger one, since rates need a full interval.
         next_refresh_s = 0.0
         try:
-            while not self._stopping:
-                self._wanted.clear()
+            while not self._is_stopping:
+                self._wakeup.clear()
                 is_due = overview is None or time.monotonic() >= next_refresh_s
-                self._asked_s = time.monotonic()
-                (page, opened) = self._asked
+                self._poll_started_s = time.monotonic()
+                (page, opened) = self._selection
 
                 try:
                     if overview is None:
@@ -89,11 +89,11 @@ class Sampler:
                 except PenstockError as error:
                     self._error = error.message
 
-                self._asked_s = None
-                self._ready()
+                self._poll_started_s = None
+                self._on_poll()
                 if is_due or self._error:
                     next_refresh_s = time.monotonic() + self._interval_s
-                self._wanted.wait(max(0.0, next_refresh_s - time.monotonic()))
+                self._wakeup.wait(max(0.0, next_refresh_s - time.monotonic()))
         except Exception as exception:  # The main thread re-raises the exception.
             self._crash = exception
-            self._ready()
+            self._on_poll()

@@ -24,12 +24,12 @@ from rich.text import Text
 
 from .view import BACKSPACE, ENTER, ESCAPE
 
-ENDS: Final = (signal.SIGINT, signal.SIGTERM)
-WATCHED: Final = (*ENDS, signal.SIGTSTP, signal.SIGCONT, signal.SIGWINCH)
+EXIT_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
+HANDLED_SIGNALS: Final = (*EXIT_SIGNALS, signal.SIGTSTP, signal.SIGCONT, signal.SIGWINCH)
 # A terminal may draw a character wider than we expect. Turning wrapping off keeps that from shifting the lines below.
 NO_WRAP = "\x1b[?7l"
 WRAP = "\x1b[?7h"
-NAMED: Final = {
+KEY_NAMES: Final = {
     "\x1b": ESCAPE, "\r": ENTER, "\n": ENTER, "\x7f": BACKSPACE, "\b": BACKSPACE,
     "\x1b[A": "up", "\x1b[B": "down", "\x1b[5~": "page up", "\x1b[6~": "page down",
     "\x1b[H": "home", "\x1b[F": "end", "\x1b[1~": "home", "\x1b[4~": "end",
@@ -37,28 +37,28 @@ NAMED: Final = {
 _KEY: Final = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]|\x1bO.|.", re.DOTALL)
 
 
-def keys_of(data: bytes) -> list[str]:
+def decode_keys(data: bytes) -> list[str]:
     """Decode terminal input into characters and key names. Unknown escape sequences are dropped."""
     keys = []
     for key in _KEY.findall(data.decode(errors="ignore").replace("\x1bO", "\x1b[")):
-        if key in NAMED or len(key) == 1:
-            keys.append(NAMED.get(key, key))
+        if key in KEY_NAMES or len(key) == 1:
+            keys.append(KEY_NAMES.get(key, key))
     return keys
 
 
 class Terminal:
     """A context manager that draws lines on the full screen. Use it only in the main thread.
 
-    `ended_by` is set to the signal that asked the command to exit.
+    `exit_signal` is set to the signal that asked the command to exit.
     """
 
     def __init__(self) -> None:
-        self.ended_by: int | None = None
+        self.exit_signal: int | None = None
         self._console = Console()
         self._live: Live | None = None
-        self._keys = sys.stdin.fileno() if sys.stdin.isatty() else None
-        self._modes = None if self._keys is None else termios.tcgetattr(self._keys)
-        self._received: list[int] = []
+        self._input_fd = sys.stdin.fileno() if sys.stdin.isatty() else None
+        self._saved_modes = None if self._input_fd is None else termios.tcgetattr(self._input_fd)
+        self._pending_signals: list[int] = []
         self._wakeup_in, self._wakeup_out = os.pipe()
         os.set_blocking(self._wakeup_in, False)
         os.set_blocking(self._wakeup_out, False)
@@ -69,19 +69,19 @@ class Terminal:
         return self._console.size
 
     def __enter__(self) -> Self:
-        self._handlers = {number: signal.signal(number, self._receive) for number in WATCHED}
+        self._old_handlers = {number: signal.signal(number, self._on_signal) for number in HANDLED_SIGNALS}
         # Python runs signal handlers only between bytecodes, so use a wakeup descriptor to interrupt a `wait` that has
         # just started.
-        self._wakeup_before = signal.set_wakeup_fd(self._wakeup_out, warn_on_full_buffer=False)
-        self._take()
+        self._old_wakeup_fd = signal.set_wakeup_fd(self._wakeup_out, warn_on_full_buffer=False)
+        self._enter_screen()
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._give_back()
-        signal.set_wakeup_fd(self._wakeup_before)
-        for number, handler in self._handlers.items():
+        self._leave_screen()
+        signal.set_wakeup_fd(self._old_wakeup_fd)
+        for number, handler in self._old_handlers.items():
             signal.signal(number, handler)
 
     def wake(self) -> None:
@@ -94,67 +94,67 @@ class Terminal:
 
         Return [] after `seconds`, after `wake`, or when the window is resized.
         """
-        sources = [self._wakeup_in, *([] if self._keys is None else [self._keys])]
+        sources = [self._wakeup_in, *([] if self._input_fd is None else [self._input_fd])]
         readable, _, _ = select.select(sources, [], [], seconds)
         if self._wakeup_in in readable:
             os.read(self._wakeup_in, 4096)
 
-        while self._received:
-            number = self._received.pop(0)
-            if number in ENDS:
-                self.ended_by = number
+        while self._pending_signals:
+            number = self._pending_signals.pop(0)
+            if number in EXIT_SIGNALS:
+                self.exit_signal = number
             elif number == signal.SIGTSTP:
-                self._stop()
+                self._suspend()
             # We were resumed after SIGSTOP, which cannot be caught, so set up the terminal again.
             elif number == signal.SIGCONT:
-                self._give_back()
-                self._take()
+                self._leave_screen()
+                self._enter_screen()
 
-        if self._keys not in readable or self._keys is None:
+        if self._input_fd not in readable or self._input_fd is None:
             return []
         try:
-            data = os.read(self._keys, 1024)
+            data = os.read(self._input_fd, 1024)
         except OSError:
             data = b""
         if not data:  # The terminal was closed.
-            self.ended_by = signal.SIGHUP
-        return keys_of(data)
+            self.exit_signal = signal.SIGHUP
+        return decode_keys(data)
 
     def show(self, lines: Sequence[Text]) -> None:
         if self._live is not None:
             self._live.update(Group(*lines), refresh=True)
 
-    def _receive(self, number: int, frame: FrameType | None) -> None:
-        self._received.append(number)
+    def _on_signal(self, number: int, frame: FrameType | None) -> None:
+        self._pending_signals.append(number)
 
-    def _take(self) -> None:
-        if self._keys is not None:
-            tty.setcbreak(self._keys, termios.TCSADRAIN)
+    def _enter_screen(self) -> None:
+        if self._input_fd is not None:
+            tty.setcbreak(self._input_fd, termios.TCSADRAIN)
         self._live = Live(console=self._console, screen=True, auto_refresh=False)
         self._live.start()
         self._write(NO_WRAP)
 
-    def _give_back(self) -> None:
+    def _leave_screen(self) -> None:
         try:
             self._write(WRAP)
             if self._live is not None:
                 self._live.stop()
                 self._live = None
         finally:
-            if self._keys is not None and self._modes is not None:
-                termios.tcsetattr(self._keys, termios.TCSADRAIN, self._modes)
+            if self._input_fd is not None and self._saved_modes is not None:
+                termios.tcsetattr(self._input_fd, termios.TCSADRAIN, self._saved_modes)
 
     def _write(self, text: str) -> None:
         self._console.file.write(text)
         self._console.file.flush()
 
-    def _stop(self) -> None:
+    def _suspend(self) -> None:
         """Restore the terminal and suspend this process, as Ctrl-Z normally would.
 
         Return when the process is resumed.
         """
-        self._give_back()
+        self._leave_screen()
         signal.signal(signal.SIGTSTP, signal.SIG_DFL)
         signal.pthread_kill(threading.get_ident(), signal.SIGTSTP)
-        signal.signal(signal.SIGTSTP, self._receive)
-        self._take()
+        signal.signal(signal.SIGTSTP, self._on_signal)
+        self._enter_screen()

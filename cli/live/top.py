@@ -73,11 +73,11 @@ def top(options: Options, interval: float, sort: str, pattern: str, tab: str, on
     view = View(tab=tab, sort=sort, filter=pattern)
     with options.connect(read_only=options.local) as client:
         if options.json:
-            return _print_objects(client, view, interval, once)
+            return _print_json_samples(client, view, interval, once)
         if once or not _has_screen():
             _print_once(client, view, interval)
             return OK
-        return _show(client, view, interval)
+        return _run_screen(client, view, interval)
 
 
 def _has_screen() -> bool:
@@ -92,7 +92,7 @@ def _has_screen() -> bool:
 
 def _print_once(client: Client, view: View, interval_s: float) -> None:
     """Print the statistics once. This takes two samples, because rates need an interval."""
-    from .screen import arranged, draw
+    from .screen import draw, sort_queues
 
     overview = client.overview()
     history = History(interval_s)
@@ -102,9 +102,9 @@ def _print_once(client: Client, view: View, interval_s: float) -> None:
     sample = take_sample(client, overview, (view.tab,))
 
     history.add(sample)
-    view.order = arranged(sample.queues, history, view)
+    view.order = sort_queues(sample.queues, history, view)
     if not sys.stdout.isatty():
-        output.rows((sample.queues[name]._asdict() for name in view.order), COLUMNS, as_json=False)
+        output.print_rows((sample.queues[name]._asdict() for name in view.order), COLUMNS, as_json=False)
         return
 
     from rich.console import Console
@@ -117,8 +117,8 @@ def _print_once(client: Client, view: View, interval_s: float) -> None:
             console.print(line, crop=True, no_wrap=True)
 
 
-def _print_objects(client: Client, view: View, interval_s: float, once: bool) -> int:
-    from .screen import arranged
+def _print_json_samples(client: Client, view: View, interval_s: float, once: bool) -> int:
+    from .screen import sort_queues
 
     stop_event = threading.Event()
     signals = stop_by_signal(stop_event.set)
@@ -132,21 +132,21 @@ def _print_objects(client: Client, view: View, interval_s: float, once: bool) ->
             sample = take_sample(client, overview, TABS)
         except PenstockError as error:
             if not is_unreachable and not stop_event.is_set():
-                output.note(f"{error.message}; waiting until a broker answers")
+                output.print_note(f"{error.message}; waiting until a broker answers")
             is_unreachable = True
             continue
 
         is_unreachable = False
         history.add(sample)
-        view.order = arranged(sample.queues, history, view)
-        output.print_json(_object(sample, view))
+        view.order = sort_queues(sample.queues, history, view)
+        output.print_json(_sample_to_json(sample, view))
         sys.stdout.flush()
         if once:
             return OK
     return SIGNALLED + signals[0]
 
 
-def _object(sample: Sample, view: View) -> dict[str, Any]:
+def _sample_to_json(sample: Sample, view: View) -> dict[str, Any]:
     names = ("at", "status", "totals", "pools", "cluster", "clients", "refused", "done")
     return {name: getattr(sample, name) for name in names} | {"queues": [sample.queues[name] for name in view.order]}
 
@@ -154,31 +154,31 @@ def _object(sample: Sample, view: View) -> dict[str, Any]:
 # -- on a screen -------------------------------------------------------------------------------------------------------
 
 
-def _show(client: Client, view: View, interval_s: float) -> int:
+def _run_screen(client: Client, view: View, interval_s: float) -> int:
     """Refresh the screen until the user quits or a signal arrives."""
-    from ...client.display.lines import words
-    from .screen import arranged, draw
+    from ...client.display.lines import render_parts
+    from .screen import draw, sort_queues
     from .terminal import Terminal
 
     history = History(interval_s)
     sample = None
     with Terminal() as terminal, Sampler(client, interval_s, terminal.wake) as sampler:
-        while not view.ended and terminal.ended_by is None:
-            sampler.ask(view.page, view.selected if view.opened else "")
+        while not view.has_quit and terminal.exit_signal is None:
+            sampler.select_page(view.page, view.selected if view.is_opened else "")
             latest = sampler.latest
-            if latest is not None and latest is not sample and not (view.held and sample is not None):
+            if latest is not None and latest is not sample and not (view.is_frozen and sample is not None):
                 sample = latest
                 history.add(sample)
 
             width, height = terminal.size
             if sample is None:
-                terminal.show([words([sampler.trouble or "loading ..."], width)])
+                terminal.show([render_parts([sampler.stale_reason or "loading ..."], width)])
             else:
-                view.order = arranged(sample.queues, history, view)
-                picture = draw(sample, history, view, width, height, sampler.trouble)
+                view.order = sort_queues(sample.queues, history, view)
+                picture = draw(sample, history, view, width, height, sampler.stale_reason)
                 view.scroll = picture.scroll
                 terminal.show(picture.lines)
 
             for key in terminal.wait(REDRAW_S):
                 view.press(key)
-    return OK if terminal.ended_by is None else SIGNALLED + terminal.ended_by
+    return OK if terminal.exit_signal is None else SIGNALLED + terminal.exit_signal

@@ -18,59 +18,59 @@ MOVES: Final = {"up": -1, "down": 1, "page up": -10, "page down": 10, "home": -(
 class View:
     """The display state of `penstock top`.
 
-    `typing` is true while the user types a filter, and `held` while the display is frozen. `selected` is the name of
-    the selected queue, if any, and `opened` is true while its jobs are shown. `scroll` is the number of lines scrolled
-    off the top.
+    `is_typing` is true while the user types a filter, and `is_frozen` while the display is frozen. `selected` is the
+    name of the selected queue, if any, and `is_opened` is true while its jobs are shown. `scroll` is the number of
+    lines scrolled off the top.
     """
 
     tab: str = QUEUES
     sort: str = "out"
     filter: str = ""
-    typing: bool = False
-    held: bool = False
+    is_typing: bool = False
+    is_frozen: bool = False
     selected: str = ""
-    opened: bool = False
+    is_opened: bool = False
     scroll: int = 0
-    ended: bool = False
+    has_quit: bool = False
     order: list[str] = field(default_factory=list)  # The queue names in the order in which they were last shown.
 
     @property
     def page(self) -> str:
         """The current page: the name of a tab, or JOBS for the jobs of the selected queue."""
-        return JOBS if self.opened else self.tab
+        return JOBS if self.is_opened else self.tab
 
     def press(self, key: str) -> None:
         """Handle a key press. `key` is a character or the name of a special key."""
-        if self.typing:
-            self._type(key)
+        if self.is_typing:
+            self._edit_filter(key)
         elif key in ("q", "Q"):
-            self.ended = True
+            self.has_quit = True
         elif key in MOVES:
             self._move(MOVES[key])
         elif key.isdecimal() and 1 <= int(key) <= len(TABS):
-            self._show(TABS[int(key) - 1])
+            self._switch_tab(TABS[int(key) - 1])
         elif key == "\t":
-            self._show(TABS[(TABS.index(self.tab) + 1) % len(TABS)])
+            self._switch_tab(TABS[(TABS.index(self.tab) + 1) % len(TABS)])
         elif key == " ":
-            self.held = not self.held
+            self.is_frozen = not self.is_frozen
         elif key == "/":
-            self.typing = True
+            self.is_typing = True
         elif key == ESCAPE:
-            if self.opened:
-                self.opened = False
+            if self.is_opened:
+                self.is_opened = False
             else:
                 self.selected = self.filter = ""
         elif self.tab == QUEUES and key == ENTER and self.order:
             self.selected = self.selected or self.order[0]
-            self.opened = not self.opened
+            self.is_opened = not self.is_opened
         elif self.tab == QUEUES and key in SORTS:
             self.sort = SORTS[key]
             self.order = []
             self.scroll = 0
 
-    def _type(self, key: str) -> None:
+    def _edit_filter(self, key: str) -> None:
         if key in (ENTER, ESCAPE):
-            self.typing = False
+            self.is_typing = False
             self.filter = self.filter if key == ENTER else ""
         elif key == BACKSPACE:
             self.filter = self.filter[:-1]
@@ -78,9 +78,9 @@ class View:
             self.filter += key
         self.scroll = 0
 
-    def _show(self, tab: str) -> None:
+    def _switch_tab(self, tab: str) -> None:
         self.tab = tab
-        self.opened = False
+        self.is_opened = False
         self.scroll = 0
 
     def _move(self, lines: int) -> None:

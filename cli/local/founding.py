@@ -16,9 +16,9 @@ from ...peers.node_address import Address
 from ...protocol.users.addresses import ADDRESS_FILE
 from ..common import output
 from ..common.exit_codes import Refused
-from .port_checks import first_unreachable, is_own, listening
+from .port_checks import first_unreachable, is_local_host, listening
 
-CALLED_S: Final = 0.6  # The nodes of a cluster dial a missing node about three times within this time.
+CALL_WAIT_S: Final = 0.6  # The nodes of a cluster dial a missing node about three times within this time.
 
 
 def check_name(address: Address) -> None:
@@ -26,12 +26,12 @@ def check_name(address: Address) -> None:
     with listening(address.client, accepts=False), listening(address.publish):
         with listening(address.listen) as reached:
             host = parse(address.client).host
-            if not is_own(host) and (first_unreachable([address.listen]) or not reached.wait(CALLED_S)):
+            if not is_local_host(host) and (first_unreachable([address.listen]) or not reached.wait(CALL_WAIT_S)):
                 example = f"--host {socket.gethostname()}"
                 hint = f"give the name or address by which the other hosts reach it, such as {example}"
                 raise InvalidArgument(f"--host is {host}, but that name does not lead to this host", hint)
         with listening(address.listen, needs_greeting=True) as called:
-            if called.wait(CALLED_S):
+            if called.wait(CALL_WAIT_S):
                 raise Refused(
                     "the nodes of an existing cluster are calling this host, so it does not start a second cluster",
                     "run the command in the directory that has this node's data. If the data is lost, run "
@@ -40,7 +40,7 @@ def check_name(address: Address) -> None:
                 )
 
 
-def announce(config: Config, address: Address) -> None:
+def announce_new_cluster(config: Config, address: Address) -> None:
     """Tell the user what starting a cluster means for the data, the logins and the settings on this host."""
     data = Path(config.node.data)
     default = Config()
@@ -50,14 +50,14 @@ def announce(config: Config, address: Address) -> None:
             old_logins = [
                 name for name, token in contexts.load().tokens.items() if address.client in token.address.nodes
             ]
-        output.note(f"This host starts a new cluster, with its data in {data.absolute()}.")
+        output.print_note(f"This host starts a new cluster, with its data in {data.absolute()}.")
         if old_logins:
-            output.note(
+            output.print_note(
                 f"warning: this host already was a node of another cluster, whose login {old_logins[0]} is kept. "
                 "If you want that cluster, stop this command, and run it in the directory that has the old data"
             )
     elif not (data / ADDRESS_FILE).exists():
-        output.note(
+        output.print_note(
             "The broker keeps its data, and has users from now on. Other Unix users must log in, running programs must "
             "be restarted, and the existing jobs belong to nobody."
         )
@@ -70,4 +70,4 @@ def announce(config: Config, address: Address) -> None:
         "[notify]": config.notify != default.notify,
     }
     if names := ", ".join(filter(is_changed.get, is_changed)):
-        output.note(f"Copy these settings into the daemon.toml of each other host: {names}.")
+        output.print_note(f"Copy these settings into the daemon.toml of each other host: {names}.")

@@ -15,8 +15,16 @@ from ...common.errors import AlreadyExists, InvalidArgument, PenstockError
 from ...common.system import system
 from ..common import output
 from ..common.options import Command, Options
-from .node_folder import EXAMPLE, KEY_FILE, address_at, cluster_configuration, configuration, key_in, write
-from .present_nodes import ask
+from .node_folder import (
+    EXAMPLE,
+    KEY_FILE,
+    address_at,
+    ensure_key,
+    format_cluster_configuration,
+    format_configuration,
+    write_private_file,
+)
+from .present_nodes import fetch_present_nodes
 from .systemd import DATA, UNIT_FILE, write_unit
 
 if TYPE_CHECKING:
@@ -102,15 +110,15 @@ def _write_units(directory: Path, is_copied: bool) -> None:
     for node_directory in node_directories:
         data_setting = Path(load(node_directory / EXAMPLE).node.data)
         if not data_setting.is_absolute() and any((data := node_directory / data_setting).glob("*")):
-            output.note(
+            output.print_note(
                 f"warning: {data} has data, which this unit and the new {EXAMPLE} do not use. Move it to {DATA}, or "
                 f"set `data` in {EXAMPLE} back and run `penstock up --systemd` instead"
             )
-        output.note(f"wrote {write_unit(node_directory, install_dir)}")
+        output.print_note(f"wrote {write_unit(node_directory, install_dir)}")
 
     quoted_directory = shlex.quote(str(install_dir))
     unit = shlex.quote(str(install_dir / UNIT_FILE))
-    output.note(
+    output.print_note(
         f"To start it, run as root on its host: useradd --system penstock; chown -R penstock: {quoted_directory}; "
         f"install -m 644 {unit} /etc/systemd/system/; systemctl enable --now penstock"
     )
@@ -119,25 +127,25 @@ def _write_units(directory: Path, is_copied: bool) -> None:
 def _init_node(options: Options, directory: Path, node: int, force: bool) -> None:
     config = directory / EXAMPLE
     key_file = directory / KEY_FILE
-    public_key = key_in(directory)
+    public_key = ensure_key(directory)
     if config.exists() and not force:
-        output.note(f"{config} exists and is kept; --force overwrites it")
+        output.print_note(f"{config} exists and is kept; --force overwrites it")
     else:
-        write(config, configuration(node, public_key))
-    output.one({"config": str(config), "key_file": str(key_file), "public_key": public_key}, options.json)
+        write_private_file(config, format_configuration(node, public_key))
+    output.print_item({"config": str(config), "key_file": str(key_file), "public_key": public_key}, options.json)
 
 
 def _init_cluster(options: Options, directory: Path, hosts: Sequence[str], force: bool) -> None:
     from ...broker.config_file import load
 
     node_directories = {node: directory / f"node-{node}" for node in range(1, len(hosts) + 1)}
-    _check_free(node_directories.values(), force)
+    _check_no_config(node_directories.values(), force)
     peers = {
-        node: address_at(hosts[node - 1], node, key_in(node_directory))
+        node: address_at(hosts[node - 1], node, ensure_key(node_directory))
         for node, node_directory in node_directories.items()
     }
     for node, node_directory in node_directories.items():
-        write(node_directory / EXAMPLE, cluster_configuration(node, peers))
+        write_private_file(node_directory / EXAMPLE, format_cluster_configuration(node, peers))
 
     rows = (
         {
@@ -146,16 +154,16 @@ def _init_cluster(options: Options, directory: Path, hosts: Sequence[str], force
         }
         for node, node_directory in node_directories.items()
     )  # fmt: skip
-    output.rows(rows, COLUMNS, options.json)
+    output.print_rows(rows, COLUMNS, options.json)
 
-    output.note("Copy each directory to its host, and run in it: penstock serve")
+    output.print_note("Copy each directory to its host, and run in it: penstock serve")
     if load(node_directories[1] / EXAMPLE).has_users:
-        output.note(
+        output.print_note(
             "Then `penstock address` in one of them says where to log in, as the user admin. The password is in "
             "admin.login in the data directory of the node that became primary first"
         )
     if len(hosts) == 2:
-        output.note("The loss of either of two nodes stops both: use three")
+        output.print_note("The loss of either of two nodes stops both: use three")
 
 
 def _init_joining(
@@ -176,16 +184,16 @@ def _init_joining(
             f"{cluster_file} lists node {node} already", "give another id with --node, because ids cannot be reused"
         )
 
-    _check_free([directory], force)
+    _check_no_config([directory], force)
     new_id = node or max(peers) + 1
     try:
-        current_peers, first_free_id = ask(options, config)
+        current_peers, first_free_id = fetch_present_nodes(options, config)
         # Combine the broker's current nodes with the nodes in the file that have yet to join (ids from
         # `first_free_id` upwards). Any other node in the file has been removed from the cluster.
         peers = {id: address for id, address in peers.items() if id >= first_free_id} | current_peers
         new_id = node or max(new_id, first_free_id)
     except PenstockError as error:
-        output.note(
+        output.print_note(
             f"the broker could not be asked for its current nodes: {error}. So the new node knows only the nodes in "
             f"{cluster_file}, "
             "and can join only if one of them still belongs to the cluster"
@@ -195,27 +203,29 @@ def _init_joining(
         raise InvalidArgument(f"the cluster has a node {new_id} already", "leave out --node, or give a new id")
     # If the broker has no users, listen for clients on loopback only. A public endpoint would turn on authentication
     # for this node alone.
-    peers[new_id] = address = address_at(host, new_id, key_in(directory), None if config.has_users else "127.0.0.1")
+    peers[new_id] = address = address_at(host, new_id, ensure_key(directory), None if config.has_users else "127.0.0.1")
 
-    settings = _shared_settings(config)
-    defaults = _shared_settings(Config())
+    settings = _format_shared_settings(config)
+    defaults = _format_shared_settings(Config())
     changes = [
         (rf"(?m)^{'# ' * (key == 'max_value')}{key} = \S+", f"{key} = {text}")
         for key, text in settings.items()
         if text != defaults[key]
     ]
-    text = cluster_configuration(new_id, peers, (r"(?m)^join = false", "join = true "), *changes)
-    write(directory / EXAMPLE, text)
+    text = format_cluster_configuration(new_id, peers, (r"(?m)^join = false", "join = true "), *changes)
+    write_private_file(directory / EXAMPLE, text)
 
     add_command = (
         f"penstock cluster add {new_id} --client {address.client} --listen {address.listen} --publish {address.publish}"
     )
     add_command += f" --public-key={shlex.quote(address.key)}"
-    output.one({"node": new_id, "folder": str(directory), "public_key": address.key, "add": add_command}, options.json)
-    output.note(f"Copy the directory to {host}, and run in it: penstock serve. Then run the command `add`")
+    output.print_item(
+        {"node": new_id, "folder": str(directory), "public_key": address.key, "add": add_command}, options.json
+    )
+    output.print_note(f"Copy the directory to {host}, and run in it: penstock serve. Then run the command `add`")
 
 
-def _shared_settings(config: Config) -> dict[str, str]:
+def _format_shared_settings(config: Config) -> dict[str, str]:
     """Return the settings that all nodes must share, formatted for daemon.toml.
 
     For example, a new node with a smaller `map_size` would fill up early and block the other nodes.
@@ -232,7 +242,7 @@ def _shared_settings(config: Config) -> dict[str, str]:
     }
 
 
-def _check_free(directories: Iterable[Path], force: bool) -> None:
+def _check_no_config(directories: Iterable[Path], force: bool) -> None:
     """Raise AlreadyExists if any directory has a daemon.toml, because an old file would not match the new ones."""
     existing = [str(directory / EXAMPLE) for directory in directories if (directory / EXAMPLE).exists()]
     if existing and not force:

@@ -19,7 +19,7 @@ from ...broker.config import CLUSTER_FILE, Config, key_path
 from ...broker.offline.force_new_cluster import force_new
 from ...broker.storage.data_folder import DATA, FolderLock, StartError
 from ...client import Client
-from ...client.login.keys import published_address
+from ...client.login.keys import get_published_address
 from ...client.types.cluster_info import ClusterInfo
 from ...common.durable_file import write_durably
 from ...common.errors import InvalidArgument, NoQuorum, PenstockError, Timeout, Unauthenticated
@@ -36,21 +36,21 @@ from ..common import output
 from ..common.exit_codes import Refused
 from . import pool_host
 from .confinement import NAME as POOL_USER
-from .founding import announce, check_name
+from .founding import announce_new_cluster, check_name
 from .init import parse_hosts
 from .invitations import read_invitation
-from .member_care import CONNECT_S, NODES, host_of, rename_login, save_login
+from .member_care import CONNECT_TIMEOUT_S, NODES, host_of, rename_login, save_login
 from .node_folder import GENERATED, HOST_TOKEN, KEY_FILE, address_at, connect_with, node_token, peer_tables
-from .port_checks import first_unreachable, is_own, listening
+from .port_checks import first_unreachable, is_local_host, listening
 
 if TYPE_CHECKING:
     from ...compute.pool.config import PoolPlan
 
 log = logging.getLogger("penstock")
 
-DIAL_S: Final = 8.0  # The primary has this long to connect to a new node.
+DIAL_TIMEOUT_S: Final = 8.0  # The primary has this long to connect to a new node.
 POLL_S: Final = 0.5
-PORTS: Final = "the hosts must resolve each other's names, and reach each other's ports 7470 to 7472"
+PORTS_HINT: Final = "the hosts must resolve each other's names, and reach each other's ports 7470 to 7472"
 
 
 def set_up(
@@ -88,7 +88,7 @@ def set_up(
     except PenstockError as error:
         if not has_token or plan is None or isinstance(error, StartError):
             raise
-        output.note(f"This host keeps its token, and runs only a pool. The invitation was not used: {error}")
+        output.print_note(f"This host keeps its token, and runs only a pool. The invitation was not used: {error}")
     return config_file.override(config)
 
 
@@ -103,11 +103,11 @@ def _set_up_first(
         keys = (read_keys if key_file.exists() else make_keys)(key_file)
 
         address = address_at(name, 1, keys.public)
-        text = _configuration(config.node.id, {config.node.id: address}, config.cluster.name)
+        text = _format_configuration(config.node.id, {config.node.id: address}, config.cluster.name)
         config_file.with_cluster(config, config_file.parse(text, "--host"))  # Refuse unsuitable settings early.
         if invitation is None:
             check_name(address)
-            announce(config, address)
+            announce_new_cluster(config, address)
         elif _join_as_pool(invitation, keys, address, data, plan):
             return
         else:
@@ -121,21 +121,21 @@ def _set_up_again(source: str | None, config: Config, name: str, has_explicit_na
     """Handle --host and --join on a host that is a node already."""
     data = Path(config.node.data)
     current_name = host_of(config)
-    if name != current_name and (has_explicit_name or not is_own(current_name)):
-        if join is not None or (file_system_of(data).is_shared and not is_own(current_name)):
+    if name != current_name and (has_explicit_name or not is_local_host(current_name)):
+        if join is not None or (file_system_of(data).is_shared and not is_local_host(current_name)):
             raise _refuse_name(data, current_name, name)
-        return _rename(source, config, name)
+        return _rename_node(source, config, name)
 
     if join is not None:
         token = node_token(data, key_path(config, source))
         hint = "to join another cluster, or to join again after a removal, move that directory away first"
         if not config.cluster.join and (token is None or len(token.address.nodes) == 1):
             raise Refused(f"{data} belongs to a cluster that this host has started itself with --host", hint)
-        output.note(f"No invitation is read, because {data} already belongs to node {config.node.id}; {hint}.")
+        output.print_note(f"No invitation is read, because {data} already belongs to node {config.node.id}; {hint}.")
     return config
 
 
-def _rename(source: str | None, config: Config, name: str) -> Config:
+def _rename_node(source: str | None, config: Config, name: str) -> Config:
     """Give the only node of a cluster a new name. The log decides whether it is alone, because no file lists all."""
     data = Path(config.node.data)
     node = config.node.id
@@ -169,7 +169,7 @@ def _rename(source: str | None, config: Config, name: str) -> Config:
 
     write_durably(file, text.encode())
     rename_login(current_name, name, new_address.key)
-    output.note(
+    output.print_note(
         f"The node keeps its data, and is now on {name}. Tokens and logins elsewhere still lead to {current_name}."
     )
     return renamed
@@ -190,11 +190,11 @@ def replace_lost_key(source: str | None, config: Config) -> Config:
     file = Path(config.node.data, CLUSTER_FILE)
     old_key = next(peer.public_key for peer in config.cluster.peers if peer.id == config.node.id)
     write_durably(file, read_text(file).replace(old_key, make_keys(key_file).public).encode())
-    output.note(f"{key_file} was missing, so the node has a new key. Other hosts need new logins and tokens")
+    output.print_note(f"{key_file} was missing, so the node has a new key. Other hosts need new logins and tokens")
     return config_file.with_cluster(config, config_file.load(file))
 
 
-def _configuration(node: int, peers: dict[int, Address], name: str, *extra_lines: str) -> str:
+def _format_configuration(node: int, peers: dict[int, Address], name: str, *extra_lines: str) -> str:
     lines = [GENERATED, "[node]", f"id = {node}"]
     lines += [
         "[security]",
@@ -206,13 +206,15 @@ def _configuration(node: int, peers: dict[int, Address], name: str, *extra_lines
     return "\n".join([*lines, *extra_lines, *peer_tables(peers.items()), ""])
 
 
-def _joined_configuration(client: Client, node: int) -> str:
+def _fetch_configuration(client: Client, node: int) -> str:
     status = client.status()
     sizes = f"map_size = {status['storage']['map_bytes']}", f"max_message = {client.max_message}"
-    return _configuration(node, _addresses(client.cluster()), status["cluster"], "join = true", "[storage]", *sizes)
+    return _format_configuration(
+        node, _member_addresses(client.cluster()), status["cluster"], "join = true", "[storage]", *sizes
+    )
 
 
-def _addresses(info: ClusterInfo) -> dict[int, Address]:
+def _member_addresses(info: ClusterInfo) -> dict[int, Address]:
     return {
         member.node: Address(member.endpoint or "", member.listen or "", member.publish or "", member.public_key or "")
         for member in info.members
@@ -247,19 +249,19 @@ def _join(invitation: Token, keys: KeyPair, node_address: Address, data: Path) -
         listening(node_address.publish) as publish_reached,
     ):
         with _connect(invitation, keys) as client:
-            node = _add(client, node_address)
-            cluster_address = published_address(client._connection)
+            node = _add_learner(client, node_address)
+            cluster_address = get_published_address(client._connection)
 
         peers_address = cluster_address._replace(
             nodes={endpoint: key for endpoint, key in cluster_address.nodes.items() if key != keys.public}
         )
-        with connect_with(Token(peers_address, keys.secret), CONNECT_S) as client:
-            if listen_reached.wait(DIAL_S) and publish_reached.wait(DIAL_S):
+        with connect_with(Token(peers_address, keys.secret), CONNECT_TIMEOUT_S) as client:
+            if listen_reached.wait(DIAL_TIMEOUT_S) and publish_reached.wait(DIAL_TIMEOUT_S):
                 save_login(client, node, host, is_new=True)
                 if old_token := pool_host.find_own_token(client, data):
                     client.users.revoke_token(old_token, POOL_USER)
-                write_durably(data / ADDRESS_FILE, f"{published_address(client._connection)}\n".encode())
-                return _joined_configuration(client, node)
+                write_durably(data / ADDRESS_FILE, f"{get_published_address(client._connection)}\n".encode())
+                return _fetch_configuration(client, node)
 
             refusal = next(
                 (
@@ -269,7 +271,9 @@ def _join(invitation: Token, keys: KeyPair, node_address: Address, data: Path) -
                 ),
                 "",
             )
-            hint = f"{PORTS}. Repeat the command, if necessary with --host and another name or address of this host"
+            hint = (
+                f"{PORTS_HINT}. Repeat the command, if necessary with --host and another name or address of this host"
+            )
             try:
                 client.cluster_remove(node)
             except PenstockError as error:
@@ -282,12 +286,12 @@ def _connect(invitation: Token, keys: KeyPair) -> Client:
     """Connect with the invitation, or with the node's key if an earlier attempt has already added the node."""
     problems = (first_unreachable([endpoint]) for endpoint in invitation.address.nodes)
     if (problem := next(problems)) and all(problems):
-        raise Refused(problem, f"Penstock must run there, and {PORTS}")
+        raise Refused(problem, f"Penstock must run there, and {PORTS_HINT}")
     try:
-        return connect_with(invitation, CONNECT_S)
+        return connect_with(invitation, CONNECT_TIMEOUT_S)
     except Unauthenticated as error:
         try:
-            return connect_with(Token(invitation.address, keys.secret), CONNECT_S)
+            return connect_with(Token(invitation.address, keys.secret), CONNECT_TIMEOUT_S)
         except Unauthenticated:
             raise Unauthenticated(
                 f"the invitation has expired, was revoked, or is for another cluster: {error.message}",
@@ -296,9 +300,9 @@ def _connect(invitation: Token, keys: KeyPair) -> Client:
             ) from error
 
 
-def _add(client: Client, address: Address) -> int:
+def _add_learner(client: Client, address: Address) -> int:
     """Add this node as a learner unless it is one, and return its id."""
-    deadline_s = time.monotonic() + CONNECT_S
+    deadline_s = time.monotonic() + CONNECT_TIMEOUT_S
     while True:
         info = client.cluster()
         for member in info.members:
@@ -314,7 +318,7 @@ def _add(client: Client, address: Address) -> int:
             for endpoint in (member.endpoint, member.listen, member.publish)
         )
         if problem := first_unreachable(voter_endpoints):
-            raise Refused(problem, PORTS)
+            raise Refused(problem, PORTS_HINT)
 
         node = info.free_id or 0
         try:
@@ -332,7 +336,7 @@ def _has_place(info: ClusterInfo, address: Address) -> bool:
     """Return whether this host can be a node, or is a learner already. Raises Refused if the user has to decide."""
     if info.protocol > PROTOCOL:
         raise Refused("the cluster runs a newer version of Penstock", "upgrade this host first")
-    if not all(map(all, _addresses(info).values())):
+    if not all(map(all, _member_addresses(info).values())):
         raise Refused("the invitation is for a broker that runs alone", "start that broker with --host and its name")
 
     for member in info.members:
@@ -376,12 +380,12 @@ def wait_for_third(source: str | None, config: Config) -> Config:
     with FolderLock(data), listening(client_endpoint):
         while True:
             try:
-                with connect_with(token, CONNECT_S) as client:
+                with connect_with(token, CONNECT_TIMEOUT_S) as client:
                     while reason := _reason_to_wait(client.cluster(), node):
                         if reason != logged_reason:
                             log.warning("%s. Until then, the data is only on the first host", logged_reason := reason)
                         time.sleep(POLL_S)
-                    write_durably(data / CLUSTER_FILE, _joined_configuration(client, node).encode())
+                    write_durably(data / CLUSTER_FILE, _fetch_configuration(client, node).encode())
                     return config_file.with_cluster(config, config_file.load(data / CLUSTER_FILE))
             except (Timeout, NoQuorum) as error:
                 log.warning("this node waits for the first host: %s", error.message)

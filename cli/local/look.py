@@ -17,18 +17,18 @@ from ...client.jobs.functions import FUNCTIONS_QUEUE
 from ...common.errors import NotFound, PenstockError
 from ...common.suggestions import LOOKED_AT
 from ...executor.study import user_of
-from ...executor.study_reader import shown_study
-from ...testing.read_only_broker import Shown
+from ...executor.study_reader import serve_study_read_only
+from ...testing.read_only_broker import ServedBackup
 from ..common import output
 
-FOLLOW_S: Final = 0.5
+POLL_INTERVAL_S: Final = 0.5
 # These variables select a login for the live broker, so they are removed from the command's environment.
-LOGINS: Final = ("PENSTOCK_TOKEN", "PENSTOCK_TOKEN_FILE", "PENSTOCK_CONTEXT", "PENSTOCK_USER")
+LOGIN_VARIABLES: Final = ("PENSTOCK_TOKEN", "PENSTOCK_TOKEN_FILE", "PENSTOCK_CONTEXT", "PENSTOCK_USER")
 
 
-def run_in(broker: Shown, command: Sequence[str], directory: Path) -> int:
+def run_in(broker: ServedBackup, command: Sequence[str], directory: Path) -> int:
     """Run `command` with PENSTOCK_ENDPOINT set to the backup's broker, and return its exit code."""
-    environment = {name: value for name, value in os.environ.items() if name not in LOGINS}
+    environment = {name: value for name, value in os.environ.items() if name not in LOGIN_VARIABLES}
     environment[LOOKED_AT] = str(directory.absolute())
 
     old_sigint = signal.signal(signal.SIGINT, lambda number, frame: None)  # Leave Ctrl-C to the child process.
@@ -46,32 +46,32 @@ def run_in(broker: Shown, command: Sequence[str], directory: Path) -> int:
 
 
 @contextmanager
-def followed_study(study: Path) -> Iterator[Shown]:
-    """Like `shown_study`, but if the program ends in the meantime, the endpoint switches to its stored study."""
+def follow_study(study: Path) -> Iterator[ServedBackup]:
+    """Like `serve_study_read_only`, but switch to the stored study if the program ends in the meantime."""
     with TemporaryDirectory(prefix="penstock-look-") as directory, ExitStack() as source:
         link = Path(directory, "socket")
         stop_event = threading.Event()
 
-        def open_study() -> Shown:
-            broker = source.enter_context(shown_study(study))
+        def open_study() -> ServedBackup:
+            broker = source.enter_context(serve_study_read_only(study))
             link.unlink(missing_ok=True)
             link.symlink_to(broker.endpoint.removeprefix("ipc://"))
             if broker.moment is not None:
                 _note_interrupted(broker.endpoint)
             return broker
 
-        def follow(broker: Shown, user: tuple[str, str] | None) -> None:
-            while broker.moment is None and not stop_event.wait(FOLLOW_S):
+        def follow(broker: ServedBackup, user: tuple[str, str] | None) -> None:
+            while broker.moment is None and not stop_event.wait(POLL_INTERVAL_S):
                 if user != user_of(study):
                     source.close()
                     try:
                         user = user_of(study)
                         broker = open_study()
                     except PenstockError as error:
-                        output.note(f"the script has ended, and its study cannot be shown: {error}")
+                        output.print_note(f"the script has ended, and its study cannot be shown: {error}")
                         return
                     if broker.moment is not None:
-                        output.note("the script has ended: this shows what it has left, and no later changes")
+                        output.print_note("the script has ended: this shows what it has left, and no later changes")
 
         user = user_of(study)
         first_broker = open_study()
@@ -86,4 +86,4 @@ def followed_study(study: Path) -> Iterator[Shown]:
 def _note_interrupted(endpoint: str) -> None:
     with suppress(NotFound), connect(endpoint) as client:
         if any(kind.leased for kind in client.demand(FUNCTIONS_QUEUE)):
-            output.note("the script is not running, so the calls that are shown as running were interrupted")
+            output.print_note("the script is not running, so the calls that are shown as running were interrupted")

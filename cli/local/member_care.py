@@ -16,7 +16,7 @@ from typing import Final
 from ...broker.config import Config
 from ...client import Client
 from ...client.login import contexts
-from ...client.login.keys import published_address
+from ...client.login.keys import get_published_address
 from ...client.types.cluster_info import MemberInfo
 from ...common.durable_file import write_durably
 from ...common.errors import InvalidArgument, NotFound, PenstockError, Unauthenticated
@@ -32,9 +32,9 @@ log = logging.getLogger("penstock")
 NODES: Final = 3
 ADMIN: Final = "admin"  # The name of the first user, and of the role.
 INVITATION: Final = "invitation"  # The name of the token, and of its file in the data directory.
-LOGIN: Final = "penstock-node-{}"  # The name of the token for the person who runs a node.
-CONNECT_S: Final = 15.0
-LOOK_S: Final = 1.0
+LOGIN_TOKEN_NAME: Final = "penstock-node-{}"  # The name of the token for the person who runs a node.
+CONNECT_TIMEOUT_S: Final = 15.0
+POLL_INTERVAL_S: Final = 1.0
 
 
 def host_of(config: Config) -> str:
@@ -57,15 +57,15 @@ class MemberCare:
 
     def _run(self) -> None:
         handled_token = None
-        quiet_until_s = time.monotonic() + CONNECT_S
+        quiet_until_s = time.monotonic() + CONNECT_TIMEOUT_S
         while True:
-            time.sleep(LOOK_S if self.has_greeted.is_set() else LOOK_S / 10)
+            time.sleep(POLL_INTERVAL_S if self.has_greeted.is_set() else POLL_INTERVAL_S / 10)
             token = None
             try:
                 token = node_token(self._data, self._key_file)
                 if token is not None and token != handled_token:
-                    with connect_with(token, 2 * LOOK_S) as client:
-                        self._look(client)
+                    with connect_with(token, 2 * POLL_INTERVAL_S) as client:
+                        self._update_tokens(client)
                     handled_token = token
             except (PenstockError, OSError) as error:
                 is_early = isinstance(error, Unauthenticated) and time.monotonic() < quiet_until_s
@@ -74,7 +74,7 @@ class MemberCare:
                     handled_token = token
                     self.has_greeted.set()
 
-    def _look(self, client: Client) -> None:
+    def _update_tokens(self, client: Client) -> None:
         members = client.cluster().members
         node = self._config.node.id
         save_login(client, node, host_of(self._config), self._is_founding)
@@ -103,7 +103,9 @@ class MemberCare:
             and not self.has_greeted.is_set()
         ):
             free_name = next(name for number in count(2) if (name := f"{INVITATION}-{number}") not in names)
-            output.note(f"If you need another invitation for --join, run: penstock token add {free_name} --ttl 1h")
+            output.print_note(
+                f"If you need another invitation for --join, run: penstock token add {free_name} --ttl 1h"
+            )
 
         # These are set last, so that all steps are repeated if a request has failed.
         self._is_complete = is_complete
@@ -111,13 +113,13 @@ class MemberCare:
         self.has_greeted.set()
 
     def _invite(self, client: Client) -> None:
-        token = _new_token(client, INVITATION, "1h")
+        token = _replace_token(client, INVITATION, "1h")
         file = self._data / INVITATION
         write_durably(file, f"{token}\n".encode())
-        output.note(
+        output.print_note(
             "On two more hosts, run this command with `--join -` in place of `--host`, and paste the invitation."
         )
-        output.note(f"It gives all rights for one hour, so keep it secret. It is in the file {file}.")
+        output.print_note(f"It gives all rights for one hour, so keep it secret. It is in the file {file}.")
         if sys.stderr.isatty():
             sys.stderr.write(f"\n{token}\n\n")
 
@@ -125,7 +127,7 @@ class MemberCare:
 def save_login(client: Client, node: int, host: str, is_new: bool) -> None:
     """Store an admin's login for the Unix user who owns the node's key, and update the nodes in all such logins."""
     name = _name_login(host)
-    address = published_address(client._connection)
+    address = get_published_address(client._connection)
     try:
         with contexts.changing() as logins:
             realm_name = _name_login(f"{address.realm[:6]}-{host}")
@@ -136,7 +138,7 @@ def save_login(client: Client, node: int, host: str, is_new: bool) -> None:
 
             token = logins.tokens.get(name)
             if is_new or token is None:
-                token = _new_token(client, LOGIN.format(node))
+                token = _replace_token(client, LOGIN_TOKEN_NAME.format(node))
 
             current_address = logins.tokens.get(logins.current, token).address
             # A login of another broker leads nowhere while this cluster has the addresses of all its nodes.
@@ -153,10 +155,14 @@ def save_login(client: Client, node: int, host: str, is_new: bool) -> None:
                 login_name: login._replace(address=address) for login_name, login in cluster_logins.items()
             }
             if is_new and logins.tokens.get(logins.current, token).address.realm != address.realm:
-                output.note(f"You are logged in to another broker. To use this one, run: penstock context use {name}")
+                output.print_note(
+                    f"You are logged in to another broker. To use this one, run: penstock context use {name}"
+                )
 
         if (env_endpoint := os.environ.get("PENSTOCK_ENDPOINT")) and is_new and env_endpoint not in address.nodes:
-            output.note("Your commands follow PENSTOCK_ENDPOINT. To use this cluster, run: unset PENSTOCK_ENDPOINT")
+            output.print_note(
+                "Your commands follow PENSTOCK_ENDPOINT. To use this cluster, run: unset PENSTOCK_ENDPOINT"
+            )
     except (OSError, InvalidArgument) as error:  # For example, the account of a service has no home directory.
         log.warning("no login was saved, so use `penstock login`: %s", error)
 
@@ -183,13 +189,13 @@ def revoke_tokens_of(client: Client, member: MemberInfo) -> None:
     """Revoke the tokens that were created for a node that has been removed."""
     if client._connection.credentials is not None:
         _revoke(client, f"{POOL_USER} {(member.public_key or '')[:16]}", POOL_USER)
-        _revoke_from_owners(client, LOGIN.format(member.node))
+        _revoke_from_owners(client, LOGIN_TOKEN_NAME.format(member.node))
 
 
-def _new_token(client: Client, name: str, ttl: str | None = None) -> Token:
+def _replace_token(client: Client, name: str, ttl: str | None = None) -> Token:
     _revoke_from_owners(client, name)
     token = Token.parse(client.users.add_token(name, ttl=ttl, user=_list_admins(client)[0]))
-    return token._replace(address=published_address(client._connection))
+    return token._replace(address=get_published_address(client._connection))
 
 
 def _list_admins(client: Client) -> list[str]:

@@ -43,18 +43,18 @@ def address_at(host: str, node: int, public_key: str, client_host: str | None = 
     )
 
 
-def configuration(node: int, public_key: str) -> str:
+def format_configuration(node: int, public_key: str) -> str:
     """Return the content of daemon.toml with the node's id, and with its public key in the example peer entry."""
-    return _replaced(
+    return _edit_example(
         (r"(?m)^id = 1\b", f"id = {node}"),
         (r"(?m)^# id = 1\b", f"# id = {node}"),
         (r'(?m)^# public_key = ".*?"', f'# public_key = "{public_key}"'),
     )
 
 
-def cluster_configuration(node: int, peers: dict[int, Address], *changes: tuple[str, str]) -> str:
+def format_cluster_configuration(node: int, peers: dict[int, Address], *changes: tuple[str, str]) -> str:
     """Return the content of daemon.toml for a node of a replicated broker. `changes` are extra regex substitutions."""
-    return _replaced(
+    return _edit_example(
         *changes,
         (r"(?m)^id = 1\b", f"id = {node}"),
         (r"(?m)^# (\[\[cluster\.peer\]\].*\n)(# .*\n)+", "\n".join([*peer_tables(peers.items())[1:], ""])),
@@ -75,7 +75,7 @@ def peer_tables(peers: Iterable[tuple[int, Address]]) -> list[str]:
     return lines
 
 
-def _replaced(*changes: tuple[str, str]) -> str:
+def _edit_example(*changes: tuple[str, str]) -> str:
     """Return the example daemon.toml with `changes` applied. Each pattern must match exactly once."""
     from importlib.resources import files  # Imported late to keep startup fast.
 
@@ -86,7 +86,7 @@ def _replaced(*changes: tuple[str, str]) -> str:
     return text
 
 
-def key_in(directory: Path) -> str:
+def ensure_key(directory: Path) -> str:
     """Return the public key of the node in `directory`, creating the directory and the key pair if needed."""
     from ...common.sockets.curve import make_keys, read_keys  # Imported late to keep startup fast.
 
@@ -94,7 +94,7 @@ def key_in(directory: Path) -> str:
     key_file = directory / KEY_FILE
     if not key_file.exists():
         return make_keys(key_file).public
-    output.note(f"{key_file} exists and is kept")
+    output.print_note(f"{key_file} exists and is kept")
     return read_keys(key_file).public
 
 
@@ -143,7 +143,7 @@ def has_daemon(data: Path) -> bool:
     return "serve" in system.command_line(pid) and system.has_open(pid, lock)
 
 
-def write(path: Path, text: str) -> None:
+def write_private_file(path: Path, text: str) -> None:
     """Write a file that only its owner may read."""
     with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w", encoding="utf-8") as file:
         os.fchmod(file.fileno(), 0o600)  # The mode passed to `os.open` does not apply to an existing file.

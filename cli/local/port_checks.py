@@ -11,8 +11,8 @@ from typing import Final
 from ...common.sockets.listening import HINTS, CannotListen
 from ...common.text.endpoints import parse
 
-CONNECT_S: Final = 3.0
-GREETING_S: Final = 0.2
+CONNECT_TIMEOUT_S: Final = 3.0
+GREETING_TIMEOUT_S: Final = 0.2
 
 
 @contextmanager
@@ -29,7 +29,7 @@ def listening(endpoint: str, accepts: bool = True, needs_greeting: bool = False)
         with suppress(OSError):  # The block has ended.
             while True:
                 with listener.accept()[0] as connection, suppress(OSError):
-                    connection.settimeout(GREETING_S)
+                    connection.settimeout(GREETING_TIMEOUT_S)
                     if not needs_greeting or connection.recv(1) == b"\xff":
                         reached.set()
 
@@ -61,7 +61,7 @@ def first_unreachable(endpoints: Iterable[str | None]) -> str:
     for address in map(parse, filter(None, endpoints)):
         try:
             if not address.path:
-                socket.create_connection((address.host, int(address.port)), CONNECT_S).close()
+                socket.create_connection((address.host, int(address.port)), CONNECT_TIMEOUT_S).close()
         except (OSError, UnicodeError) as error:
             return (
                 f"this host cannot reach port {address.port} of {address.host} "
@@ -70,7 +70,7 @@ def first_unreachable(endpoints: Iterable[str | None]) -> str:
     return ""
 
 
-def is_own(host: str) -> bool:
+def is_local_host(host: str) -> bool:
     """Return whether a name or address belongs to this machine."""
     with suppress(OSError, UnicodeError):
         for family, *_, address in socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM):

@@ -9,7 +9,7 @@ from typing import Final
 from ...common.errors import AlreadyExists, LimitReached
 
 # Linux never assigns these ports to outgoing connections, so they are likely to be free again after a restart.
-LASTING: Final = range(16384, 32768)
+LASTING_PORTS: Final = range(16384, 32768)
 TRIES: Final = 100
 
 
@@ -32,12 +32,12 @@ class ReservedPorts:
 
         Raise LimitReached if none is free.
         """
-        for port in random.sample(LASTING, TRIES):
+        for port in random.sample(LASTING_PORTS, TRIES):
             try:
                 return self._reserve(port)
             except OSError:
                 continue
-        raise LimitReached(f"{TRIES} ports from {LASTING.start} on are all in use", "stop some programs")
+        raise LimitReached(f"{TRIES} ports from {LASTING_PORTS.start} on are all in use", "stop some programs")
 
     def reserve(self, endpoint: str) -> None:
         """Reserve this address. Raises AlreadyExists if another process listens there."""

@@ -24,7 +24,7 @@ class PresentNodes(NamedTuple):
     free_id: int
 
 
-def ask(options: Options, config: Config) -> PresentNodes:
+def fetch_present_nodes(options: Options, config: Config) -> PresentNodes:
     """Return the current nodes of the broker that `config` describes. Raise PenstockError if it cannot be asked.
 
     If the broker has users, this needs the current login, as `penstock cluster add` will. A broker without users runs

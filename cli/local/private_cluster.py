@@ -22,7 +22,7 @@ from .processes import Started
 if TYPE_CHECKING:
     from ...client.types.cluster_info import ClusterInfo
 
-LOOK_S: Final = 0.5  # Seconds to wait for a node that may be down.
+QUERY_TIMEOUT_S: Final = 0.5  # Seconds to wait for a node that may be down.
 NO_KEYS: Final[Mapping[int, str]] = {}
 Address = tuple[str, str, str]  # The `client`, `listen` and `publish` endpoints of a [[cluster.peer]].
 
@@ -37,16 +37,16 @@ class PrivateCluster(Started):
     """
 
     def __init__(self, size: int = 3, settings: str = "", folder: Path | None = None, curve: bool = True) -> None:
-        self._own = folder is None
+        self._is_temporary = folder is None
         self.folder = Path(tempfile.mkdtemp(prefix="penstock-")) if folder is None else folder
         self._settings = settings
         self._curve = curve
         self.keys: dict[int, str] = {}  # The public key of each node.
         self._ports = ReservedPorts()
-        self._founders = self._earlier() or {node: self._new_address(node) for node in range(1, size + 1)}
+        self._founders = self._restore_addresses() or {node: self._new_address(node) for node in range(1, size + 1)}
         for node in self._founders:
-            self._make_folder(node)
-        self.nodes = {node: self._daemon(node, self._founders) for node in self._founders}
+            self._make_directory(node)
+        self.nodes = {node: self._make_daemon(node, self._founders) for node in self._founders}
 
     @property
     def endpoints(self) -> list[str]:
@@ -66,16 +66,16 @@ class PrivateCluster(Started):
         `instead_of` is a lost node whose addresses and key the new node takes over.
         """
         peers = dict(self._founders)
-        self._make_folder(node)
+        self._make_directory(node)
         if instead_of is None:
             peers[node] = self._new_address(node)
         else:
             peers[node] = peers.pop(instead_of)
             if self._curve:
-                shutil.copy(self._folder(instead_of) / KEY_FILE, self._folder(node) / KEY_FILE)
+                shutil.copy(self._node_directory(instead_of) / KEY_FILE, self._node_directory(node) / KEY_FILE)
                 self.keys[node] = self.keys[instead_of]
 
-        self.nodes[node] = self._daemon(node, peers, join=True)
+        self.nodes[node] = self._make_daemon(node, peers, join=True)
         self.nodes[node].start()
         return peers[node]
 
@@ -83,8 +83,8 @@ class PrivateCluster(Started):
         """Give all nodes keys by rewriting their configuration. The nodes must be stopped."""
         self._curve = True
         for node in self.nodes:
-            self._make_folder(node)
-        self.nodes = {node: self._daemon(node, self._founders) for node in self.nodes}
+            self._make_directory(node)
+        self.nodes = {node: self._make_daemon(node, self._founders) for node in self.nodes}
 
     def info(self, node: int) -> ClusterInfo | None:
         """Return one node's view of the cluster, or None if the node does not answer."""
@@ -96,7 +96,7 @@ class PrivateCluster(Started):
         try:
             token = node_token(daemon.data, daemon.folder / KEY_FILE)
             token_text = None if token is None else str(token)  # If the broker has users, this query needs a key.
-            with connect(daemon.listen, token=token_text, read_only=True, retry_for=LOOK_S) as client:
+            with connect(daemon.listen, token=token_text, read_only=True, retry_for=QUERY_TIMEOUT_S) as client:
                 return client.cluster()
         except PenstockError:
             return None  # The node is starting or stopping.
@@ -130,15 +130,15 @@ class PrivateCluster(Started):
 
     def close(self) -> None:
         with ExitStack() as stack:
-            if self._own:
+            if self._is_temporary:
                 stack.callback(shutil.rmtree, self.folder, ignore_errors=True)
             stack.callback(self._ports.close)
             for daemon in self.nodes.values():
                 stack.callback(daemon.close)
 
-    def _earlier(self) -> dict[int, Address]:
+    def _restore_addresses(self) -> dict[int, Address]:
         """Return the nodes of an earlier cluster in this directory, and reserve their old addresses."""
-        file = self._folder(1) / "daemon.toml"
+        file = self._node_directory(1) / "daemon.toml"
         if not file.exists():
             return {}
 
@@ -154,22 +154,22 @@ class PrivateCluster(Started):
         return addresses
 
     def _new_address(self, node: int) -> Address:
-        reserve = self._ports.endpoint if self._own else self._ports.lasting_endpoint
+        reserve = self._ports.endpoint if self._is_temporary else self._ports.lasting_endpoint
         return reserve(), reserve(), reserve()
 
-    def _daemon(self, node: int, peers: dict[int, Address], join: bool = False) -> PrivateDaemon:
+    def _make_daemon(self, node: int, peers: dict[int, Address], join: bool = False) -> PrivateDaemon:
         text = configuration(node, peers, join, self.keys) + self._settings
-        return PrivateDaemon(text, self._folder(node), listen=peers[node][0])
+        return PrivateDaemon(text, self._node_directory(node), listen=peers[node][0])
 
-    def _folder(self, node: int) -> Path:
+    def _node_directory(self, node: int) -> Path:
         return self.folder / f"node-{node}"
 
-    def _make_folder(self, node: int) -> None:
-        self._folder(node).mkdir(parents=True, exist_ok=True)
+    def _make_directory(self, node: int) -> None:
+        self._node_directory(node).mkdir(parents=True, exist_ok=True)
         if self._curve:
             from ...common.sockets.curve import make_keys, read_keys
 
-            file = self._folder(node) / KEY_FILE
+            file = self._node_directory(node) / KEY_FILE
             self.keys[node] = (read_keys if file.exists() else make_keys)(file).public
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from ...common.errors import Timeout, Unauthenticated
-from ...compute.process.process_table import how_it_ended
+from ...compute.process.process_table import describe_exit
 from ..common.exit_codes import Refused
 from .node_folder import ENDPOINT_FILE
 from .processes import PENSTOCK, Started, spawn, stop
@@ -29,7 +29,7 @@ class DaemonEnded(Refused):
     """Raised when the broker exits before it starts listening. `exit_code` is the process's `Popen.returncode`."""
 
     def __init__(self, exit_code: int, hint: str) -> None:
-        super().__init__(f"the broker {how_it_ended(exit_code)}", hint)
+        super().__init__(f"the broker {describe_exit(exit_code)}", hint)
         self.exit_code = exit_code
 
 
@@ -43,7 +43,7 @@ class PrivateDaemon(Started):
     """
 
     def __init__(self, settings: str = "", folder: Path | None = None, listen: str = "tcp://127.0.0.1:*") -> None:
-        self._own = folder is None
+        self._is_temporary = folder is None
         self.folder = Path(tempfile.mkdtemp(prefix="penstock-")) if folder is None else folder
         self.data = self.folder / "data"
         self.log = self.folder / "daemon.log"
@@ -97,7 +97,7 @@ class PrivateDaemon(Started):
         try:
             return self._process.wait(timeout_s)
         except subprocess.TimeoutExpired as error:
-            raise Timeout(f"the broker did not end within {timeout_s:g} s", _last_lines(self.log)) from error
+            raise Timeout(f"the broker did not end within {timeout_s:g} s", _read_log_tail(self.log)) from error
 
     def stop(self) -> int:
         """Stop the broker and return its exit code. `start` starts it again with the same data."""
@@ -114,7 +114,7 @@ class PrivateDaemon(Started):
 
     def close(self) -> None:
         self.stop()
-        if self._own:
+        if self._is_temporary:
             shutil.rmtree(self.folder, ignore_errors=True)
 
 
@@ -123,11 +123,11 @@ def wait_listening(file: Path, process: Child, log: Path | None = None, timeout_
     deadline = time.monotonic() + timeout_s
     while time.monotonic() < deadline:
         if process.poll() is not None:
-            raise DaemonEnded(process.returncode, _last_lines(log))
+            raise DaemonEnded(process.returncode, _read_log_tail(log))
         if lines := file.read_text(encoding="utf-8").split() if file.exists() else []:
             return lines[0]
         time.sleep(POLL_S)
-    raise Timeout(f"the broker did not listen within {timeout_s:g} s", _last_lines(log))
+    raise Timeout(f"the broker did not listen within {timeout_s:g} s", _read_log_tail(log))
 
 
 def wait_endpoint(file: Path, process: subprocess.Popen[bytes], log: Path | None = None) -> str:
@@ -142,9 +142,9 @@ def wait_endpoint(file: Path, process: subprocess.Popen[bytes], log: Path | None
     except Timeout:
         if process.poll() is None:
             raise
-        raise DaemonEnded(process.returncode, _last_lines(log)) from None
+        raise DaemonEnded(process.returncode, _read_log_tail(log)) from None
     return endpoint
 
 
-def _last_lines(log: Path | None) -> str:
+def _read_log_tail(log: Path | None) -> str:
     return "" if log is None or not log.exists() else "; ".join(log.read_text(errors="replace").splitlines()[-3:])

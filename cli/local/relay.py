@@ -45,9 +45,9 @@ def relay(options: Options, folder: str | None) -> None:
             f"clients run this command through ssh, for example: penstock --endpoint {example} status",
         )
 
-    with _connected(_endpoints(options, folder)) as daemon, suppress(ConnectionError):
+    with _connect_first(_find_endpoints(options, folder)) as daemon, suppress(ConnectionError):
         write_all(STDOUT, RELAY_MARK)
-        threading.Thread(target=_send, args=(daemon,), daemon=True).start()
+        threading.Thread(target=_forward_stdin, args=(daemon,), daemon=True).start()
         is_stdout_open = True
         while data := daemon.recv(CHUNK_BYTES):
             if is_stdout_open:
@@ -57,7 +57,7 @@ def relay(options: Options, folder: str | None) -> None:
                     is_stdout_open = False
 
 
-def _endpoints(options: Options, directory: str | None) -> Sequence[str]:
+def _find_endpoints(options: Options, directory: str | None) -> Sequence[str]:
     """Return the endpoints of the broker to relay to. Raise Closed if no broker is running in `directory`."""
     from ...client.login.keys import endpoints_despite_login  # Imported late to keep startup fast.
 
@@ -77,16 +77,16 @@ def _endpoints(options: Options, directory: str | None) -> Sequence[str]:
                 f"commands on {host} use {candidates[0]}", f"name the directory of the broker: ssh://{host}/FOLDER"
             )
         if candidates == (DEFAULT_ENDPOINT,):
-            return _of_working_directory() or candidates
+            return _read_local_endpoints() or candidates
         return candidates
 
     os.chdir(directory)
-    if not (local_endpoints := _of_working_directory()):
+    if not (local_endpoints := _read_local_endpoints()):
         raise Closed(f"no broker of this user runs in {Path.cwd()}", "start it there, or name its directory")
     return local_endpoints
 
 
-def _of_working_directory() -> Sequence[str]:
+def _read_local_endpoints() -> Sequence[str]:
     from ...broker import config_file  # Imported late to keep startup fast.
 
     source = config_file.find_default()
@@ -95,13 +95,13 @@ def _of_working_directory() -> Sequence[str]:
     return (data / ENDPOINT_FILE).read_text().splitlines() if has_daemon(data) else ()
 
 
-def _connected(endpoints: Sequence[str]) -> socket.socket:
+def _connect_first(endpoints: Sequence[str]) -> socket.socket:
     """Return a socket connected to the first endpoint that accepts. Raise Closed if none does."""
-    from ...client.connection.plain_socket import plain_socket  # Imported late to keep startup fast.
+    from ...client.connection.plain_socket import open_raw_socket  # Imported late to keep startup fast.
 
     for endpoint in endpoints:
         with suppress(OSError):
-            daemon = plain_socket(endpoint)
+            daemon = open_raw_socket(endpoint)
             daemon.settimeout(None)
             return daemon
     raise Closed(
@@ -110,7 +110,7 @@ def _connected(endpoints: Sequence[str]) -> socket.socket:
     )
 
 
-def _send(daemon: socket.socket) -> None:
+def _forward_stdin(daemon: socket.socket) -> None:
     """Copy stdin to the broker until the client disconnects.
 
     If the SSH connection breaks without a goodbye, the client needs several seconds to reconnect, and must keep its

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from ..common import output
-from .node_folder import EXAMPLE, write
+from .node_folder import EXAMPLE, write_private_file
 
 UNIT_FILE: Final = "penstock.service"
 DATA: Final = "/var/lib/penstock"  # This must match StateDirectory in the unit.
@@ -92,24 +92,26 @@ def write_unit(directory: Path, install_dir: Path) -> Path:
 
     # Record the data directory in the configuration, where commands such as `backup` and `user password` find it too.
     config = directory / EXAMPLE
-    write(config, config.read_text(encoding="utf-8").replace(EXAMPLE_DATA, f'data = "{DATA}"', 1))
+    write_private_file(config, config.read_text(encoding="utf-8").replace(EXAMPLE_DATA, f'data = "{DATA}"', 1))
     data = Path(load(config).node.data)
 
     # Units before 0.9.0 ignored `data`, so the broker's data may be in DATA, whatever the file says.
     uses_configured_data = data == Path(DATA) or (data.is_absolute() and not _may_have_data(Path(DATA)))
     if not uses_configured_data:
-        output.note(
+        output.print_note(
             f"warning: this unit uses {DATA}, but {config} names {data}. To use another directory, move the data, give "
             "its absolute path as `data`, and write the unit again"
         )
     elif data != Path(DATA) and not os.path.isdir(data):
-        output.note(f"Before the first start, run as root: install -d -o penstock -m 700 {shlex.quote(str(data))}")
+        output.print_note(
+            f"Before the first start, run as root: install -d -o penstock -m 700 {shlex.quote(str(data))}"
+        )
 
     # Do not resolve symlinks, which would lead out of the virtual environment.
     program = Path(os.path.abspath(sys.executable)).with_name("penstock")
     is_in_home = any(path.is_relative_to(home) for path in (program, install_dir, data) for home in HOMES)
     unit = directory / UNIT_FILE
-    write(
+    write_private_file(
         unit,
         UNIT.format(
             program=shlex.quote(str(program)), config=shlex.quote(str(install_dir / EXAMPLE)),

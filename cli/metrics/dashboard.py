@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
-SHARES: Final = (0.5, 0.95)
+QUANTILES: Final = (0.5, 0.95)
 # The size of a panel in grid units. A row is 24 units wide.
 WIDTH = 6
 HEIGHT = 8
@@ -69,8 +69,10 @@ PANELS: Final = {  # The panels, keyed by the title of their row.
         ),
     ],
     "How long jobs wait and run": [
-        Panel("Waited", "s", {f"p{share * 100:g}": _quantile(share, "penstock_job_wait_seconds") for share in SHARES}),
-        Panel("Ran", "s", {f"p{share * 100:g}": _quantile(share, "penstock_job_run_seconds") for share in SHARES}),
+        Panel(
+            "Waited", "s", {f"p{share * 100:g}": _quantile(share, "penstock_job_wait_seconds") for share in QUANTILES}
+        ),
+        Panel("Ran", "s", {f"p{share * 100:g}": _quantile(share, "penstock_job_run_seconds") for share in QUANTILES}),
         Panel("Waited, p95", "s", {"{{queue}}": _quantile(0.95, "penstock_queue_wait_seconds", "queue")}),
         Panel("Ran, p95", "s", {"{{queue}}": _quantile(0.95, "penstock_queue_run_seconds", "queue")}),
     ],
@@ -101,7 +103,7 @@ PANELS: Final = {  # The panels, keyed by the title of their row.
 }
 
 
-def dashboard() -> dict[str, Any]:
+def build_dashboard() -> dict[str, Any]:
     """Return the dashboard in Grafana's import format.
 
     Controls above the panels select the data source and filter by any label, such as `queue`, or `job` to pick one of
@@ -117,11 +119,11 @@ def dashboard() -> dict[str, Any]:
         "refresh": "30s",
         "time": {"from": "now-3h", "to": "now"},
         "templating": {"list": [source, filters]},
-        "panels": [{"id": id, **panel} for id, panel in enumerate(_panels(), 1)],
+        "panels": [{"id": id, **panel} for id, panel in enumerate(_lay_out_panels(), 1)],
     }
 
 
-def _panels() -> Iterator[dict[str, Any]]:
+def _lay_out_panels() -> Iterator[dict[str, Any]]:
     y = 0
     for title, panels in PANELS.items():
         yield {"type": "row", "title": title, "gridPos": {"x": 0, "y": y, "w": 24, "h": 1}}

@@ -85,9 +85,9 @@ def metrics(options: Options, listen: str | None, queues: str | None, alerts: bo
 def dashboard_text() -> str:
     import json
 
-    from .dashboard import dashboard
+    from .dashboard import build_dashboard
 
-    return json.dumps(dashboard(), indent=2) + "\n"
+    return json.dumps(build_dashboard(), indent=2) + "\n"
 
 
 class LiveMetrics:
@@ -98,7 +98,7 @@ class LiveMetrics:
         self._queues = queues
         self._client: Client | None = None
         self._metrics: NodeMetrics | None = None
-        self._tried = self._warned = False
+        self._has_tried = self._has_warned = False
         self._lock = threading.Lock()  # The HTTP server handles each scrape in its own thread.
 
     def collect(self) -> Iterator[Metric]:
@@ -113,19 +113,19 @@ class LiveMetrics:
                 families = self._metrics.read()
                 self._warn(self._metrics.omitted)
             except PenstockError as error:
-                if self._metrics is not None or not self._tried:  # Report an outage once, not at every scrape.
-                    output.note(f"no metrics: {error}")
+                if self._metrics is not None or not self._has_tried:  # Report an outage once, not at every scrape.
+                    output.print_note(f"no metrics: {error}")
                 self.close()
                 families = Families()
                 families.add("up", 0, "Whether the broker answers.", {})
-            self._tried = True
+            self._has_tried = True
         yield from families.collect()
 
     def _warn(self, omitted: int) -> None:
         """Warn once that some queues have no metrics of their own, unless the user selected queues with --queues."""
-        if omitted and self._queues is None and not self._warned:
-            self._warned = True
-            output.note(
+        if omitted and self._queues is None and not self._has_warned:
+            self._has_warned = True
+            output.print_note(
                 f"{omitted} queues, topics or groups have no metrics of their own, because each scrape is limited in "
                 "size. penstock_oldest_seconds and penstock_dead_letters still cover all of them."
             )

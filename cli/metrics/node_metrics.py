@@ -10,9 +10,9 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from ...client.types.histogram import Histogram
-from ..notify.listing import pending
+from ..notify.listing import list_pending_notices
 from .families import Families, Labels
-from .queue_metrics import LISTED_MAX, OLDEST, STATES, add_jobs, add_queues, unfinished
+from .queue_metrics import LISTED_MAX, OLDEST_HELP, STATES, add_jobs, add_queues, count_unfinished
 
 if TYPE_CHECKING:
     from ...client import Client
@@ -53,7 +53,7 @@ class NodeMetrics:
         _add_totals(families, node_labels, self._overview.totals)
         self.omitted = add_queues(families, node_labels, client, self._overview.queues, self._pattern)
         _add_pools(families, node_labels, client.pools())
-        if (notices := pending(client)) is not None:
+        if (notices := list_pending_notices(client)) is not None:
             help = "Notices that cannot be delivered, and watches whose destination this node lacks."
             families.add("notices_failing", sum(bool(row["problem"]) for row in notices), help, node_labels)
         return families
@@ -109,12 +109,12 @@ def _add_cluster(families: Families, node_labels: Labels, cluster: ClusterInfo) 
 
 
 def _add_totals(families: Families, node_labels: Labels, totals: QueueCounts) -> None:
-    for state, count in zip(STATES, unfinished(totals), strict=True):
+    for state, count in zip(STATES, count_unfinished(totals), strict=True):
         help = "Messages of all queues and topics that are not done, by state."
         families.add("messages", count, help, {**node_labels, "state": state})
     families.add("dead_letters", totals.dead, "Dead letters of all queues and topics that wait now.", node_labels)
     families.add("message_bytes", totals.bytes, "Bytes of all messages.", node_labels)
-    families.add("oldest_seconds", totals.oldest_s or 0, OLDEST, node_labels)
+    families.add("oldest_seconds", totals.oldest_s or 0, OLDEST_HELP, node_labels)
 
 
 def _add_pools(families: Families, node_labels: Labels, pools: Sequence[PoolInfo]) -> None:

@@ -28,9 +28,12 @@ if TYPE_CHECKING:
 
 # The most queues and topics with their own metrics. The same limit applies to groups and to pools.
 LISTED_MAX: Final = 200
-OLDEST: Final = "Age of the oldest message that is not done; 0: there is none."
+OLDEST_HELP: Final = "Age of the oldest message that is not done; 0: there is none."
 STATES: Final = ("ready", "delayed", "waiting", "leased")
-EVER: Final = ("done", "dead")  # The counts of done and dead messages are running totals that never decrease.
+CUMULATIVE_STATES: Final = (
+    "done",
+    "dead",
+)  # The counts of done and dead messages are running totals that never decrease.
 
 
 def add_queues(
@@ -42,7 +45,7 @@ def add_queues(
     were omitted.
     """
     is_detailed = pattern is not None
-    listed = _largest(queues.values(), pattern) if pattern is not None else _most_urgent(queues.values())
+    listed = _select_largest(queues.values(), pattern) if pattern is not None else _select_most_urgent(queues.values())
     omitted = len(queues) - len(listed)
     help = "Queues and topics without metrics of their own; see penstock metrics --queues."
     families.add("queues_omitted", omitted, help, node_labels)
@@ -56,27 +59,27 @@ def add_queues(
         _add_queue(families, node_labels, info, queues[info.name] if is_detailed else None)
         if info.kind == TOPIC:
             groups += [(info.name, group) for group in info.groups]
-    return omitted + _add_groups(families, node_labels, groups, STATES if is_detailed else STATES + EVER)
+    return omitted + _add_groups(families, node_labels, groups, STATES if is_detailed else STATES + CUMULATIVE_STATES)
 
 
-def unfinished(counts: QueueCounts) -> tuple[int, ...]:
+def count_unfinished(counts: QueueCounts) -> tuple[int, ...]:
     """Return the number of messages in each of STATES."""
     return tuple(getattr(counts, state) for state in STATES)
 
 
-def _largest(queues: Iterable[QueueCounts], pattern: str) -> list[QueueCounts]:
+def _select_largest(queues: Iterable[QueueCounts], pattern: str) -> list[QueueCounts]:
     """Return the queues that match `pattern` and have the most unfinished messages."""
     matching = [queue for queue in queues if fnmatchcase(queue.name, pattern)]
-    return nsmallest(LISTED_MAX, matching, key=lambda queue: (-sum(unfinished(queue)), queue.name))
+    return nsmallest(LISTED_MAX, matching, key=lambda queue: (-sum(count_unfinished(queue)), queue.name))
 
 
-def _most_urgent(queues: Iterable[QueueCounts]) -> list[QueueCounts]:
+def _select_most_urgent(queues: Iterable[QueueCounts]) -> list[QueueCounts]:
     """Return the queues most likely to trigger an alert, picking alternately by backlog, age and dead letters."""
     rows = sorted(queues)  # Sorting these tuples sorts by queue name, which is their first field.
     if len(rows) <= LISTED_MAX:
         return rows
     rankings = (
-        nlargest(LISTED_MAX, rows, key=lambda queue: sum(unfinished(queue))),
+        nlargest(LISTED_MAX, rows, key=lambda queue: sum(count_unfinished(queue))),
         nlargest(LISTED_MAX, rows, key=lambda queue: queue.oldest_s or 0),
         nlargest(LISTED_MAX, rows, key=lambda queue: queue.dead),
     )
@@ -121,7 +124,7 @@ def _add_queue(families: Families, node_labels: Labels, info: Info, counts: Queu
     if isinstance(info, QueueInfo):
         help = "How much of its limits the queue has used, from 0 to 1. Only queues that refuse messages then have it."
         families.add("queue_full_ratio", info.fullness, help, labels)
-        _add_backlog(families, "queue", labels, info.groups[0], STATES if counts else STATES + EVER)
+        _add_backlog(families, "queue", labels, info.groups[0], STATES if counts else STATES + CUMULATIVE_STATES)
 
 
 def _add_groups(
@@ -142,4 +145,4 @@ def _add_backlog(families: Families, prefix: str, labels: Labels, group: GroupIn
     for state in states:
         families.add(f"{prefix}_messages", getattr(group, state), help, {**labels, "state": state})
     families.add(f"{prefix}_lag_messages", group.lag, "Messages that are not done.", labels)
-    families.add(f"{prefix}_oldest_seconds", (group.oldest_ms or 0) / 1000, OLDEST, labels)
+    families.add(f"{prefix}_oldest_seconds", (group.oldest_ms or 0) / 1000, OLDEST_HELP, labels)

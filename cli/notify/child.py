@@ -20,9 +20,9 @@ from ..local.processes import end_with_parent, parent_option, spawn
 
 log = logging.getLogger("penstock")
 
-LOOK_S: Final = 2.0
+POLL_INTERVAL_S: Final = 2.0
 PAUSES_S: Final = (0.5, 2.0, 10.0, 30.0)  # The pauses before restarts, by the number of early exits in a row.
-STEADY_S: Final = 10.0  # An exit after this many seconds is not early.
+STEADY_RUN_S: Final = 10.0  # An exit after this many seconds is not early.
 QUIET_ERRORS: Final = 5  # This many errors in a row are normal while the broker starts or a primary is elected.
 
 
@@ -36,7 +36,7 @@ def keep_running(source: str, settings: Config) -> None:
         while True:
             started_s = time.monotonic()
             code = spawn(arguments, program=program).wait()
-            early_exits = 0 if time.monotonic() - started_s > STEADY_S else early_exits + 1
+            early_exits = 0 if time.monotonic() - started_s > STEADY_RUN_S else early_exits + 1
             pause_s = PAUSES_S[min(early_exits, len(PAUSES_S) - 1)]
             log.warning("the sender of notices has exited with code %d; restart in %g s", code, pause_s)
             time.sleep(pause_s)
@@ -70,9 +70,9 @@ def main(source: str, data: str, parent_pid: int | None) -> None:
                 while (status := client.status())["pid"] == parent_pid and status["node"] == settings.node.id:
                     sender.turn(time.time())
                     error_count = 0
-                    time.sleep(LOOK_S)
+                    time.sleep(POLL_INTERVAL_S)
         except (PenstockError, OSError) as error:
             error_count += 1
             if error_count == QUIET_ERRORS:
                 log.warning("notices are not being sent: %s", error)
-        time.sleep(LOOK_S)
+        time.sleep(POLL_INTERVAL_S)

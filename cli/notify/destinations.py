@@ -53,15 +53,17 @@ def deliver(notice: Notice, destination: Destination, directory: Path, recipient
     """
     try:
         if destination.email:
-            _mail(notice, destination, directory, recipient)
+            _send_mail(notice, destination, directory, recipient)
         elif destination.webhook:
-            _post(notice, destination.webhook, _tls(destination, directory) if destination.ca_file else None)
+            _post_webhook(
+                notice, destination.webhook, _make_tls_context(destination, directory) if destination.ca_file else None
+            )
         else:
-            _run(notice, destination.command, directory)
+            _run_command(notice, destination.command, directory)
     except smtplib.SMTPRecipientsRefused as error:
-        raise _refused(*error.recipients[recipient]) from error
+        raise _make_smtp_error(*error.recipients[recipient]) from error
     except smtplib.SMTPResponseException as error:
-        raise _refused(error.smtp_code, error.smtp_error) from error
+        raise _make_smtp_error(error.smtp_code, error.smtp_error) from error
     except subprocess.TimeoutExpired as error:  # Its message has the command's arguments, which may be secret.
         raise NotDelivered(f"the command has not exited within {TIMEOUT_S:g} s") from error
     except urllib.error.HTTPError as error:  # The URL is a secret, so it is left out of the message.
@@ -71,20 +73,20 @@ def deliver(notice: Notice, destination: Destination, directory: Path, recipient
         raise NotDelivered(f"{type(error).__name__}: {error}") from error
 
 
-def _refused(code: int, text: bytes | str) -> NotDelivered:
+def _make_smtp_error(code: int, text: bytes | str) -> NotDelivered:
     reply = text if isinstance(text, str) else text.decode(errors="replace")
     hint = " (a server on this machine gets TLS only with ca_file)" * (code == 538 or "STARTTLS" in reply)
     return NotDelivered(f"the mail server has answered {code} {reply}{hint}")
 
 
-def _tls(destination: Destination, directory: Path) -> ssl.SSLContext:
+def _make_tls_context(destination: Destination, directory: Path) -> ssl.SSLContext:
     try:
         return ssl.create_default_context(cafile=directory / destination.ca_file if destination.ca_file else None)
     except OSError as error:
         raise NotDelivered(f"ca_file {destination.ca_file} cannot be read as PEM certificates: {error}") from error
 
 
-def _mail(notice: Notice, destination: Destination, directory: Path, recipient: str) -> None:
+def _send_mail(notice: Notice, destination: Destination, directory: Path, recipient: str) -> None:
     sender = destination.sender or destination.email[0]
     message = EmailMessage(SMTP)
     message["From"], message["To"] = sender, ", ".join(destination.email)
@@ -96,7 +98,7 @@ def _mail(notice: Notice, destination: Destination, directory: Path, recipient: 
 
     host, port = destination.smtp
     server = (
-        smtplib.SMTP_SSL(host, port, timeout=TIMEOUT_S, context=_tls(destination, directory))
+        smtplib.SMTP_SSL(host, port, timeout=TIMEOUT_S, context=_make_tls_context(destination, directory))
         if port == SMTP_OVER_TLS
         else smtplib.SMTP(host, port, timeout=TIMEOUT_S)
     )
@@ -105,7 +107,7 @@ def _mail(notice: Notice, destination: Destination, directory: Path, recipient: 
         # A password never crosses the network in plain text: `starttls` fails if the server does not offer it.
         wants_tls = not _is_loopback(host) and (destination.user or server.has_extn("starttls"))
         if port != SMTP_OVER_TLS and (wants_tls or destination.ca_file):
-            server.starttls(context=_tls(destination, directory))
+            server.starttls(context=_make_tls_context(destination, directory))
             server.ehlo()
         if destination.user:
             _log_in(server, destination.user.encode(), (directory / destination.password_file).read_bytes().strip())
@@ -126,7 +128,7 @@ def _log_in(server: smtplib.SMTP, user: bytes, password: bytes) -> None:
         if code == 334:  # The server asks for the next answer.
             code, text = server.docmd(b64encode(response).decode())
     if code != 235:
-        raise _refused(code, text)
+        raise _make_smtp_error(code, text)
 
 
 def _is_loopback(host: str) -> bool:
@@ -143,7 +145,7 @@ class _NoRedirects(urllib.request.HTTPRedirectHandler):
         return None
 
 
-def _post(notice: Notice, url: str, tls: ssl.SSLContext | None) -> None:
+def _post_webhook(notice: Notice, url: str, tls: ssl.SSLContext | None) -> None:
     """Send JSON from which Slack takes `text`. The headers make ntfy take `title` and `message`."""
     body = notice.body.encode()[:WEBHOOK_BYTES].decode(errors="ignore")
     fields = {
@@ -160,7 +162,7 @@ def _post(notice: Notice, url: str, tls: ssl.SSLContext | None) -> None:
     opener.open(request, timeout=TIMEOUT_S).close()
 
 
-def _run(notice: Notice, command: tuple[str, ...], directory: Path) -> None:
+def _run_command(notice: Notice, command: tuple[str, ...], directory: Path) -> None:
     variables = {**os.environ, "PENSTOCK_NOTICE_ID": notice.id, "PENSTOCK_NOTICE_SUBJECT": notice.subject}
     # The output goes to a file, because a pipe would stay open for as long as a background process of the command.
     with tempfile.TemporaryFile() as output:

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from ...client import Client
 
 
-def pending(client: Client) -> list[dict[str, Any]] | None:
+def list_pending_notices(client: Client) -> list[dict[str, Any]] | None:
     """Return a row for each unsent notice and each watch, or None if the broker is too old to list them."""
     rows: list[dict[str, Any]] = []
     page: dict[str, Any] = {"next": ""}
@@ -23,11 +23,11 @@ def pending(client: Client) -> list[dict[str, Any]] | None:
             page = client._run(ask("notices", after=page["next"]))
         except ProtocolError:
             return None
-        rows += map(_row, page["items"])
+        rows += map(_make_row, page["items"])
     return rows
 
 
-def _row(item: dict[str, Any]) -> dict[str, Any]:
+def _make_row(item: dict[str, Any]) -> dict[str, Any]:
     subject = array_id(item["queue"], item["jobs"]) if item.get("jobs") else item.get("queue") or item["subject"]
     return {
         "kind": "watch" if "queue" in item else "unsent", "about": subject, "to": item["to"], "user": item.get("user"),
@@ -35,9 +35,9 @@ def _row(item: dict[str, Any]) -> dict[str, Any]:
     }  # fmt: skip
 
 
-def problems(client: Client) -> list[str]:
+def list_delivery_problems(client: Client) -> list[str]:
     """Return a line for each destination that does not get its notices."""
-    failing = [row for row in pending(client) or () if row["problem"]]
+    failing = [row for row in list_pending_notices(client) or () if row["problem"]]
     reasons = {row["to"]: row["problem"] for row in failing}
     return [
         f"Notices for {to}: {count:,} cannot be delivered: {reasons[to]} (penstock job notify --list)"

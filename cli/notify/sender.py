@@ -14,7 +14,7 @@ from typing import Any, Final
 from ...broker.config import Destination
 from ...client import Client, Row
 from ...client.connection.operations import ask
-from ...client.jobs.idle import why_late
+from ...client.jobs.idle import explain_delay
 from ...client.stats.summary import Summary
 from ...client.types.job_ids import array_id
 from ...common.errors import Conflict, InvalidArgument, NotFound, StorageFull
@@ -27,25 +27,27 @@ log = logging.getLogger("penstock")
 
 STALLED_S: Final = 3600.0  # This time doubles each time that a study is reported as stalled.
 QUEUE_PAUSE_S: Final = 900.0  # The least time between two notices about the dead jobs of a queue.
-LOOK_AGAIN_S: Final = 60.0  # A study is examined this often even if no job of its queue has finished or died.
-RETRIES_S: Final = 20.0  # The pause between two readings of a study of which only retries are unfinished.
+RECHECK_INTERVAL_S: Final = 60.0  # A study is examined this often even if no job of its queue has finished or died.
+REREAD_INTERVAL_S: Final = 20.0  # The pause between two readings of a study of which only retries are unfinished.
 RETRY_PAUSES_S: Final = (2.0, 10.0, 60.0, 300.0, 900.0)  # The pauses after a delivery has failed, in order.
-SHARE_S: Final = 5.0  # A destination that has taken this long in one turn gets its other notices in later turns.
+DESTINATION_BUDGET_S: Final = (
+    5.0  # A destination that has taken this long in one turn gets its other notices in later turns.
+)
 GIVE_UP_S: Final = 7 * 86_400.0
-EXAMPLES: Final = 100  # The most dead jobs whose errors are read for one notice.
+EXAMPLES_MAX: Final = 100  # The most dead jobs whose errors are read for one notice.
 
 
 @dataclass(slots=True)
-class _Seen:
+class _StudyState:
     """What the sender has last seen of a study. After a restart, the hour of a stalled study begins again."""
 
-    moved_s: float
-    looked_s: float = 0.0
+    changed_s: float
+    checked_s: float = 0.0
     read_s: float = 0.0
-    queue: Any = None  # The counts of the study's queue.
-    jobs: Any = None  # The counts of the study's jobs.
+    queue_counts: Any = None  # The counts of the study's queue.
+    job_counts: Any = None  # The counts of the study's jobs.
     progress: float = 0.0
-    is_told_stalled: bool = False
+    is_stall_reported: bool = False
 
 
 @dataclass(slots=True)
@@ -65,7 +67,7 @@ class Sender:
         self._directory = directory
         self._table = client.table(NOTICES)
         self._destinations = {destination.name: destination for destination in destinations}
-        self._seen: dict[int, _Seen] = {}  # By the version with which the row of the watch was created.
+        self._study_states: dict[int, _StudyState] = {}  # By the version with which the row of the watch was created.
         self._unsent: dict[str, _Unsent] = {}  # By the id of the notice.
 
     def turn(self, now_s: float) -> None:
@@ -75,18 +77,18 @@ class Sender:
         except NotFound:  # The broker creates the table for the first watch.
             return
 
-        self._seen = {row.created: self._seen.get(row.created) or _Seen(now_s) for row in watches}
+        self._study_states = {row.created: self._study_states.get(row.created) or _StudyState(now_s) for row in watches}
         queues: dict[str, Any] = {}
         for row in watches:
             # A conflict means that the user has just removed the watch, and NotFound that its queue was just deleted.
             # If the storage is full, the watch stays due, and the stored notices must still be sent.
             with suppress(Conflict, NotFound, StorageFull):
-                self._look(row, queues, now_s)
+                self._check_watch(row, queues, now_s)
         self._send_all(now_s)
 
     # -- watches -------------------------------------------------------------------------------------------------------
 
-    def _look(self, row: Row, queues: dict[str, Any], now_s: float) -> None:
+    def _check_watch(self, row: Row, queues: dict[str, Any], now_s: float) -> None:
         name = row.value["queue"]
         if name not in queues:
             queues[name] = None
@@ -95,67 +97,71 @@ class Sender:
 
         info = queues[name]
         if info is None or info.get("id") != row.value["id"]:
-            self._store(row, "deleted", texts.deleted(name), None, now_s)
+            self._store_notice(row, "deleted", texts.describe_deletion(name), None, now_s)
         elif "jobs" in row.value:
-            self._look_at_study(row, name, info["groups"][0], now_s)
+            self._check_study(row, name, info["groups"][0], now_s)
         elif now_s >= row.value.get("told_s", 0) + QUEUE_PAUSE_S:
-            self._look_at_queue(row, name, info["groups"][0]["dead"], now_s)
+            self._check_queue(row, name, info["groups"][0]["dead"], now_s)
 
-    def _look_at_queue(self, row: Row, queue: str, dead_count: int, now_s: float) -> None:
+    def _check_queue(self, row: Row, queue: str, dead_count: int, now_s: float) -> None:
         if (new_count := dead_count - row.value["dead"]) > 0:
-            newest = self._client.search_jobs(queue, status=JobStatus.DEAD, limit=min(new_count, EXAMPLES)).jobs
-            text = texts.dead_jobs(queue, new_count, [(job.id, job.reason or "") for job in newest])
-            self._store(row, f"dead{dead_count}", text, {"dead": dead_count, "told_s": now_s}, now_s)
+            newest = self._client.search_jobs(queue, status=JobStatus.DEAD, limit=min(new_count, EXAMPLES_MAX)).jobs
+            text = texts.describe_dead_jobs(queue, new_count, [(job.id, job.reason or "") for job in newest])
+            self._store_notice(row, f"dead{dead_count}", text, {"dead": dead_count, "told_s": now_s}, now_s)
 
-    def _look_at_study(self, row: Row, queue: str, totals: dict[str, Any], now_s: float) -> None:
+    def _check_study(self, row: Row, queue: str, totals: dict[str, Any], now_s: float) -> None:
         watch = row.value
-        state = self._seen[row.created]
+        state = self._study_states[row.created]
         spans = [(first, count) for first, count in watch["jobs"]]
         queue_counts = [totals[name] for name in ("done", "dead", "ready", "leased", "delayed", "waiting")]
-        if queue_counts == state.queue and now_s < state.looked_s + LOOK_AGAIN_S:
+        if queue_counts == state.queue_counts and now_s < state.checked_s + RECHECK_INTERVAL_S:
             return
 
         counts = self._client.job_array(array_id(queue, spans)).statuses()
         study = None
         if not any(counts.get(status) for status in UNFINISHED):
-            if now_s < state.read_s + RETRIES_S:
+            if now_s < state.read_s + REREAD_INTERVAL_S:
                 return
-            study = self._read(queue, spans)
+            study = self._read_summary(queue, spans)
             state.read_s = now_s
             counts = dict(+study.counts)
             if not study.unfinished:
-                self._store(row, "ended", texts.ended(study), None, now_s)
+                self._store_notice(row, "ended", texts.describe_end(study), None, now_s)
                 return
 
-        if counts != state.jobs or counts.keys() & UNFINISHED == {JobStatus.DELAYED}:
-            state.jobs = counts
-            state.moved_s = now_s
-            state.is_told_stalled = False
+        if counts != state.job_counts or counts.keys() & UNFINISHED == {JobStatus.DELAYED}:
+            state.job_counts = counts
+            state.changed_s = now_s
+            state.is_stall_reported = False
 
         stalls = watch.get("stalls", 0)
         if counts.get(JobStatus.DEAD) and not watch.get("is_told_dead"):
-            study = study or self._read(queue, spans)
+            study = study or self._read_summary(queue, spans)
             if study.unfinished:  # Otherwise the next turn reports the end, including the dead jobs.
-                self._store(row, "dead", texts.first_dead(study), {"is_told_dead": True}, now_s)
+                self._store_notice(row, "dead", texts.describe_first_dead(study), {"is_told_dead": True}, now_s)
             return
 
-        if not state.is_told_stalled and now_s >= state.moved_s + STALLED_S * 2**stalls:
-            study = study or self._read(queue, spans)
+        if not state.is_stall_reported and now_s >= state.changed_s + STALLED_S * 2**stalls:
+            study = study or self._read_summary(queue, spans)
             if study.progress != state.progress:
                 state.progress = study.progress
-                state.moved_s = now_s
+                state.changed_s = now_s
             elif study.waiting is not None:
-                text = texts.stalled(study, now_s - state.moved_s, self._client._run(why_late(queue, study.waiting)))
-                self._store(row, f"stalled{stalls}", text, {"stalls": stalls + 1}, now_s)
-                state.is_told_stalled = True
+                text = texts.describe_stall(
+                    study, now_s - state.changed_s, self._client._run(explain_delay(queue, study.waiting))
+                )
+                self._store_notice(row, f"stalled{stalls}", text, {"stalls": stalls + 1}, now_s)
+                state.is_stall_reported = True
 
-        state.queue = queue_counts
-        state.looked_s = now_s
+        state.queue_counts = queue_counts
+        state.checked_s = now_s
 
-    def _read(self, queue: str, spans: Sequence[tuple[int, int]]) -> Summary:
+    def _read_summary(self, queue: str, spans: Sequence[tuple[int, int]]) -> Summary:
         return self._client._run(Summary(queue, spans).read(spans))
 
-    def _store(self, row: Row, event: str, text: texts.Text, changes: dict[str, Any] | None, now_s: float) -> None:
+    def _store_notice(
+        self, row: Row, event: str, text: texts.Text, changes: dict[str, Any] | None, now_s: float
+    ) -> None:
         """Store a notice, and atomically change the watch. If `changes` is None, the watch is deleted."""
         id = f"penstock.{row.value['asked_ms']}.{row.created}.{event}"
         with self._client.transaction() as transaction:
@@ -180,18 +186,20 @@ class Sender:
 
         deliveries = []
         for id, unsent in self._unsent.items():
-            if not (recipients := self._lacking(unsent)):  # The failing address was removed from the configuration.
+            if not (
+                recipients := self._remaining_recipients(unsent)
+            ):  # The failing address was removed from the configuration.
                 self._delete(id)
             deliveries += [(unsent.retries.get(address, (0.0, 0))[0], unsent, address) for address in recipients]
 
         spent_s: dict[str, float] = defaultdict(float)
         for due_s, unsent, recipient in sorted(deliveries, key=lambda delivery: delivery[0]):
-            if due_s <= now_s and spent_s[unsent.notice.to] < SHARE_S:
+            if due_s <= now_s and spent_s[unsent.notice.to] < DESTINATION_BUDGET_S:
                 started_s = time.monotonic()
                 self._send(unsent, recipient, now_s)
                 spent_s[unsent.notice.to] += time.monotonic() - started_s
 
-    def _lacking(self, unsent: _Unsent) -> list[str]:
+    def _remaining_recipients(self, unsent: _Unsent) -> list[str]:
         """Return the recipients that still need a notice."""
         addresses = self._destinations.get(unsent.notice.to, Destination()).email
         return [address for address in dict.fromkeys(addresses or [""]) if unsent.errors.get(address, "") is not None]
@@ -218,7 +226,7 @@ class Sender:
                 log.error("the notice %r for %s is given up after 7 days: %s", notice.subject, target, reason)
 
         unsent.errors[recipient] = problem
-        if not self._lacking(unsent):
+        if not self._remaining_recipients(unsent):
             self._delete(notice.id)
         elif unsent.errors != old_errors:
             with suppress(StorageFull):  # This process still remembers who has the notice.

@@ -25,29 +25,29 @@ class Text(NamedTuple):
     body: str
 
 
-def ended(study: Summary) -> Text:
-    return _about(study, f"has ended: {report.statuses_text(study)}")
+def describe_end(study: Summary) -> Text:
+    return _describe_study(study, f"has ended: {report.statuses_text(study)}")
 
 
-def first_dead(study: Summary) -> Text:
-    return _about(study, "has its first dead job")
+def describe_first_dead(study: Summary) -> Text:
+    return _describe_study(study, "has its first dead job")
 
 
-def stalled(study: Summary, seconds: float, reason: str) -> Text:
-    return _about(study, f"has not moved for {age_text(seconds)}", [f"waiting: {reason}"] if reason else [])
+def describe_stall(study: Summary, seconds: float, reason: str) -> Text:
+    return _describe_study(study, f"has not moved for {age_text(seconds)}", [f"waiting: {reason}"] if reason else [])
 
 
-def _about(study: Summary, event: str, extra_lines: Iterable[str] = ()) -> Text:
+def _describe_study(study: Summary, event: str, extra_lines: Iterable[str] = ()) -> Text:
     lines = [f"{label}: {text}" for label, text in report.headline(study).items()]
     lines += extra_lines
     for error in report.errors_of(study)[:ERRORS_SHOWN]:
         lines.append(f"error: {error['error']} ({error['jobs']:,} {JobStatus.DEAD}, such as {error['example']})")
     lines += [f"note: {sentence}" for sentence in report.advice_of(study)]
     name = study.id if len(study.id) <= ID_MAX else f"{study.id[:ID_MAX]}..."
-    return _text(f"{name} {event}", [*lines, "", f"details: penstock job stats {name}"])
+    return _make_text(f"{name} {event}", [*lines, "", f"details: penstock job stats {name}"])
 
 
-def dead_jobs(queue: str, count: int, newest: Iterable[tuple[str, str]]) -> Text:
+def describe_dead_jobs(queue: str, count: int, newest: Iterable[tuple[str, str]]) -> Text:
     """Describe `count` new dead jobs of a queue. `newest` has the ids and errors of some of them."""
     kinds: Counter[str] = Counter()
     examples: dict[str, tuple[str, str]] = {}
@@ -60,14 +60,14 @@ def dead_jobs(queue: str, count: int, newest: Iterable[tuple[str, str]]) -> Text
         for kind, kind_count in kinds.most_common(ERRORS_SHOWN)
     ]
     subject = f"1 job of {queue} has died" if count == 1 else f"{count:,} jobs of {queue} have died"
-    return _text(subject, [*lines, "", f"details: penstock job list {queue} --status dead"])
+    return _make_text(subject, [*lines, "", f"details: penstock job list {queue} --status dead"])
 
 
-def deleted(queue: str) -> Text:
-    return _text(f"the queue {queue} was deleted", ["note: There will be no more notices about its jobs."])
+def describe_deletion(queue: str) -> Text:
+    return _make_text(f"the queue {queue} was deleted", ["note: There will be no more notices about its jobs."])
 
 
-def _text(subject: str, lines: Iterable[str]) -> Text:
+def _make_text(subject: str, lines: Iterable[str]) -> Text:
     return Text(f"Penstock: {one_line(subject)}", "".join(f"{one_line(line)}\n" for line in lines))
 
 

@@ -19,7 +19,7 @@ from ...capture.code import modules
 from ...capture.code.modules import Source, Sources
 from ..jobs.other_code import Comparison
 
-_LENGTH: Final = 6  # The length of the digest of a module's name, and of the digest of its text.
+_DIGEST_LENGTH: Final = 6  # The length of the digest of a module's name, and of the digest of its text.
 # Most programs never compare, so these patterns are compiled on first use.
 _STRING: Final = "|".join(rf"{q}{q}{q}(?:[^\\{q}]++|\\.|{q})*?{q}{q}{q}|{q}(?:[^\\\n{q}]++|\\.)*+{q}" for q in "'\"")
 _COMMENTS: Final = rf"(?s)({_STRING})|#[^\n]*"
@@ -41,23 +41,23 @@ def import_name(namespace: Mapping[str, Any]) -> str:
 
 def remember_sources(namespace: Mapping[str, Any]) -> None:
     """Read the file of a task's module and the user's other imported files now, because they may be edited later."""
-    _source_of(namespace)
+    _read_source(namespace)
     for name in sys.modules.copy().keys() - _seen:
         _seen.add(name)
         if name.partition(".")[0] not in sys.stdlib_module_names:
             path = (module_globals := modules.attributes_of(sys.modules.get(name))).get("__file__")
             if isinstance(path, str) and "site-packages" not in path and modules.is_own(name, path, ""):
-                _source_of(module_globals)
+                _read_source(module_globals)
 
 
 def digests_of(sources: Sources) -> str:
     """Return the digests of a pool's modules, for `compare`."""
-    return "".join(_digest(name) + _digest(_essence(source)) for name, source in sorted(sources.items()))
+    return "".join(_digest(name) + _digest(_strip_source(source)) for name, source in sorted(sources.items()))
 
 
 def parse_digests(digests: str) -> dict[str, str]:
     """Return the digest of each module's text by the digest of its name, given the result of `digests_of`."""
-    parts = (digests[start : start + _LENGTH] for start in range(0, len(digests), _LENGTH))
+    parts = (digests[start : start + _DIGEST_LENGTH] for start in range(0, len(digests), _DIGEST_LENGTH))
     return dict(zip(parts, parts, strict=False))
 
 
@@ -77,18 +77,18 @@ def compare(namespaces: Sequence[Mapping[str, Any]], digests: str) -> Comparison
 
         if namespace := roots.get(name) or modules.attributes_of(sys.modules.get(name)):
             comparison.imports.append((namespace, namespace.get("__spec__")))
-            source = _source_of(namespace)
+            source = _read_source(namespace)
         else:
             source = modules.read_source(name, list_files(name.partition(".")[0]).get(name, ""))
 
         if source is not None:
-            if (digest := _digest(text := _essence(source))) != pool_digests[_digest(name)]:
+            if (digest := _digest(text := _strip_source(source))) != pool_digests[_digest(name)]:
                 comparison.changed[name] = digest
-            pending_names += _imports_in(text, name if source.is_package else name.rpartition(".")[0], pool_digests)
+            pending_names += _find_imports(text, name if source.is_package else name.rpartition(".")[0], pool_digests)
     return comparison
 
 
-def _source_of(namespace: Mapping[str, Any]) -> Source | None:
+def _read_source(namespace: Mapping[str, Any]) -> Source | None:
     path = namespace.get("__file__")
     spec = namespace.get("__spec__")
     if not isinstance(path, str) or not path.endswith(".py"):
@@ -101,7 +101,7 @@ def _source_of(namespace: Mapping[str, Any]) -> Source | None:
     return _imported[path][1]
 
 
-def _imports_in(text: str, package: str, pool_digests: Mapping[str, str]) -> Iterator[str]:
+def _find_imports(text: str, package: str, pool_digests: Mapping[str, str]) -> Iterator[str]:
     yield from re.findall(_IMPORT_CALLS, text)
     for dots, module, imported_names in re.findall(_IMPORTS, re.sub(_COMMENTS, "", text)):
         base = ".".join(filter(None, [dots and package.rsplit(".", len(dots) - 1)[0], module]))
@@ -112,7 +112,7 @@ def _imports_in(text: str, package: str, pool_digests: Mapping[str, str]) -> Ite
                 yield from (name, name.partition(".")[0])
 
 
-def _essence(source: Source) -> str:
+def _strip_source(source: Source) -> str:
     text = source.text.decode("utf-8-sig", "surrogateescape").replace("\r\n", "\n")
     for pattern in (_COMMENTS, _IGNORED):
         text = "".join(filter(None, re.split(pattern, f"\n{text}\n")))  # Splitting keeps the captured strings.
@@ -120,4 +120,4 @@ def _essence(source: Source) -> str:
 
 
 def _digest(text: str) -> str:
-    return b2a_base64(sha256(text.encode(errors="surrogateescape")).digest())[:_LENGTH].decode()
+    return b2a_base64(sha256(text.encode(errors="surrogateescape")).digest())[:_DIGEST_LENGTH].decode()

@@ -28,14 +28,14 @@ class _Item(NamedTuple):
     expires_s: float
 
 
-class Kept:
+class CodeStore:
     """What one program keeps for the jobs of one queue, by name. Any thread may call `release`."""
 
     def __init__(self, connection: BaseConnection, reference: Reference) -> None:
-        self.place = reference
+        self.reference = reference
         self._connection = connection
         self._items: dict[str, _Item] = {}
-        self._unneeded: list[str] = []  # the keys of the rows that were released
+        self._released_keys: list[str] = []  # the keys of the rows that were released
         self._epoch = 0  # the session in which the values were claimed
 
     def has(self, name: str, delay_s: float) -> bool:
@@ -55,12 +55,12 @@ class Kept:
         connection = self._connection
         files = files_of(self._connection)
         self._epoch = self._epoch or connection.session.epoch
-        self.place = self.place._replace(user=(yield from parts.owner_of(connection)))
-        value_id = f"{self.place.user}/{name}"
+        self.reference = self.reference._replace(user=(yield from parts.owner_of(connection)))
+        value_id = f"{self.reference.user}/{name}"
 
         if not parts.has_values(connection):
-            yield from self.remove_unneeded()
-            keys = yield from rows.store(connection, self.place, name, data, rows.KEPT_S + delay_s)
+            yield from self.remove_released_rows()
+            keys = yield from rows.store(connection, self.reference, name, data, rows.KEPT_S + delay_s)
             self._items[name] = _Item(None, keys, time.time() + rows.KEPT_S + delay_s)
             return True
 
@@ -69,7 +69,7 @@ class Kept:
             self._items[name] = _Item({}, [], 0)
             return True
 
-        claim = {"queue": self.place.queue, "id": value_id, "size": len(data), "code": is_code, "shared": True}
+        claim = {"queue": self.reference.queue, "id": value_id, "size": len(data), "code": is_code, "shared": True}
         if not self.ids([name]):
             parts.count_claim(connection, value_id)
         self._items[name] = _Item(claim, [], 0)
@@ -118,16 +118,16 @@ class Kept:
     def release(self, names: Iterable[str]) -> None:
         """Stop keeping these names. The broker keeps a value while a job holds it."""
         items = [item for name in names if (item := self._items.pop(name, None)) is not None]
-        self._unneeded += [key for item in items for key in item.keys]
+        self._released_keys += [key for item in items for key in item.keys]
         parts.release(self._connection, [str(item.claim["id"]) for item in items if item.claim])
 
-    def remove_unneeded(self) -> Steps[None]:
+    def remove_released_rows(self) -> Steps[None]:
         """Delete the rows that were released."""
-        keys = self._unneeded
-        self._unneeded = []
-        return rows.remove(self._connection, self.place.table, keys)
+        keys = self._released_keys
+        self._released_keys = []
+        return rows.remove(self._connection, self.reference.table, keys)
 
     def close(self, keeps_rows: bool) -> Steps[None]:
         """Release everything. With `keeps_rows`, the rows stay until they expire, because a job may be retried."""
         self.release([name for name, item in [*self._items.items()] if not (keeps_rows and item.keys)])
-        return self.remove_unneeded()
+        return self.remove_released_rows()

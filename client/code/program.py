@@ -15,29 +15,38 @@ from typing import Any, Final, NamedTuple
 
 from ...capture.code import autoreload
 from ...capture.code.bundle import BUNDLE_BYTES_MAX, Bundle, digest_of, only_digests
-from ...capture.code.modules import Source, Sources, loaded_modules, own_path, reachable, script, sources_of, stamp_of
-from ...capture.code.surroundings import definitions_in, imports_of, library_versions, matching_files, named_variables
+from ...capture.code.modules import (
+    Source,
+    Sources,
+    collect_reachable,
+    find_user_modules,
+    own_path,
+    script,
+    sources_of,
+    stamp_of,
+)
+from ...capture.code.surroundings import definitions_in, imports_of, library_versions, matching_files, read_variables
 from ...common.errors import InvalidArgument, LimitReached, PermissionDenied, ProtocolError, TooLarge
 from ...common.system.file_system import identify_disk
 from ...common.units import duration_ms, moment_ms, size_text
 from ...protocol.bundles import Reference
 from ...protocol.headers import BUNDLE, BUNDLED, TARGET, VALUES
-from ...protocol.large_values import listed_in
+from ...protocol.large_values import read_header_ids
 from ..connection.base_connection import BaseConnection
-from ..connection.operations import pool_offers
+from ..connection.operations import list_pool_offers
 from ..connection.steps import Steps
 from ..jobs.functions import EVERYTHING
 from ..types.info import PoolOffer
-from .kept import Kept
+from .kept import CodeStore
 
 log = logging.getLogger("penstock")
 
-LOOK_S: Final = 0.1  # the minimum seconds between two full scans for changed modules and files
+SCAN_INTERVAL_S: Final = 0.1  # the minimum seconds between two full scans for changed modules and files
 _REFUSALS: Final = (PermissionDenied, InvalidArgument, LimitReached, ProtocolError)
 _SPEC: Final = attrgetter("__spec__")
 
 
-class Wishes(NamedTuple):
+class BundleSettings(NamedTuple):
     """The settings for what goes into a program's bundle, and for how pools run it.
 
     `inherited` holds the environment variables that the pool of `Executor.local` already has.
@@ -60,22 +69,22 @@ class Program:
     the program imports or reloads a module, or when a variable or file that is listed in `env` or `files` changes.
     """
 
-    def __init__(self, connection: BaseConnection, queue: str, settings: Wishes) -> None:
-        self.kept = Kept(connection, Reference(queue, "", os.urandom(6).hex(), "", ""))
+    def __init__(self, connection: BaseConnection, queue: str, settings: BundleSettings) -> None:
+        self.code_store = CodeStore(connection, Reference(queue, "", os.urandom(6).hex(), "", ""))
         self.initializer = b""
         self.initial_values: list[str] = []  # the names of the initializer's large values
         self.is_refused = False  # true if the broker refuses to store this client's bundles
-        self._wishes = settings
+        self._settings = settings
         self.directory = os.getcwd()
         self._modules: dict[str, ModuleType] = {}
         self._loaded: Sources = {}
         self._sources: Sources = {}
-        self._extra: Sources = {}
+        self._script_sources: Sources = {}
         self._names: set[str] = set()
         self._files: list[str] = []
         self._specs: list[object] = []
-        self._seen: object = None  # the previous result of `_quick_look`
-        self._look_s = 0.0
+        self._last_stamps: object = None  # the previous result of `_read_stamps`
+        self._next_scan_s = 0.0
         self._bundle: Bundle | None = None
         self._stored: tuple[Bundle | None, bool] = None, False
         self._header: dict[str, str] = {}
@@ -85,18 +94,18 @@ class Program:
     def has_modules(self) -> bool:
         return bool(self._sources)
 
-    def look(self, names: Collection[str] = (), has_script: bool = False) -> Bundle:
+    def refresh_bundle(self, names: Collection[str] = (), has_script: bool = False) -> Bundle:
         """Return an up-to-date bundle of the program's code. `names` are the modules that a call refers to.
 
         Raises InvalidArgument if a variable or file that is listed in `env` or `files` is missing, and TooLarge if the
         bundle is too large.
         """
-        is_scan_due = time.monotonic() >= self._look_s or not self._names.issuperset(names)
+        is_scan_due = time.monotonic() >= self._next_scan_s or not self._names.issuperset(names)
         is_reloaded = not all(map(is_, self._specs, map(_SPEC, self._modules.values())))
 
         bundle = self._bundle
-        if bundle is None or is_scan_due or is_reloaded or self._seen != self._quick_look():
-            bundle = self._collect(names)
+        if bundle is None or is_scan_due or is_reloaded or self._last_stamps != self._read_stamps():
+            bundle = self._collect_bundle(names)
         if has_script and bundle.script is None and (main := script()) is not None:
             bundle = bundle._replace(script=main._replace(text=definitions_in(main.text)))
         self._bundle = bundle
@@ -110,7 +119,7 @@ class Program:
     def header(self, bundle: Bundle, has_sources: bool, delay_s: float) -> dict[str, str] | None:
         """Return the job header that refers to this bundle, or None if `store` has to store the bundle first."""
         is_stored = self._stored[0] is bundle and self._stored[1] == has_sources
-        return self._header if self.is_refused or (is_stored and self.kept.has(self._digest, delay_s)) else None
+        return self._header if self.is_refused or (is_stored and self.code_store.has(self._digest, delay_s)) else None
 
     def store(self, bundle: Bundle, has_sources: bool, delay_s: float) -> Steps[dict[str, str]]:
         """Store the bundle in the broker, and return the job header that refers to it.
@@ -123,17 +132,17 @@ class Program:
         digest = digest_of(data)
 
         try:
-            yield from self.kept.add(digest, data, delay_s, is_code=True, is_claimed=False)
+            yield from self.code_store.add(digest, data, delay_s, is_code=True, is_claimed=False)
         except _REFUSALS as error:
-            if self._wishes.is_isolated:
+            if self._settings.is_isolated:
                 raise
             self.is_refused = True
             self._header = {}
             log.warning("the code of this program cannot be sent, so pools run their own files: %s", error)
             return self._header
 
-        reference = self.kept.place._replace(digest=digest, version=bundle.version if has_sources else "")
-        self._header = self.listing({BUNDLE: str(reference)}, [digest, *self.initial_values])
+        reference = self.code_store.reference._replace(digest=digest, version=bundle.version if has_sources else "")
+        self._header = self.add_value_ids({BUNDLE: str(reference)}, [digest, *self.initial_values])
         self._stored = (bundle, has_sources)
         self._digest = digest
         return self._header
@@ -144,25 +153,25 @@ class Program:
         if bundle is not None:
             yield from self.store(bundle, has_sources, 0)
 
-    def listing(self, header: Mapping[str, str], names: Iterable[str]) -> dict[str, str]:
+    def add_value_ids(self, header: Mapping[str, str], names: Iterable[str]) -> dict[str, str]:
         """Return a job header that also lists the large values with these names, so that the job holds them."""
-        ids = dict.fromkeys([*listed_in(header), *self.kept.ids(names)])
+        ids = dict.fromkeys([*read_header_ids(header), *self.code_store.ids(names)])
         return {**header, VALUES: " ".join(ids)} if ids else {**header}
 
-    def _stored_header(self, bundle: Bundle, has_sources: bool, delay_s: float) -> Steps[dict[str, str]]:
-        if not self.kept.is_claimed:
-            yield from self.kept.claim_again()
+    def _ensure_stored(self, bundle: Bundle, has_sources: bool, delay_s: float) -> Steps[dict[str, str]]:
+        if not self.code_store.is_claimed:
+            yield from self.code_store.claim_again()
         header = self.header(bundle, has_sources, delay_s)
         return (yield from self.store(bundle, has_sources, delay_s)) if header is None else header
 
-    def for_task(self, module: str, task: str, options: Mapping[str, Any]) -> Steps[dict[str, str]]:
+    def prepare_task_headers(self, module: str, task: str, options: Mapping[str, Any]) -> Steps[dict[str, str]]:
         """Return the headers for the jobs of a task with `bundle=True`. Raises InvalidArgument."""
         if module == "__main__":
             module = self._add_script(task)
-        header = yield from self._stored_header(self.look([module]), True, delay_of(options))
+        header = yield from self._ensure_stored(self.refresh_bundle([module]), True, delay_of(options))
         return {**header, TARGET: f"{module}:{task}"}
 
-    def for_map(self, function: Any, is_pickled: bool, options: Mapping[str, Any]) -> Steps[dict[str, str]]:
+    def prepare_map_headers(self, function: Any, is_pickled: bool, options: Mapping[str, Any]) -> Steps[dict[str, str]]:
         """Return the job header that refers to the bundle for `Client.map`.
 
         It is empty if the program has no modules of its own.
@@ -170,33 +179,33 @@ class Program:
         function = getattr(function, "func", function)  # unwrap a `functools.partial`
         code = getattr(function, "__code__", None)
         imported = imports_of(code) if isinstance(code, CodeType) else ()
-        bundle = self.look([str(getattr(function, "__module__", "")), *imported])
+        bundle = self.refresh_bundle([str(getattr(function, "__module__", "")), *imported])
         if not self.has_modules:
             return {}
 
-        queue = self.kept.place.queue
-        has_sources = is_pickled or may_take_code((yield from pool_offers(queue)), queue)
-        return (yield from self._stored_header(bundle, has_sources, delay_of(options)))
+        queue = self.code_store.reference.queue
+        has_sources = is_pickled or may_take_code((yield from list_pool_offers(queue)), queue)
+        return (yield from self._ensure_stored(bundle, has_sources, delay_of(options)))
 
-    def keep(self, data: Any, delay_s: float) -> Steps[str]:
+    def store_state(self, data: Any, delay_s: float) -> Steps[str]:
         """Store a part of the program's state for the workers, and return its hash."""
         digest = digest_of(data)
-        if self._wishes.secrets:
-            with suppress(FileExistsError), open(os.path.join(self._wishes.secrets, digest), "xb") as file:
+        if self._settings.secrets:
+            with suppress(FileExistsError), open(os.path.join(self._settings.secrets, digest), "xb") as file:
                 file.write(data)
         else:
             try:
-                yield from self.kept.add(digest, data, delay_s, is_code=True)
+                yield from self.code_store.add(digest, data, delay_s, is_code=True)
             except _REFUSALS:
-                if self._wishes.sends_state:
+                if self._settings.sends_state:
                     raise
                 return ""  # The broker refuses the bundle too, and `store` warns about that.
         return digest
 
     def _without_secrets(self, bundle: Bundle) -> Bundle:
-        if not self._wishes.secrets or not bundle.variables:
+        if not self._settings.secrets or not bundle.variables:
             return bundle
-        path = os.path.join(self._wishes.secrets, f"variables-{os.urandom(6).hex()}")
+        path = os.path.join(self._settings.secrets, f"variables-{os.urandom(6).hex()}")
         with open(path, "w") as file:
             json.dump(bundle.variables, file)
         return bundle._replace(variables=(), variables_file=path)
@@ -211,46 +220,46 @@ class Program:
                 "move it into a module, or call a plain function with penstock.Executor(pickled=True)",
             )
         name = spec.name if spec is not None and spec.name != "__main__" else "__penstock_script__"
-        self._extra[name] = main
+        self._script_sources[name] = main
         return name
 
-    def _quick_look(self) -> object:
-        variables = [*map(os.environ.get, self._wishes.env)]
+    def _read_stamps(self) -> object:
+        variables = [*map(os.environ.get, self._settings.env)]
         stamps = [*map(stamp_of, self._files)]
         return len(sys.modules), autoreload.times_of(self._modules), variables, stamps, self.initializer
 
-    def _collect(self, names: Collection[str]) -> Bundle:
-        settings = self._wishes
+    def _collect_bundle(self, names: Collection[str]) -> Bundle:
+        settings = self._settings
         previous = self._bundle
 
-        self._modules = loaded_modules()
+        self._modules = find_user_modules()
         self._specs = [*map(_SPEC, self._modules.values())]
-        loaded = sources_of(self._modules) | self._extra
+        loaded = sources_of(self._modules) | self._script_sources
         if previous is None or loaded != self._loaded or not self._names.issuperset(names):
             self._names.update(names)
-            self._loaded, self._sources = loaded, reachable(loaded, self._names, self._sources)
+            self._loaded, self._sources = loaded, collect_reachable(loaded, self._names, self._sources)
 
         self._files = matching_files(settings.files, self.directory)
-        previous_stamps = self._seen
-        self._seen = self._quick_look()
+        previous_stamps = self._last_stamps
+        self._last_stamps = self._read_stamps()
 
         if previous is None:
-            bundle = self._first_bundle()
+            bundle = self._build_first_bundle()
         elif self._sources != previous.modules:
-            bundle = previous._replace(modules=self._sources, path=tuple(own_path()), libraries=self._libraries())
+            bundle = previous._replace(modules=self._sources, path=tuple(own_path()), libraries=self._list_libraries())
         else:
             bundle = previous
 
-        if previous_stamps != self._seen:
-            variables = {**dict(bundle.variables), **named_variables(settings.env)}
-            files = _contents(self._files)
+        if previous_stamps != self._last_stamps:
+            variables = {**dict(bundle.variables), **read_variables(settings.env)}
+            files = _read_files(self._files)
             bundle = bundle._replace(variables=tuple(variables.items()), files=files, initializer=self.initializer)
 
-        self._look_s = time.monotonic() + LOOK_S
+        self._next_scan_s = time.monotonic() + SCAN_INTERVAL_S
         return previous if previous is not None and bundle == previous else bundle
 
-    def _first_bundle(self) -> Bundle:
-        settings = self._wishes
+    def _build_first_bundle(self) -> Bundle:
+        settings = self._settings
         return Bundle(
             self._sources,
             directory=self.directory,
@@ -258,25 +267,25 @@ class Program:
             disk=identify_disk(self.directory),
             path=tuple(own_path()),
             needed=tuple(sorted({name.partition(".")[0] for name in self._names if name in self._sources})),
-            libraries=self._libraries(),
+            libraries=self._list_libraries(),
             log_level=logging.getLogger().level,
             is_isolated=settings.is_isolated,
-            only_for=self.kept.place.program if settings.is_exclusive else "",
+            only_for=self.code_store.reference.program if settings.is_exclusive else "",
             is_local=settings.inherited is not None,
         )
 
-    def _libraries(self) -> tuple[tuple[str, str], ...]:
+    def _list_libraries(self) -> tuple[tuple[str, str], ...]:
         return tuple(sorted(pair for pair in library_versions().items() if pair[0] not in self._sources))
 
 
 def delay_of(options: Mapping[str, Any]) -> float:
     """Return the longest delay that jobs with these options have, in seconds."""
-    delays = [duration_ms(delay, "delay") / 1000 for delay in _values(options, "delay")]
-    dues = [moment_ms(due_time, "due") / 1000 - time.time() for due_time in _values(options, "due")]
+    delays = [duration_ms(delay, "delay") / 1000 for delay in _list_option_values(options, "delay")]
+    dues = [moment_ms(due_time, "due") / 1000 - time.time() for due_time in _list_option_values(options, "due")]
     return max([0.0, *delays, *dues])
 
 
-def _values(options: Mapping[str, Any], name: str) -> list[Any]:
+def _list_option_values(options: Mapping[str, Any], name: str) -> list[Any]:
     per_job_values = options.get(f"{name}s")
     return [
         value for value in (options.get(name), *(() if per_job_values is None else per_job_values)) if value is not None
@@ -294,7 +303,7 @@ def may_take_code(offers: Sequence[PoolOffer], queue: str) -> bool:
     )
 
 
-def _contents(paths: Sequence[str]) -> tuple[Source, ...]:
+def _read_files(paths: Sequence[str]) -> tuple[Source, ...]:
     _check_size(sum(size for _, _, size in map(stamp_of, paths)))
     sources = []
     for path in paths:

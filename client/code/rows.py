@@ -59,7 +59,7 @@ def get(connection: BaseConnection, table: str, key: str) -> Steps[Any]:
     from ..tables.rows import Scan
 
     with suppress(NotFound):
-        for row in (yield from Scan(connection, table, key, "", False, 1).more()):
+        for row in (yield from Scan(connection, table, key, "", False, 1).read_page()):
             return row.value
     return None
 
@@ -88,8 +88,8 @@ def fetch(
     hasher = sha256()
     size = 0
     with suppress(NotFound):
-        while not scan.over:
-            for row in (yield from scan.more()):
+        while not scan.is_over:
+            for row in (yield from scan.read_page()):
                 part = row.value if isinstance(row.value, bytes) else b"?"
                 hasher.update(part)
                 write(part)

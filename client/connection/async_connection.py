@@ -46,11 +46,11 @@ class AsyncConnection(BaseConnection):
         self._loop = asyncio.get_running_loop()
         self._waiters: dict[asyncio.Future[None], Callable[[], object]] = {}
         self._polled: list[NodeSocket] = []  # the socket that the loop is polling, if any
-        self._soon: asyncio.Handle | None = None  # the scheduled call of `_turn`
+        self._scheduled_turn: asyncio.Handle | None = None  # the scheduled call of `_turn`
         self._timer: asyncio.TimerHandle | None = None
         self._timer_ms = 0  # when `_timer` fires
-        self._turned_ms = 0  # when the last turn began, or a task yielded for the next one
-        self._io_loop.before_close = self._unwatch
+        self._last_turn_ms = 0  # when the last turn began, or a task yielded for the next one
+        self._io_loop.before_close = self._unwatch_socket
         # Without this, garbage-collecting an unclosed client would hang on the ZeroMQ context's open sockets.
         weakref.finalize(self, _release, self._io_loop.context_share, self._polled).atexit = False
         self._turn_soon()
@@ -74,7 +74,7 @@ class AsyncConnection(BaseConnection):
         """Do nothing, because the event loop receives replies."""
 
     def end_wait(self, request: Request) -> None:
-        self._from_anywhere(lambda: self._end_wait(request))
+        self._call_threadsafe(lambda: self._end_wait(request))
 
     def hurry(self, at_ms: int) -> None:
         if at_ms < self._io_loop.tick_ms:
@@ -83,7 +83,7 @@ class AsyncConnection(BaseConnection):
                 self._set_timer()
 
     def notify(self) -> None:
-        self._from_anywhere(self._wake)
+        self._call_threadsafe(self._wake)
 
     def identify_task(self) -> int:
         return id(asyncio.current_task(self._loop))  # Looking up the running loop would cost a system call.
@@ -93,15 +93,15 @@ class AsyncConnection(BaseConnection):
 
         This does not reset the time, so that gathered callers all yield and keep their order.
         """
-        if self.now_ms() - self._turned_ms < STARVED_MS or asyncio.get_running_loop() is not self._loop:
+        if self.now_ms() - self._last_turn_ms < STARVED_MS or asyncio.get_running_loop() is not self._loop:
             return False
         self._turn_soon()
         return True
 
-    def note_yield(self) -> None:
+    def record_yield(self) -> None:
         """Count a scheduled turn as done because the caller is about to yield. Other tasks then need not yield."""
-        if self._soon is not None:
-            self._turned_ms = self.now_ms()
+        if self._scheduled_turn is not None:
+            self._last_turn_ms = self.now_ms()
 
     def check_loop(self) -> None:
         if asyncio.get_running_loop() is not self._loop:
@@ -124,9 +124,9 @@ class AsyncConnection(BaseConnection):
                 try:
                     if type(step) is Submission:  # This shortcut is safe because a cancelled task leaves its job alone.
                         await self._submit(step)
-                        step_result: object = self._read(step)
+                        step_result: object = self._check_reply(step)
                     else:
-                        step_result = await self._take(step)
+                        step_result = await self._run_step(step)
                 except GeneratorExit:  # the event loop has shut down, so nothing can be awaited
                     steps.close()
                     raise
@@ -153,16 +153,16 @@ class AsyncConnection(BaseConnection):
 
     # -- steps -----------------------------------------------------------------------------------------------------
 
-    async def _take(self, step: Step) -> object:
+    async def _run_step(self, step: Step) -> object:
         match step:
             case Wait():
                 return await self._wait(step.ready, step.timeout_s)
             case AllOf():
-                await self._answers(step.requests)
+                await self._request_all(step.requests)
             case OneWayRequest():
                 self.tell(step)
             case Request():
-                await self._answers([step])
+                await self._request_all([step])
         return step
 
     def _submit(self, job: Submission) -> asyncio.Future[None]:
@@ -199,7 +199,7 @@ class AsyncConnection(BaseConnection):
                     timer.cancel()
         return True
 
-    async def _answers(self, requests: Sequence[Request]) -> None:
+    async def _request_all(self, requests: Sequence[Request]) -> None:
         """Send all requests at once and wait for all answers. Raises the first error."""
         self.check()
         future = self._loop.create_future()
@@ -220,22 +220,22 @@ class AsyncConnection(BaseConnection):
             if unanswered_count:
                 await future
         except BaseException:
-            self._forget(requests)
+            self._abandon(requests)
             raise
 
         for request in requests:
-            self._read(request)
+            self._check_reply(request)
 
-    def _forget(self, requests: Sequence[Request]) -> None:
+    def _abandon(self, requests: Sequence[Request]) -> None:
         """Abandon a cancelled asyncio task's requests: end their long polls, and undo their effects if possible."""
         for request in requests:
-            request.then = self._orphaned
+            request.then = self._undo_orphan
             if request.done:
-                self._orphaned(request)
+                self._undo_orphan(request)
             elif request.wait_ms and self.dead is None:
                 self._end_wait(request)
 
-    def _orphaned(self, request: Request) -> None:
+    def _undo_orphan(self, request: Request) -> None:
         if request.orphaned is not None and request.error is None:
             for undo_request in request.orphaned(request):
                 self.ask(undo_request)
@@ -245,7 +245,7 @@ class AsyncConnection(BaseConnection):
         if not self._io_loop.is_running:
             self._turn_soon()
 
-    def _from_anywhere(self, callback: Callable[[], None]) -> None:
+    def _call_threadsafe(self, callback: Callable[[], None]) -> None:
         """Schedule a function in the event loop. This is safe from other threads and from signal handlers."""
         if self.dead is None:
             self._loop.call_soon_threadsafe(callback)
@@ -253,23 +253,23 @@ class AsyncConnection(BaseConnection):
     # -- turns -----------------------------------------------------------------------------------------------------
 
     def _turn_soon(self) -> None:
-        if self._soon is None and self.dead is None:
-            self._soon = self._loop.call_soon(self._turn)
+        if self._scheduled_turn is None and self.dead is None:
+            self._scheduled_turn = self._loop.call_soon(self._turn)
 
     def _turn(self, socket: NodeSocket | None = None) -> None:
         """Read connection events, send, receive, run timers, and wake the tasks whose condition is now true."""
-        if self._soon is not None:
-            self._soon.cancel()
-            self._soon = None
+        if self._scheduled_turn is not None:
+            self._scheduled_turn.cancel()
+            self._scheduled_turn = None
         if self.dead is not None:
             return
 
         try:
-            now_ms = self._turned_ms = self.now_ms()
+            now_ms = self._last_turn_ms = self.now_ms()
             if socket is not None:
                 self._io_loop.read_events(socket, now_ms)
             has_changed = self._io_loop.turn(now_ms)
-            self._watch()
+            self._watch_socket()
             self._set_timer()
             if has_changed:
                 self._wake()
@@ -297,13 +297,13 @@ class AsyncConnection(BaseConnection):
                 return
             self._timer.cancel()
         self._timer_ms = at_ms
-        self._timer = self._loop.call_later(max(1, at_ms - self.now_ms()) / 1000, self._timed)
+        self._timer = self._loop.call_later(max(1, at_ms - self.now_ms()) / 1000, self._on_timer)
 
-    def _timed(self) -> None:
+    def _on_timer(self) -> None:
         self._timer = None
         self._turn()
 
-    def _watch(self) -> None:
+    def _watch_socket(self) -> None:
         """Register the current socket's file descriptors with the event loop."""
         socket = self._io_loop.socket
         if socket is not None and socket not in self._polled:
@@ -313,7 +313,7 @@ class AsyncConnection(BaseConnection):
             for fd in event_fds:
                 self._loop.add_reader(fd, self._turn, socket)
 
-    def _unwatch(self, socket: NodeSocket) -> None:
+    def _unwatch_socket(self, socket: NodeSocket) -> None:
         """Remove a socket from the event loop before closing it, because its descriptor numbers will be reused."""
         if socket in self._polled:
             self._polled.remove(socket)
@@ -323,10 +323,10 @@ class AsyncConnection(BaseConnection):
     def _end(self, error: PenstockError) -> None:
         """Close the connection, and fail all requests and waiters with `error`."""
         self.dead = error
-        for handle in (self._soon, self._timer):
+        for handle in (self._scheduled_turn, self._timer):
             if handle is not None:
                 handle.cancel()
-        self._soon = self._timer = None
+        self._scheduled_turn = self._timer = None
 
         try:
             self.session.close(error)

@@ -53,32 +53,34 @@ class AsyncTiedMethods(AsyncMethods):
 
 
 @overload
-def awaited(method: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, R]]: ...
+def make_async(method: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, R]]: ...
 @overload
-def awaited(
+def make_async(
     method: Callable[Concatenate[Any, P], object], result: type[T]
 ) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]: ...
-def awaited(method: Callable[..., Any], result: Any = None) -> Any:
+def make_async(method: Callable[..., Any], result: Any = None) -> Any:
     """Wrap a synchronous method as a coroutine function. `result` overrides its return annotation."""
 
     async def call(self: Any, *args: Any, **kwargs: Any) -> Any:
         returned_value = method(self, *args, **kwargs)
         return await returned_value if type(returned_value) is CoroutineType else returned_value
 
-    return own(method, call, result)
+    return copy_signature(method, call, result)
 
 
-def opened(method: Callable[Concatenate[Any, P], object], result: type[T]) -> Callable[Concatenate[Any, P], Opening[T]]:
+def make_opening(
+    method: Callable[Concatenate[Any, P], object], result: type[T]
+) -> Callable[Concatenate[Any, P], Opening[T]]:
     """Wrap a synchronous method so that its result works with `await`, `async with` or `async for`."""
 
     def call(self: Any, *args: Any, **kwargs: Any) -> Any:
         return Opening(lambda: method(self, *args, **kwargs))
 
-    opening: Callable[Concatenate[Any, P], Opening[T]] = own(method, call, result)
+    opening: Callable[Concatenate[Any, P], Opening[T]] = copy_signature(method, call, result)
     return opening
 
 
-def own(method: Callable[..., Any], wrapper: Any, result: Any) -> Any:
+def copy_signature(method: Callable[..., Any], wrapper: Any, result: Any) -> Any:
     """Give `wrapper` the name, parameters and docstring of `method`."""
     wraps(method)(wrapper)
     wrapper.__qualname__ = f"Async{method.__qualname__}"
@@ -96,28 +98,28 @@ class Opening(Generic[T]):
 
     def __init__(self, open: Callable[[], Any]) -> None:
         self._open = open
-        self._thing: Any = None
+        self._resource: Any = None
 
     def __await__(self) -> Generator[Any, Any, T]:
-        return self._begin().__await__()
+        return self._open_resource().__await__()
 
-    async def _begin(self) -> T:
+    async def _open_resource(self) -> T:
         returned_value = self._open()
         resource: T = await returned_value if type(returned_value) is CoroutineType else returned_value
         return resource
 
     async def __aenter__(self) -> T:
-        self._thing = await (await self._begin()).__aenter__()  # type: ignore[attr-defined]
-        resource: T = self._thing
+        self._resource = await (await self._open_resource()).__aenter__()  # type: ignore[attr-defined]
+        resource: T = self._resource
         return resource
 
     async def __aexit__(
         self, error_type: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self._thing.__aexit__(error_type, error, trace)
+        await self._resource.__aexit__(error_type, error, trace)
 
     async def __aiter__(self) -> AsyncIterator[Any]:
-        async for item in await self._begin():  # type: ignore[attr-defined]  # Only streams are iterated.
+        async for item in await self._open_resource():  # type: ignore[attr-defined]  # Only streams are iterated.
             yield item
 
 
@@ -137,7 +139,7 @@ class AsyncClosing:
             raise_or_log(close_error, error, closable._name())
 
 
-def like(method: Callable[..., Any]) -> Callable[[F], F]:
+def copy_docstring(method: Callable[..., Any]) -> Callable[[F], F]:
     """Return a decorator that copies the docstring of `method` to another function."""
 
     def decorate(function: F) -> F:

@@ -25,12 +25,12 @@ class Background:
         self._steps = steps
         with connection.lock:
             connection.timers.append(self)
-            self._go(lambda: next(steps))
+            self._advance(lambda: next(steps))
 
     def tick(self, now_ms: int) -> None:
         """Resume the generator when its pause is over."""
         self.due_ms = NEVER_MS
-        self._go(lambda: self._steps.send(False))
+        self._advance(lambda: self._steps.send(False))
 
     def cancel(self) -> None:
         """Close the generator, so that it sends no further requests."""
@@ -38,7 +38,7 @@ class Background:
             self._steps.close()
             self._end()
 
-    def _go(self, resume: Callable[[], Step]) -> None:
+    def _advance(self, resume: Callable[[], Step]) -> None:
         connection = self._connection
         try:
             step = resume()
@@ -47,7 +47,7 @@ class Background:
             return
 
         if isinstance(step, Request):
-            step.then = self._answered
+            step.then = self._on_answer
             connection.limit(step)
             connection.ask(step)
         elif isinstance(step, Wait) and step.timeout_s is not None:
@@ -56,11 +56,11 @@ class Background:
         else:
             raise TypeError(f"{step} cannot be carried out in the background")
 
-    def _answered(self, request: Request) -> None:
+    def _on_answer(self, request: Request) -> None:
         if self not in self._connection.timers:  # `cancel` was called while the request was in flight
             return
         error = request.error
-        self._go(lambda: self._steps.send(request) if error is None else self._steps.throw(error))
+        self._advance(lambda: self._steps.send(request) if error is None else self._steps.throw(error))
 
     def _end(self) -> None:
         if self in self._connection.timers:

@@ -35,11 +35,13 @@ if TYPE_CHECKING:
 IMPATIENT_SLACK_MS = 500
 CALL_SLACK_MS = 30_000  # how much longer than `retry_for` a request waits for a connected broker that does not reply
 BYE_S = 2.0
-FILES = 20  # the file descriptors that a process's first client needs; each later client needs under half as many
+FILES_PER_CLIENT = (
+    20  # the file descriptors that a process's first client needs; each later client needs under half as many
+)
 SILENT_S = 2.0  # `reach` logs a warning after this many seconds without an answer
-ASKING_MS = 2_000  # if `retry_for` is shorter, as in shell completion, ssh must not prompt for a password
+SSH_PROMPT_MIN_MS = 2_000  # if `retry_for` is shorter, as in shell completion, ssh must not prompt for a password
 # If `retry_for` is shorter, `reach` does not warn that it is still waiting, because its error comes soon.
-PATIENT_MS = 10_000
+WAIT_WARNING_MIN_MS = 10_000
 ENDLESS_MS = 365 * 86_400_000  # A client that retries for this long has no limit worth mentioning.
 FOREVER_MS = 100 * ENDLESS_MS  # This stands for `retry_for=None`.
 LONG_OUTAGE_MS = 25_000  # The default of `retry_for`.
@@ -86,7 +88,7 @@ class BaseConnection(ABC):
         self._local: Self | None = None
 
         self._io_loop = IoLoop(self.session, credentials)
-        self._io_loop.ssh_logins.may_ask = retry_for_ms >= ASKING_MS
+        self._io_loop.ssh_logins.may_ask = retry_for_ms >= SSH_PROMPT_MIN_MS
         self._io_loop.logs_outages = retry_for_ms == FOREVER_MS
         self.timers = self._io_loop.timers
         self.on_session_lost = self._io_loop.on_session_lost
@@ -128,19 +130,19 @@ class BaseConnection(ABC):
         If that takes long, log one warning, because a program that starts before its broker would otherwise seem to
         hang.
         """
-        yield from self._io_loop.ssh_logins.reached(self._endpoints)
+        yield from self._io_loop.ssh_logins.wait_for_login(self._endpoints)
         request = Request("ping", {})
         self.limit(request)
         self.tell(request)
 
-        if self.retry_for_ms >= PATIENT_MS and not (yield Wait(lambda: request.done, SILENT_S)):
+        if self.retry_for_ms >= WAIT_WARNING_MIN_MS and not (yield Wait(lambda: request.done, SILENT_S)):
             is_endless = self.retry_for_ms >= ENDLESS_MS
             how_long = "until the broker is back" if is_endless else f"up to {self.retry_for_ms / 1000:g} s"
             log.warning("%s yet: waiting %s", self.session.missing, how_long)
 
         yield Wait(lambda: request.done)
-        request.error = self._io_loop.ssh_logins.explained(request.error)
-        self._read(request)
+        request.error = self._io_loop.ssh_logins.add_failure_hint(request.error)
+        self._check_reply(request)
 
     def retry_for(self, retry_for_ms: int) -> None:
         """Change how long requests keep trying to find a node that will serve them."""
@@ -182,7 +184,7 @@ class BaseConnection(ABC):
         deadline_ms = self.now_ms() + request.wait_ms + request.patience_ms
         request.deadline_ms = deadline_ms if request.deadline_ms is None else min(request.deadline_ms, deadline_ms)
 
-    def _read(self, request: Request) -> Request:
+    def _check_reply(self, request: Request) -> Request:
         """Return an answered request, or raise its error.
 
         If the reply says how old its data is, record that in `staleness`.
@@ -216,7 +218,7 @@ class BaseConnection(ABC):
             return self
         with self.lock:
             if self._local is None:
-                check_free_files(FILES)
+                check_free_files(FILES_PER_CLIENT)
                 self._local = self.open_another(read_only=True)
             return self._local
 

@@ -16,7 +16,7 @@ def now_ms() -> int:
     return clock() // NS_PER_MS
 
 
-class Real:
+class RealClock:
     """The operating system's clock, for the path of every request. freezegun replaces only the globals of modules."""
 
     monotonic_ns = getattr(sys.modules.get("freezegun.api"), "real_monotonic_ns", time.monotonic_ns)

@@ -25,7 +25,7 @@ from ..session.merging import Submission
 from ..session.request import OneWayRequest, Request
 from ..session.session import READY
 from .base_connection import BaseConnection
-from .clock import NS_PER_MS, Real
+from .clock import NS_PER_MS, RealClock
 from .credentials import Credentials
 from .forks import notice_fork, warn_of_unsafe_forks
 from .polling import Poll, new_poll, new_wakeup, watch
@@ -41,7 +41,7 @@ LONG_LEAD_MS = 50
 # request would otherwise have to take the socket back, which costs more than the request itself.
 REST_MS = 200
 
-_AWAITED = (Request, Submission)  # the usual steps, which `run` recognizes faster than `_take` does
+_REQUEST_TYPES = (Request, Submission)  # the usual steps, which `run` recognizes faster than `_run_step` does
 
 log = logging.getLogger("penstock")
 
@@ -59,22 +59,22 @@ class Connection(BaseConnection):
         credentials: Credentials | None = None,
     ) -> None:
         super().__init__(endpoints, hello, retry_for_ms, credentials)
-        self._polled: NodeSocket | None = None  # the socket that the cached poll objects in `_polls` watch
+        self._polled_socket: NodeSocket | None = None  # the socket that the cached poll objects in `_polls` watch
         self._changed = threading.Condition(self.lock)
-        self._followers = 0
+        self._follower_count = 0
         self._leader: int | None = None  # the ident of the thread that is doing the I/O
         self._led_since_ms = self._used_ms = self._turn_ms = 0
-        self._led = False  # true if another thread has done the I/O since the background thread last checked
-        self._io_sleeps = False
-        self._io_rests = False  # true while the background thread relies on being woken if there is work for it
-        self._io_looks_ms = 0  # when the background thread next checks whether it must take over the I/O
+        self._has_other_led = False  # true if another thread has done the I/O since the background thread last checked
+        self._is_io_asleep = False
+        self._is_io_resting = False  # true while the background thread relies on being woken if there is work for it
+        self._io_check_ms = 0  # when the background thread next checks whether it must take over the I/O
 
         self._wake_app, self._wake_io = new_wakeup(), new_wakeup()
         self._polls: dict[Wakeup, Poll] = {}  # cached, since creating a poll object costs as much as using it
-        self._io = threading.Thread(target=self._run_io_thread, name="penstock-io", daemon=True)
+        self._io_thread = threading.Thread(target=self._run_io_thread, name="penstock-io", daemon=True)
         self._io_ident: int | None = None
         warn_of_unsafe_forks()
-        self._io.start()
+        self._io_thread.start()
 
     # -- for producers, consumers and the client ----------------------------------------------------------------------
 
@@ -83,15 +83,15 @@ class Connection(BaseConnection):
         self._end_rest()
 
     def _end_rest(self) -> None:
-        if self._io_rests and (self.session.outstanding or self.session.state is not READY or self.timers):
-            self._io_rests = False
+        if self._is_io_resting and (self.session.outstanding or self.session.state is not READY or self.timers):
+            self._is_io_resting = False
             self._wake_io.set()
 
     def _ask(self, request: Request) -> None:
         session = self.session
         io_loop = self._io_loop
         is_first = not session.outstanding
-        self._used_ms = now_ms = Real.monotonic_ns() // NS_PER_MS
+        self._used_ms = now_ms = RealClock.monotonic_ns() // NS_PER_MS
         session.ask(request, now_ms)
         if request.deadline_ms is not None:
             self.hurry(request.deadline_ms)
@@ -126,7 +126,7 @@ class Connection(BaseConnection):
             step = next(steps)
             while True:
                 try:
-                    step_result = self.do(step) if type(step) in _AWAITED else self._take(step)  # type: ignore[arg-type]
+                    step_result = self.do(step) if type(step) in _REQUEST_TYPES else self._run_step(step)  # type: ignore[arg-type]
                 except BaseException as error:
                     step = raise_in(steps, error)
                 else:
@@ -135,7 +135,7 @@ class Connection(BaseConnection):
             result: T = stop.value
             return result
 
-    def _take(self, step: Step) -> object:
+    def _run_step(self, step: Step) -> object:
         match step:
             case Wait():
                 with self.lock:
@@ -188,7 +188,7 @@ class Connection(BaseConnection):
         with self.lock:
             self._ask(request)
             self.wait(lambda: request.done, None)
-        return self._read(request)
+        return self._check_reply(request)
 
     def do_all(self, requests: Sequence[Request]) -> None:
         """Send all requests at once, wait for all replies, and raise the first error. The lock must not be held."""
@@ -199,21 +199,21 @@ class Connection(BaseConnection):
                 self.ask(request)
             self.wait(lambda: all(request.done for request in requests), None)
         for request in requests:
-            self._read(request)
+            self._check_reply(request)
 
     def hurry(self, at_ms: int) -> None:
         if at_ms < self._io_loop.tick_ms:
             self._io_loop.tick_ms = at_ms
             if self._leader is not None:
                 self._wake_leader()
-            elif at_ms < self._io_looks_ms:
+            elif at_ms < self._io_check_ms:
                 self._wake_io.set()
 
     def notify(self) -> None:
         # Wake the thread that does the I/O even if it is this thread, because a signal handler may have interrupted its
         # poll.
         (self._wake_io if self._leader == self._io_ident else self._wake_app).set()
-        if self._followers:
+        if self._follower_count:
             self._changed.notify_all()
 
     def close(self) -> None:
@@ -231,7 +231,7 @@ class Connection(BaseConnection):
         with self.lock:
             self._end(Closed("the client is closed", "connect again"))
         if threading.get_ident() != self._io_ident:
-            self._io.join()
+            self._io_thread.join()
         self._io_loop.end()
 
     # -- the leader ------------------------------------------------------------------------------------------------
@@ -283,19 +283,19 @@ class Connection(BaseConnection):
             if is_nested:
                 wakeup.set()  # the wait that the signal handler interrupted may be over, so make it check again
             elif self._leader == thread_id:
-                self._leave(is_io_thread)
+                self._stop_leading(is_io_thread)
         return None
 
-    def _leave(self, is_io_thread: bool) -> None:
+    def _stop_leading(self, is_io_thread: bool) -> None:
         self._leader = None
-        if self._followers:
+        if self._follower_count:
             self._changed.notify_all()
         if not is_io_thread:
             self._used_ms = self._turn_ms
-            self._led = True
+            self._has_other_led = True
             self._end_rest()
-            if self._io_sleeps:
-                self._io_sleeps = False
+            if self._is_io_asleep:
+                self._is_io_asleep = False
                 self._wake_io.set()
 
     def _follow(self, deadline_ms: int | None) -> bool:
@@ -307,11 +307,11 @@ class Connection(BaseConnection):
         if remaining_ms is not None and remaining_ms <= 0:
             return False
 
-        self._followers += 1
+        self._follower_count += 1
         try:
             self._changed.wait(None if remaining_ms is None else remaining_ms / 1000)
         finally:
-            self._followers -= 1
+            self._follower_count -= 1
         return True
 
     def _new_poll(self, wakeup: Wakeup) -> Poll:
@@ -338,13 +338,13 @@ class Connection(BaseConnection):
         Return whether a waiting thread may be able to continue. The lock must be held.
         """
         io_loop = self._io_loop
-        self._turn_ms = now_ms = Real.monotonic_ns() // NS_PER_MS
+        self._turn_ms = now_ms = RealClock.monotonic_ns() // NS_PER_MS
         has_changed = io_loop.turn(now_ms)
-        if io_loop.socket is not self._polled:
-            self._polled = io_loop.socket
+        if io_loop.socket is not self._polled_socket:
+            self._polled_socket = io_loop.socket
             self._polls.clear()
             self._wake_leader()  # the thread that does the I/O is still polling the old, closed socket
-        if has_changed and self._followers:
+        if has_changed and self._follower_count:
             self._changed.notify_all()
         return has_changed
 
@@ -369,8 +369,8 @@ class Connection(BaseConnection):
         try:
             while self.dead is None:
                 with self.lock:
-                    sleep_ms = self._sleep_ms(sleep_ms or USED_MS)
-                    self._io_looks_ms = self.now_ms() + (sleep_ms or LONG_LEAD_MS)
+                    sleep_ms = self._lead_if_needed(sleep_ms or USED_MS)
+                    self._io_check_ms = self.now_ms() + (sleep_ms or LONG_LEAD_MS)
                 if self.dead is None:
                     self._wake_io.wait(sleep_ms)
         except BaseException as error:
@@ -379,25 +379,25 @@ class Connection(BaseConnection):
             with self.lock:
                 self._end(Closed(f"the client failed: {error!r}", "this is a bug in Penstock"))
 
-    def _sleep_ms(self, sleep_ms: int) -> int | None:
+    def _lead_if_needed(self, sleep_ms: int) -> int | None:
         """Do the I/O in the background thread if no other thread is doing it.
 
         Return how many milliseconds to sleep afterwards, or None to sleep until the other thread stops doing the I/O.
         """
         now_ms = self.now_ms()
-        has_other_led = self._led
-        self._led = False
+        has_other_led = self._has_other_led
+        self._has_other_led = False
 
         rest_ms = min(self._used_ms + REST_MS, self._io_loop.tick_ms) - now_ms
         is_idle = self.session.state is READY and not (self.session.outstanding or self.timers)
-        self._io_rests = is_idle and self._leader is None and rest_ms > 0
-        if self._io_rests:
+        self._is_io_resting = is_idle and self._leader is None and rest_ms > 0
+        if self._is_io_resting:
             return rest_ms
 
         if self._leader is None and now_ms - self._used_ms >= USED_MS:
             self._lead(threading.get_ident(), lambda: False, None)
         elif self._leader is not None and now_ms - self._led_since_ms > LONG_LEAD_MS:
-            self._io_sleeps = True
+            self._is_io_asleep = True
             return None
         elif has_other_led:
             return min(2 * sleep_ms, SLEEP_MAX_MS)

@@ -13,7 +13,7 @@ from ...common.errors import Unauthenticated
 from ...common.sockets.curve import KeyPair, pair_of
 from ...common.text.ssh_addresses import is_ssh
 from ...protocol.users.addresses import Address, Token
-from .plain_socket import plain_socket
+from .plain_socket import open_raw_socket
 from .ssh_link import GREETING_BYTES
 
 # Report a wrong node key only after this many broken handshakes in a row, because a node that shuts down also breaks
@@ -63,13 +63,15 @@ class Credentials:
         return Unauthenticated(f"{endpoint} refused {self.name}", self.remedy)
 
 
-def mismatch(endpoint: str, credentials: Credentials | None, greeting: bytes | None = None) -> Unauthenticated | None:
+def diagnose_handshake(
+    endpoint: str, credentials: Credentials | None, greeting: bytes | None = None
+) -> Unauthenticated | None:
     """Return the error for a handshake that failed because of the wrong key or security mechanism, or None.
 
     libzmq gives no reason, so this asks the node for its mechanism, unless its `greeting` is already known. That blocks
     for at most half a second.
     """
-    mechanism = mechanism_of(endpoint) if greeting is None else _mechanism_in(greeting)
+    mechanism = query_mechanism(endpoint) if greeting is None else _parse_mechanism(greeting)
     if credentials is None and mechanism == "CURVE":
         login_command = (
             f"penstock login {shlex.quote(endpoint)} --user NAME"
@@ -96,15 +98,15 @@ def mismatch(endpoint: str, credentials: Credentials | None, greeting: bytes | N
     return None
 
 
-def mechanism_of(endpoint: str) -> str:
+def query_mechanism(endpoint: str) -> str:
     """Return the name of a node's security mechanism, or "" if the node does not answer."""
     greeting = b""
-    with contextlib.suppress(OSError), plain_socket(endpoint) as node:
+    with contextlib.suppress(OSError), open_raw_socket(endpoint) as node:
         node.sendall(GREETING)
         while len(greeting) < GREETING_BYTES and (part := node.recv(GREETING_BYTES - len(greeting))):
             greeting += part
-    return _mechanism_in(greeting)
+    return _parse_mechanism(greeting)
 
 
-def _mechanism_in(greeting: bytes) -> str:
+def _parse_mechanism(greeting: bytes) -> str:
     return greeting[len(GREETING) : GREETING_BYTES].rstrip(b"\0").decode("ascii", "replace")

@@ -23,10 +23,10 @@ from .socket import NodeSocket
 from .ssh_link import SshLogins
 
 POLL_MAX_MS = 5_000  # the longest time between two runs of the timers
-LOOK_MS = 200  # the shortest time between two checks of the kernel's counters
+FLOW_CHECK_MS = 200  # the shortest time between two checks of the kernel's counters
 WARN_MS = 60_000  # the time between two warnings about an outage
 NOT_ATTEMPTED = "cannot even try to connect to"  # the start of the reason if libzmq refuses an endpoint
-FILES = 10  # the file descriptors needed for a connection and its address lookup
+FILES_PER_CONNECTION = 10  # the file descriptors needed for a connection and its address lookup
 
 log = logging.getLogger("penstock")
 
@@ -139,7 +139,9 @@ class IoLoop:
         """
         session = self._session
         while (
-            socket is self.socket and session.link == self._link and (disconnect_reason := socket.event()) is not None
+            socket is self.socket
+            and session.link == self._link
+            and (disconnect_reason := socket.read_event()) is not None
         ):
             if disconnect_reason:
                 self._receive(socket, now_ms)  # process replies that arrived before the disconnect
@@ -170,8 +172,8 @@ class IoLoop:
                 return  # no request is outstanding, and checking the socket again costs as much as receiving a message
 
     def _run_timers(self, now_ms: int) -> None:
-        if self._session.outstanding and self.socket is not None and now_ms >= self._flow.looked_ms + LOOK_MS:
-            self._look_at_flow(self.socket, now_ms)
+        if self._session.outstanding and self.socket is not None and now_ms >= self._flow.updated_ms + FLOW_CHECK_MS:
+            self._check_flow(self.socket, now_ms)
         self._session.tick(now_ms)
 
         if self.logs_outages and now_ms >= self._warn_ms and (outage := self._session.describe_outage(now_ms)):
@@ -184,11 +186,11 @@ class IoLoop:
         self.tick_ms = min((timer.due_ms for timer in self.timers), default=now_ms + POLL_MAX_MS)
         self.tick_ms = min(self.tick_ms, self._session.next_ms(now_ms), now_ms + POLL_MAX_MS)
 
-    def _look_at_flow(self, socket: NodeSocket, now_ms: int) -> None:
+    def _check_flow(self, socket: NodeSocket, now_ms: int) -> None:
         counts = socket.count_bytes()
         flow = self._flow
         self._session._transfers.has_counters = counts is not None
-        flow.look(counts or ByteCounts(), now_ms)
+        flow.update(counts or ByteCounts(), now_ms)
         if flow.is_arriving or flow.is_leaving:
             self._session.note_movement(flow.since_ms, now_ms)
 
@@ -213,7 +215,7 @@ class IoLoop:
 
             if session.endpoint is not None:
                 try:
-                    check_free_files(FILES)
+                    check_free_files(FILES_PER_CONNECTION)
                     key = session.known_nodes.keys.get(session.endpoint, "")
                     context = self.context_share.context
                     self.socket = NodeSocket(context, session.endpoint, self._credentials, key, self.ssh_logins)

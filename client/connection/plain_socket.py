@@ -7,22 +7,22 @@ import socket
 
 from ...common.text.endpoints import parse
 from ...common.text.ssh_addresses import is_ssh
-from .ssh_link import SshLogins, ask_for
+from .ssh_link import SshLogins, request_socks_host
 
-ANSWER_S = 0.5
-SSH_S = 10.0
+TIMEOUT_S = 0.5
+SSH_LOGIN_S = 10.0
 
 
-def plain_socket(endpoint: str) -> socket.socket:
+def open_raw_socket(endpoint: str) -> socket.socket:
     """Return a connected socket with a timeout of half a second. Raises OSError."""
     if is_ssh(endpoint):
-        return _through_ssh(endpoint)
+        return _connect_through_ssh(endpoint)
     address = parse(endpoint)
     if address.host:
-        return socket.create_connection((address.host, int(address.port)), ANSWER_S)
+        return socket.create_connection((address.host, int(address.port)), TIMEOUT_S)
 
     connection = socket.socket(socket.AF_UNIX)
-    connection.settimeout(ANSWER_S)
+    connection.settimeout(TIMEOUT_S)
     try:
         connection.connect(address.path)
     except BaseException:
@@ -31,16 +31,16 @@ def plain_socket(endpoint: str) -> socket.socket:
     return connection
 
 
-def _through_ssh(endpoint: str) -> socket.socket:
+def _connect_through_ssh(endpoint: str) -> socket.socket:
     logins = SshLogins()
     logins.may_ask = False
     link = logins.link_to(endpoint)
-    if not select.select([link.fd], [], [], SSH_S)[0] or link.found is None:
+    if not select.select([link.fd], [], [], SSH_LOGIN_S)[0] or link.resolved_endpoint is None:
         link.end()
-        raise ConnectionError(link.why or f"ssh has not logged in within {SSH_S:g} s")
+        raise ConnectionError(link.failure_reason or f"ssh has not logged in within {SSH_LOGIN_S:g} s")
 
     host, _, port = link.proxy.rpartition(":")
-    connection = socket.create_connection((host, int(port)), ANSWER_S)
-    ask_for(link.found.host, connection)
+    connection = socket.create_connection((host, int(port)), TIMEOUT_S)
+    request_socks_host(link.resolved_endpoint.host, connection)
     link.unwatch()  # from here on, closing the returned socket is what ends the ssh connection
     return connection

@@ -35,12 +35,12 @@ class SocketWakeup(Wakeup):
     """A Wakeup based on a socket pair, for Windows."""
 
     def __init__(self) -> None:
-        self._ours, self._theirs = socket.socketpair()
-        self._ours.setblocking(False)
+        self._reader, self._theirs = socket.socketpair()
+        self._reader.setblocking(False)
         self._theirs.setblocking(False)
-        self.fd = self._ours.fileno()
+        self.fd = self._reader.fileno()
         # do not close the sockets at exit, because threads may still poll them
-        weakref.finalize(self, _close, self._ours, self._theirs).atexit = False
+        weakref.finalize(self, _close, self._reader, self._theirs).atexit = False
 
     def set(self) -> None:
         with suppress(BlockingIOError):
@@ -48,7 +48,7 @@ class SocketWakeup(Wakeup):
 
     def clear(self) -> None:
         with suppress(BlockingIOError):
-            self._ours.recv(65536)
+            self._reader.recv(65536)
 
     def wait(self, timeout_ms: int | None = None) -> None:
         poll = SelectPoll()

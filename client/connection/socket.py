@@ -21,7 +21,7 @@ from ...common.sockets.kernel_socket import count_bytes, has_counters
 from ...common.sockets.monitor import socket_event
 from ...common.text.endpoints import Endpoint, parse
 from ...common.text.ssh_addresses import is_ssh
-from .credentials import Credentials, mismatch
+from .credentials import Credentials, diagnose_handshake
 from .polling import Poll, watch
 from .ssh_link import SshLink, SshLogins
 
@@ -41,7 +41,7 @@ REASONS: dict[int, str] = {
     zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL: "the other side does not speak the ZeroMQ protocol",
     zmq.EVENT_HANDSHAKE_FAILED_AUTH: "the handshake was refused",
 }
-CLOSE_SOME = (
+CONNECTION_LIMIT_HINT = (
     "close some, or ask the broker's admin: its log names the limit, such as [limits] user_connections; after many "
     "wrong passwords from your address, wait a few seconds"
 )
@@ -66,7 +66,7 @@ NOBLOCK, SEND_MORE, POLL_IN, SOCKET_EVENTS = (
 )  # fmt: skip
 COPY_MAX = 2**18  # frames above this size in bytes are sent without copying; for smaller frames, copying is faster
 
-_numbers = itertools.count()
+_monitor_numbers = itertools.count()
 
 
 class NodeSocket:
@@ -95,7 +95,7 @@ class NodeSocket:
         self._monitor = context.socket(zmq.PAIR)
         # a host name lookup or an ssh login, which yields the address that libzmq connects to
         self._search: HostSearch | SshLink | None = None
-        self._is_found = False
+        self._is_resolved = False
         self._fd = -1  # The descriptor of the connection, if the kernel counts its bytes.
 
         try:
@@ -106,7 +106,7 @@ class NodeSocket:
                 self._socket.set(zmq.CURVE_SECRETKEY, credentials.keys.secret.encode())
                 self._socket.set(zmq.CURVE_SERVERKEY, node_key.encode())
 
-            address = f"inproc://penstock-monitor-{os.getpid()}-{next(_numbers)}"
+            address = f"inproc://penstock-monitor-{os.getpid()}-{next(_monitor_numbers)}"
             self._socket.monitor(address, EVENTS)
             self._monitor.set(zmq.LINGER, 0)
             self._monitor.connect(address)
@@ -122,7 +122,10 @@ class NodeSocket:
             raise
 
         # The first descriptor signals messages, and the others signal connection events.
-        self.fds: tuple[int, ...] = (self._get(self._socket, zmq.FD), self._get(self._monitor, zmq.FD))
+        self.fds: tuple[int, ...] = (
+            self._get_int_option(self._socket, zmq.FD),
+            self._get_int_option(self._monitor, zmq.FD),
+        )
         if self._search is not None:
             self.fds += (self._search.fd,)
 
@@ -153,42 +156,42 @@ class NodeSocket:
             frames.append(frame.bytes)
         return frames
 
-    def event(self) -> str | None:
+    def read_event(self) -> str | None:
         """Return the next connection event: "" for connected, the reason for a disconnect, or None if there is none.
 
         Call this once for each new socket, because its descriptor signals only after a call that found nothing.
         """
         search = self._search
         monitor = self._monitor
-        if search is not None and not self._is_found and search.is_done:
-            search.take()
-            self._is_found = True
-            if search.found is None:
-                return search.why
-            self._connect(search.found)
+        if search is not None and not self._is_resolved and search.is_done:
+            search.consume_signal()
+            self._is_resolved = True
+            if search.resolved_endpoint is None:
+                return search.failure_reason
+            self._connect(search.resolved_endpoint)
 
-        if not self._get(monitor, zmq.EVENTS) & POLL_IN:
+        if not self._get_int_option(monitor, zmq.EVENTS) & POLL_IN:
             return None
         event = socket_event(monitor.recv_multipart(NOBLOCK))
         kind = event.event
         if kind == zmq.EVENT_CONNECTED:  # The handshake is still to come.
             self._fd = event.value if has_counters(self.endpoint) else -1
-            return self.event()
+            return self.read_event()
 
         if kind == zmq.EVENT_HANDSHAKE_FAILED_AUTH and event.value == NO_ROOM:
             message = f"{self.endpoint} takes no further connection of this user now"
-            self.refusal = LimitReached(message, CLOSE_SOME, retryable=True)
+            self.refusal = LimitReached(message, CONNECTION_LIMIT_HINT, retryable=True)
         elif kind == zmq.EVENT_HANDSHAKE_FAILED_AUTH and self._credentials is not None:
             self.refusal = self._credentials.refused(self.endpoint)
         elif kind in FAILED_HANDSHAKES and event.value != errno.ETIMEDOUT:
             greeting = search.greeting if isinstance(search, SshLink) else None
-            self.refusal = mismatch(self.endpoint, self._credentials, greeting)
+            self.refusal = diagnose_handshake(self.endpoint, self._credentials, greeting)
         elif kind == zmq.EVENT_HANDSHAKE_SUCCEEDED and self._credentials is not None:
             self._credentials.broken.pop(self.endpoint, None)
 
         reason = REASONS.get(kind, "")
         if isinstance(search, SshLink) and reason:
-            return search.why or reason
+            return search.failure_reason or reason
         return reason
 
     def count_bytes(self) -> ByteCounts | None:
@@ -199,7 +202,7 @@ class NodeSocket:
         return counts if counts.received else None
 
     @staticmethod
-    def _get(socket: zmq.Socket[bytes], option: int) -> int:
+    def _get_int_option(socket: zmq.Socket[bytes], option: int) -> int:
         return socket.get(option)  # type: ignore[return-value]  # these options are integers
 
     def watch(self, poll: Poll) -> None:

@@ -30,11 +30,11 @@ ALIVE_S: Final = 15
 # This command prefix makes ssh ignore Ctrl-C and the signals of batch jobs, because the program may still need the
 # broker while it shuts down. SIGTERM is not ignored, because this ssh may become a shared connection (ControlMaster),
 # which must exit when the machine shuts down.
-SHIELD: Final = ("/bin/sh", "-c", "trap '' INT QUIT USR1 USR2; exec \"$@\"", "sh")
+IGNORE_SIGNALS_PREFIX: Final = ("/bin/sh", "-c", "trap '' INT QUIT USR1 USR2; exec \"$@\"", "sh")
 # The remote script. The login shell may not be POSIX, so the script is one quoted line for /bin/sh. Its first output
 # shows that the login has succeeded. If `penstock` is missing or cannot be loaded, the script takes the search paths of
 # a login shell, which may have loaded modules. csh and tcsh accept -l only as their sole argument.
-FAR_SIDE: Final = (
+REMOTE_SCRIPT: Final = (
     'echo; cd "${1:-.}" || exit 72; [ -z "$3" ] || export PENSTOCK_CONTEXT="$3"; program=$2; shift 3; '
     'as_after_login() { ask="echo; exec /usr/bin/env"; shell=${SHELL:-/bin/sh}; '
     'found=$({ "$shell" -lc "$ask" </dev/null || echo "$ask" | "$shell" -l; } 2>/dev/null); '
@@ -46,7 +46,7 @@ FAR_SIDE: Final = (
     'if command -v "$program" >/dev/null; then "$program" "$@"; code=$?; [ $code = 127 ] || exit $code; fi; '
     'as_after_login; command -v "$program" >/dev/null || exit 69; exec "$program" "$@"'
 )
-BY_HAND: Final = (
+MANUAL_LOGIN_HINT: Final = (
     "log in by hand first to see what it asks for: {}; a program that is not at a terminal needs a key, an agent or "
     "a shared connection (ControlMaster)"
 )
@@ -56,7 +56,7 @@ REFUSALS: Final = ("Permission denied", "Host key verification failed", "Too man
 Settings = Mapping[str, str]  # the output of `ssh -G`, whose keys are in lower case
 
 
-def settings_of(address: SshAddress, may_ask: bool) -> Settings:
+def read_ssh_settings(address: SshAddress, may_ask: bool) -> Settings:
     """Return the user's ssh configuration for a host. If ssh cannot read it, the login will report why."""
     try:
         output = _query(address, may_ask, "-G").stdout.decode(errors="replace")
@@ -81,7 +81,7 @@ def is_shared(address: SshAddress) -> bool:
 def _query(address: SshAddress, may_ask: bool, *arguments: str) -> subprocess.CompletedProcess[bytes]:
     """Run an ssh command that does not log in. It still runs the `Match exec` commands of the configuration."""
     return subprocess.run(
-        _ssh(address, *arguments),
+        _build_argv(address, *arguments),
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.DEVNULL,
@@ -91,7 +91,7 @@ def _query(address: SshAddress, may_ask: bool, *arguments: str) -> subprocess.Co
     )
 
 
-def command(
+def build_ssh_command(
     address: SshAddress, may_ask: bool, verb: str = "relay", settings: Settings | None = None, may_share: bool = True
 ) -> list[str]:
     """Return the local command line that runs `penstock VERB` on the remote machine.
@@ -99,7 +99,7 @@ def command(
     With `may_ask`, ssh may prompt for a password or about a host key. Without `may_share`, it opens a connection of its
     own. If `settings` is None, the function runs ssh to read them.
     """
-    options = _options(settings_of(address, may_ask) if settings is None else settings)
+    options = _choose_options(read_ssh_settings(address, may_ask) if settings is None else settings)
     options += [] if may_ask else ["BatchMode=yes"]
     options += [] if may_share else ["ControlPath=none"]
 
@@ -107,7 +107,7 @@ def command(
     remote_argv = [
         "/bin/sh",
         "-c",
-        FAR_SIDE,
+        REMOTE_SCRIPT,
         "penstock",
         address.folder,
         address.penstock,
@@ -115,12 +115,12 @@ def command(
         *penstock_args,
     ]
     return [
-        *_ssh(address, "-T", *(word for option in options for word in ("-o", option))),
+        *_build_argv(address, "-T", *(word for option in options for word in ("-o", option))),
         f"exec {shlex.join(remote_argv)}",
     ]
 
 
-def _options(settings: Settings) -> list[str]:
+def _choose_options(settings: Settings) -> list[str]:
     options = ["ClearAllForwardings=yes", "PermitLocalCommand=no"]
     if "remotecommand" in settings:  # OpenSSH before 7.6 refuses this option
         options.append("RemoteCommand=none")
@@ -138,11 +138,18 @@ def _options(settings: Settings) -> list[str]:
     return options
 
 
-def _ssh(address: SshAddress, *arguments: str) -> list[str]:
-    return [*(SHIELD if os.name == "posix" else ()), "ssh", *arguments, *_user_and_port(address), "--", address.host]
+def _build_argv(address: SshAddress, *arguments: str) -> list[str]:
+    return [
+        *(IGNORE_SIGNALS_PREFIX if os.name == "posix" else ()),
+        "ssh",
+        *arguments,
+        *_user_and_port(address),
+        "--",
+        address.host,
+    ]
 
 
-def by_hand(address: SshAddress, *arguments: str) -> str:
+def format_manual_command(address: SshAddress, *arguments: str) -> str:
     """Return an ssh command for the user to type."""
     return shlex.join(["ssh", *arguments, *_user_and_port(address), address.host])
 
@@ -158,7 +165,7 @@ def was_unreachable(settings: Settings, stderr: str) -> bool:
     return any(sign in stderr for sign in signs)
 
 
-def failure(address: SshAddress, code: int, stderr: str) -> tuple[str, PenstockError | None]:
+def explain_failure(address: SshAddress, code: int, stderr: str) -> tuple[str, PenstockError | None]:
     """Explain a failed login from ssh's exit code and stderr. Return the reason, and an error if it is permanent."""
     lines = [*dict.fromkeys(line.strip() for line in stderr.splitlines() if line.strip())]
     host = address.host
@@ -174,7 +181,9 @@ def failure(address: SshAddress, code: int, stderr: str) -> tuple[str, PenstockE
             return reason, None
         if refusal_lines[-1] not in reason:  # after a jump host's refusal, ssh also reports the closed connection
             reason = refusal_lines[-1]
-        return reason, Unauthenticated(f"ssh cannot log in to {host}: {reason}", BY_HAND.format(by_hand(address)))
+        return reason, Unauthenticated(
+            f"ssh cannot log in to {host}: {reason}", MANUAL_LOGIN_HINT.format(format_manual_command(address))
+        )
 
     if code == NO_DIRECTORY:
         error: PenstockError = NotFound(

@@ -39,18 +39,20 @@ from .ssh_command import (
     RELAY_MARK,
     SSH_FAILED,
     Settings,
-    by_hand,
-    command,
-    failure,
+    build_ssh_command,
+    explain_failure,
+    format_manual_command,
     has_proxy,
     is_shared,
-    settings_of,
+    read_ssh_settings,
     was_unreachable,
 )
 from .ssh_prompts import environment_without_prompts
 from .steps import Steps, Wait
 
-PERSON_S = 5.0  # a login that takes longer may have waited for a person, for example to confirm it on a phone
+INTERACTIVE_LOGIN_S = (
+    5.0  # a login that takes longer may have waited for a person, for example to confirm it on a phone
+)
 SHARED_S = 5.0  # how long a shared connection may stay silent before a login in the background bypasses it
 UNUSED_S = 10.0  # how long an SshLink waits for libzmq to connect to it
 HANDSHAKE_S = 1.0  # the timeout of the local SOCKS handshake with libzmq
@@ -72,18 +74,20 @@ class SshLogins:
         # whether ssh may prompt; false after the first login, since later prompts would disturb the terminal
         self.may_ask = True
         # The outcome of the first login to each endpoint: a permanent error, or None.
-        self.first: dict[str, PenstockError | None] = {}
+        self.first_outcomes: dict[str, PenstockError | None] = {}
         self._failures: Counter[str] = Counter()  # the number of consecutive failed logins, by endpoint
         self._reached: set[str] = set()  # endpoints that have been reached at least once
-        self._waiting: dict[str, SshLink] = {}  # logins in progress that the session stopped waiting for
-        self._asked: dict[str, str] = {}  # why a login failed that may have asked the user something, by endpoint
+        self._pending_links: dict[str, SshLink] = {}  # logins in progress that the session stopped waiting for
+        self._prompted_failures: dict[
+            str, str
+        ] = {}  # why a login failed that may have asked the user something, by endpoint
         self.bypasses = 0  # the number of silent shared connections since a separate connection last helped
-        self._why = ""  # why the last login failed
+        self._last_failure = ""  # why the last login failed
         self._is_closed = False
 
     def link_to(self, endpoint: str) -> SshLink:
         """Return an SshLink to this endpoint. If an earlier login to the endpoint is still in progress, reuse it."""
-        link = self._waiting.pop(endpoint, None)
+        link = self._pending_links.pop(endpoint, None)
         if link is not None and link.is_stale:
             link.end()
             link = None
@@ -93,30 +97,34 @@ class SshLogins:
 
     def may_ask_for(self, endpoint: str) -> bool:
         """Return whether a login to this endpoint may prompt. The user is asked during one login at most."""
-        return self.may_ask and endpoint not in self._asked
+        return self.may_ask and endpoint not in self._prompted_failures
 
     def _pause_s(self, endpoint: str) -> float:
         failures = self._failures[endpoint]
-        if failures and self.first[endpoint] is not None:
+        if failures and self.first_outcomes[endpoint] is not None:
             return REFUSED_PAUSE_S
         return min(PAUSE_MAX_S, PAUSE_FIRST_S * 2**failures) if failures else 0.0
 
-    def reached(self, endpoints: Sequence[str]) -> Steps[None]:
+    def wait_for_login(self, endpoints: Sequence[str]) -> Steps[None]:
         """Wait for the first ssh login, which may prompt the user.
 
         Raise the error if all endpoints fail permanently.
         """
         if self.may_ask and all(map(is_ssh, endpoints)):
-            yield Wait(lambda: self.first.keys() >= {*endpoints} or None in self.first.values(), LOGIN_S)
-        errors = [self.first.get(endpoint) for endpoint in endpoints]
+            yield Wait(
+                lambda: self.first_outcomes.keys() >= {*endpoints} or None in self.first_outcomes.values(), LOGIN_S
+            )
+        errors = [self.first_outcomes.get(endpoint) for endpoint in endpoints]
         if errors[0] is not None and all(errors):
             raise errors[0]
 
-    def explained(self, error: PenstockError | None) -> PenstockError | None:
+    def add_failure_hint(self, error: PenstockError | None) -> PenstockError | None:
         """Return `error`. If it is a Timeout, add the reason for the last ssh failure as its hint."""
-        return Timeout(error.message, self._why) if isinstance(error, Timeout) and self._why else error
+        return (
+            Timeout(error.message, self._last_failure) if isinstance(error, Timeout) and self._last_failure else error
+        )
 
-    def ended(self, endpoint: str, reason: str, error: PenstockError | None, has_asked: bool = False) -> None:
+    def record_login(self, endpoint: str, reason: str, error: PenstockError | None, has_asked: bool = False) -> None:
         """Record the outcome of a login.
 
         `reason` is "" for a success, and `error` is set for a permanent failure. `has_asked` is true if a failed login
@@ -124,9 +132,11 @@ class SshLogins:
         """
         is_up = not reason
         if has_asked:
-            self._asked[endpoint] = reason
-        elif isinstance(error, Unauthenticated) and endpoint in self._asked and endpoint not in self._reached:
-            reason = self._asked[endpoint]  # this login was refused only because it could not prompt again
+            self._prompted_failures[endpoint] = reason
+        elif (
+            isinstance(error, Unauthenticated) and endpoint in self._prompted_failures and endpoint not in self._reached
+        ):
+            reason = self._prompted_failures[endpoint]  # this login was refused only because it could not prompt again
 
         if is_up:
             self._reached.add(endpoint)
@@ -134,21 +144,21 @@ class SshLogins:
             error = None  # the endpoint worked before, so treat the failure as temporary
 
         self._failures[endpoint] = 0 if is_up else self._failures[endpoint] + 1
-        self._why = reason
+        self._last_failure = reason
         self.may_ask = self.may_ask and not is_up
-        if is_up or error is not None or endpoint not in self.first:
-            self.first[endpoint] = error
+        if is_up or error is not None or endpoint not in self.first_outcomes:
+            self.first_outcomes[endpoint] = error
 
     def keep(self, link: SshLink) -> bool:
         """Keep an unused ssh login for the next connection attempt. Return False if the client is closed."""
         if not self._is_closed:
-            self._waiting[link.endpoint] = link
+            self._pending_links[link.endpoint] = link
         return not self._is_closed
 
     def close(self) -> None:
         self._is_closed = True
-        while self._waiting:
-            self._waiting.popitem()[1].end()
+        while self._pending_links:
+            self._pending_links.popitem()[1].end()
 
 
 class SshLink:
@@ -161,8 +171,8 @@ class SshLink:
 
     def __init__(self, endpoint: str, logins: SshLogins, pause_s: float = 0.0) -> None:
         self.endpoint = endpoint
-        self.found: Endpoint | None = None
-        self.why = ""
+        self.resolved_endpoint: Endpoint | None = None
+        self.failure_reason = ""
         self.proxy = ""
         self.greeting = b""
         self.is_done = False
@@ -171,7 +181,7 @@ class SshLink:
         self._address = read_ssh(endpoint)
         self._is_taken = False
         self._is_broken = False  # whether the output of ssh has ended
-        self._ends = threading.Event()
+        self._stop_event = threading.Event()
         self._lock = threading.Lock()  # guards `_process` and `_socket` against a concurrent call of `end`
         self._process: subprocess.Popen[bytes] | None = None
         # the proxy's listening socket at first, and later its connection to libzmq
@@ -186,9 +196,9 @@ class SshLink:
     @property
     def is_stale(self) -> bool:
         """Whether ssh has logged in and then exited, so that this object cannot be reused."""
-        return self.found is not None and not self._thread.is_alive()
+        return self.resolved_endpoint is not None and not self._thread.is_alive()
 
-    def take(self) -> None:
+    def consume_signal(self) -> None:
         """Mark this ssh connection as in use, and read the byte on `fd` that signalled the end of the login."""
         self._is_taken = True
         self._reader.recv(1)
@@ -200,7 +210,7 @@ class SshLink:
 
     def end(self) -> None:
         """Stop the ssh process. Other sessions that share its connection (ControlMaster) continue."""
-        self._ends.set()
+        self._stop_event.set()
         with self._lock:
             if self._socket is not None:
                 with suppress(OSError):
@@ -231,7 +241,7 @@ class SshLink:
     # -- in a thread of its own --------------------------------------------------------------------------------------
 
     def _run(self) -> None:
-        if self._ends.wait(self._pause_s):
+        if self._stop_event.wait(self._pause_s):
             return
         if shutil.which("ssh") is None:
             missing_error = NotFound("ssh is not installed on this machine", "install the OpenSSH client")
@@ -240,7 +250,7 @@ class SshLink:
 
         try:
             may_ask = self._logins.may_ask_for(self.endpoint)
-            settings = settings_of(self._address, may_ask)
+            settings = read_ssh_settings(self._address, may_ask)
             if not self._log_in(settings, may_ask, may_share=True):
                 self._log_in(settings, may_ask, may_share=False)
         except OSError as error:  # for example, no file descriptor is left
@@ -253,10 +263,10 @@ class SshLink:
             suppresses_prompts = not may_ask and has_proxy(settings)
             environment = login_stack.enter_context(environment_without_prompts()) if suppresses_prompts else None
             with self._lock:
-                if self._ends.is_set():
+                if self._stop_event.is_set():
                     return True
                 process = self._process = subprocess.Popen(
-                    command(self._address, may_ask, settings=settings, may_share=may_share),
+                    build_ssh_command(self._address, may_ask, settings=settings, may_share=may_share),
                     bufsize=0,
                     stdin=subprocess.PIPE,
                     stdout=subprocess.PIPE,
@@ -271,7 +281,7 @@ class SshLink:
 
             is_watched = may_share and not may_ask and "controlpath" in settings
             # The remote script prints an empty line as soon as it starts.
-            first_byte = self._first_byte(process, process.stdout) if is_watched else process.stdout.read(1)
+            first_byte = self._read_first_byte(process, process.stdout) if is_watched else process.stdout.read(1)
             login_stack.close()
             if first_byte is None:
                 process.stdin.close()
@@ -283,32 +293,37 @@ class SshLink:
                     self._logins.bypasses = 0
                 if not is_up or not self._serve(ssh_output, process.stdin):
                     process.stdin.close()
-                code = _ended(process)
+                code = _wait_or_kill(process)
 
             stderr.seek(0)
             stderr_text = stderr.read().decode(errors="replace")
 
-        reason, error = failure(self._address, code, stderr_text)
+        reason, error = explain_failure(self._address, code, stderr_text)
         if is_up:
-            self.why = reason if code else ""
+            self.failure_reason = reason if code else ""
             self._close_socket()
         elif not may_share:
-            exit_command = by_hand(self._address, "-O", "exit")
+            exit_command = format_manual_command(self._address, "-O", "exit")
             self._finish(
                 f"{reason}; the shared ssh connection does not answer: run `{exit_command}` and log in again", error
             )
         else:
             has_asked = may_ask and not was_unreachable(settings, stderr_text)
-            if has_asked and error is None and code == SSH_FAILED and time.monotonic() - started_s > PERSON_S:
+            if (
+                has_asked
+                and error is None
+                and code == SSH_FAILED
+                and time.monotonic() - started_s > INTERACTIVE_LOGIN_S
+            ):
                 # Even a login without prompts could send another request to the user's phone.
                 error = Unauthenticated(
                     f"the login to {self._address.host} was not completed: {reason}",
-                    f"try again, or check that this works: {by_hand(self._address)}",
+                    f"try again, or check that this works: {format_manual_command(self._address)}",
                 )
             self._finish(reason, error, has_asked)
         return True
 
-    def _first_byte(self, process: subprocess.Popen[bytes], ssh_output: IO[bytes]) -> bytes | None:
+    def _read_first_byte(self, process: subprocess.Popen[bytes], ssh_output: IO[bytes]) -> bytes | None:
         """Read one byte. Stop ssh and return None if a shared connection is silent, as after a change of network.
 
         The shared connection belongs to the user, and is left alone. It may only be slow, so the time limit doubles
@@ -334,11 +349,11 @@ class SshLink:
         secret = f"x{secrets.token_hex(16)}"
         with socket.create_server(("127.0.0.1", 0)) as listener:
             self.proxy = f"127.0.0.1:{listener.getsockname()[1]}"
-            self.found = Endpoint(secret, "1")
-            self._use(listener)
+            self.resolved_endpoint = Endpoint(secret, "1")
+            self._set_socket(listener)
             self._finish("", None)
             zmq_connection = _accept(listener, secret)
-            self._use(zmq_connection)
+            self._set_socket(zmq_connection)
         if zmq_connection is None:
             return False
 
@@ -360,13 +375,13 @@ class SshLink:
             while data := zmq_connection.recv(CHUNK_BYTES):
                 write_all(ssh_input.fileno(), data)
             # A broken connection may still deliver a farewell, which would cost the client its leases.
-            if self._ends.is_set() and not self._is_broken:
+            if self._stop_event.is_set() and not self._is_broken:
                 write_all(ssh_input.fileno(), FAREWELL)
 
-    def _use(self, new_socket: socket.socket | None) -> None:
+    def _set_socket(self, new_socket: socket.socket | None) -> None:
         with self._lock:
             self._socket = new_socket
-            if new_socket is not None and self._ends.is_set():
+            if new_socket is not None and self._stop_event.is_set():
                 with suppress(OSError):
                     new_socket.shutdown(socket.SHUT_RDWR)
 
@@ -380,11 +395,11 @@ class SshLink:
 
     def _finish(self, reason: str, error: PenstockError | None, has_asked: bool = False) -> None:
         """Record the outcome of the ssh login, and make `fd` readable. `reason` is the reason for a failure, or ""."""
-        self.why = reason
-        self._logins.ended(self.endpoint, reason, error, has_asked)
+        self.failure_reason = reason
+        self._logins.record_login(self.endpoint, reason, error, has_asked)
         with self._lock:
             self.is_done = True
-            if not self._ends.is_set():
+            if not self._stop_event.is_set():
                 self._writer.send(b"1")
 
 
@@ -409,7 +424,7 @@ def _accept(listener: socket.socket, secret: str) -> socket.socket | None:
             connection, _ = listener.accept()
             connection.settimeout(HANDSHAKE_S)
             with suppress(OSError):
-                if _knows(connection, secret):
+                if _check_socks_secret(connection, secret):
                     connection.settimeout(None)
                     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                     return connection
@@ -417,15 +432,15 @@ def _accept(listener: socket.socket, secret: str) -> socket.socket | None:
     return None
 
 
-def _knows(connection: socket.socket, secret: str) -> bool:
+def _check_socks_secret(connection: socket.socket, secret: str) -> bool:
     """Perform the server's side of a SOCKS handshake, and return whether the client asked for the secret host."""
-    _, method_count = _exactly(connection, 2)
-    _exactly(connection, method_count)
+    _, method_count = _receive_exactly(connection, 2)
+    _receive_exactly(connection, method_count)
     connection.sendall(b"\x05\x00")
 
-    request_head = _exactly(connection, 5)
-    host = _exactly(connection, request_head[4])
-    _exactly(connection, 2)
+    request_head = _receive_exactly(connection, 5)
+    host = _receive_exactly(connection, request_head[4])
+    _receive_exactly(connection, 2)
 
     if request_head[:4] != b"\x05\x01\x00\x03" or not hmac.compare_digest(host, secret.encode()):
         return False
@@ -433,15 +448,15 @@ def _knows(connection: socket.socket, secret: str) -> bool:
     return True
 
 
-def ask_for(host: str, proxy: socket.socket) -> None:
+def request_socks_host(host: str, proxy: socket.socket) -> None:
     """Perform the client's side of a SOCKS handshake, as libzmq does. Raises OSError."""
     proxy.sendall(b"\x05\x01\x00")
-    _exactly(proxy, 2)
+    _receive_exactly(proxy, 2)
     proxy.sendall(b"\x05\x01\x00\x03" + bytes([len(host)]) + host.encode() + b"\x00\x01")
-    _exactly(proxy, 10)
+    _receive_exactly(proxy, 10)
 
 
-def _exactly(connection: socket.socket, size: int) -> bytes:
+def _receive_exactly(connection: socket.socket, size: int) -> bytes:
     data = b""
     while len(data) < size:
         if not (part := connection.recv(size - len(data))):
@@ -457,7 +472,7 @@ def write_all(fd: int, data: bytes) -> None:
         unwritten = unwritten[os.write(fd, unwritten) :]
 
 
-def _ended(process: subprocess.Popen[bytes]) -> int:
+def _wait_or_kill(process: subprocess.Popen[bytes]) -> int:
     try:
         return process.wait(END_S)
     except subprocess.TimeoutExpired:

@@ -77,25 +77,25 @@ class Deadline:
         return self._end_s is not None and monotonic() >= self._end_s
 
     @property
-    def left_s(self) -> float | None:
+    def remaining_s(self) -> float | None:
         """The remaining seconds, or None if there is no deadline."""
         return None if self._end_s is None else max(0.0, self._end_s - monotonic())
 
     def wait_ms(self, longest_ms: int) -> int:
         """Return how long a request may wait at the broker: until the deadline, but at most `longest_ms`."""
-        remaining_s = self.left_s
+        remaining_s = self.remaining_s
         return longest_ms if remaining_s is None else min(longest_ms, math.ceil(remaining_s * 1000))
 
 
-class Patience(Deadline):
+class ProgressTimeout(Deadline):
     """A limit for the time that each request may go without progress, however long the whole operation takes."""
 
     def __init__(self, timeout_s: float) -> None:
         super().__init__(None)
-        self._patience_ms = math.ceil(timeout_s * 1000)
+        self._timeout_ms = math.ceil(timeout_s * 1000)
 
     def bound(self, request: Request) -> None:
-        request.patience_ms = self._patience_ms
+        request.patience_ms = self._timeout_ms
 
 
 def raise_in(steps: Steps[T], error: BaseException) -> Step:

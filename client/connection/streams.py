@@ -14,14 +14,14 @@ from typing import Any, Generic, Self, TypeVar
 
 from ...common.units import Duration
 from ..session.request import Request
-from .async_methods import AsyncMethods, awaited
+from .async_methods import AsyncMethods, make_async
 from .base_connection import BaseConnection
 from .steps import Deadline, Steps
 from .sync_methods import SyncMethods
 
 E = TypeVar("E")
 
-PARK_MS = 30_000  # how long the broker may hold a request before it answers that nothing is new
+LONG_POLL_MS = 30_000  # how long the broker may hold a request before it answers that nothing is new
 
 
 class Stream(ABC, Generic[E]):
@@ -70,7 +70,7 @@ class BaseReader(Generic[E]):
     def _receive(self, timeout: Duration | None) -> Steps[E | None]:
         deadline = Deadline(timeout)
         while not self._buffer and not self._stream.stopped:
-            self._buffer += yield from self._stream.more(deadline.wait_ms(PARK_MS))
+            self._buffer += yield from self._stream.more(deadline.wait_ms(LONG_POLL_MS))
             if deadline.over:
                 break
         if not self._buffer or self._stream.stopped:
@@ -119,7 +119,7 @@ class Reader(SyncMethods, BaseReader[E], Iterator[E]):
 class AsyncReader(AsyncMethods, BaseReader[E]):
     """The asyncio version of `Reader`."""
 
-    receive = awaited(Reader[E].receive)
+    receive = make_async(Reader[E].receive)
 
     async def __aenter__(self) -> Self:
         return self

@@ -15,7 +15,7 @@ T = TypeVar("T")
 Pack: TypeAlias = Callable[[list[bytes], Headers], bytes]  # builds a request's payload, like `wire.pack_payload`
 
 
-def traced(
+def trace_steps(
     connection: BaseConnection, operation: str, queue: str, steps: Callable[[Pack], Steps[T]], first: int = 0
 ) -> Steps[T]:
     """Run a generator of requests that sends messages, and record it as a tracing span if tracing is on.

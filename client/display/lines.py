@@ -18,7 +18,7 @@ from ...common.errors import visible
 R = TypeVar("R")
 Part = str | tuple[str, str]  # A string, or a string and its style.
 GAP: Final = 2  # The number of spaces between columns.
-PROGRESS: Final = 13  # The width of a job's progress bar and percentage, in cells.
+PROGRESS_WIDTH: Final = 13  # The width of a job's progress bar and percentage, in cells.
 TICKS: Final = "▁▂▃▄▅▆▇█"
 HEADER = "reverse"
 SELECTED = "bold reverse"
@@ -34,12 +34,12 @@ class Column(Generic[R]):
     """
 
     title: str
-    least: int
+    min_width: int
     text: Callable[[R], str]
     style: Callable[[R], str] = lambda row: ""
-    most: int = 0
-    vanishes: int = 0
-    left: bool = False
+    max_width: int = 0
+    hide_rank: int = 0
+    is_left: bool = False
 
 
 def one_line(text: str) -> str:
@@ -56,14 +56,14 @@ def fit(text: str, width: int, is_left: bool = True) -> str:
     return text + space if is_left else space + text
 
 
-def bar(fraction: float, width: int) -> str:
+def format_bar(fraction: float, width: int) -> str:
     filled_cells = round(width * min(1.0, max(0.0, fraction)))
     return "█" * filled_cells + "░" * (width - filled_cells)
 
 
-def progress(fraction: float | None) -> str:
+def format_progress(fraction: float | None) -> str:
     """Return a progress bar with a percentage, PROGRESS cells wide, or "" if the job reports no progress."""
-    return "" if fraction is None else f"{bar(fraction, PROGRESS - 5)} {fraction:>4.0%}"
+    return "" if fraction is None else f"{format_bar(fraction, PROGRESS_WIDTH - 5)} {fraction:>4.0%}"
 
 
 def sparkline(values: Sequence[float], width: int) -> str:
@@ -74,7 +74,7 @@ def sparkline(values: Sequence[float], width: int) -> str:
     return ticks.rjust(width)
 
 
-def widths(columns: Sequence[Column[Any]], width: int) -> dict[int, int]:
+def compute_widths(columns: Sequence[Column[Any]], width: int) -> dict[int, int]:
     """Return the width of each column that fits, keyed by its index.
 
     The widths depend only on the terminal, so columns do not move when the values change.
@@ -82,43 +82,43 @@ def widths(columns: Sequence[Column[Any]], width: int) -> dict[int, int]:
     indexes = list(range(len(columns)))
 
     def spare_cells() -> int:
-        return width - sum(columns[index].least + GAP for index in indexes) + GAP
+        return width - sum(columns[index].min_width + GAP for index in indexes) + GAP
 
-    while spare_cells() < 0 and columns[victim := max(indexes, key=lambda index: columns[index].vanishes)].vanishes:
+    while spare_cells() < 0 and columns[victim := max(indexes, key=lambda index: columns[index].hide_rank)].hide_rank:
         indexes.remove(victim)
 
-    width_by_index = {index: columns[index].least for index in indexes}
+    width_by_index = {index: columns[index].min_width for index in indexes}
     spare_count = spare_cells()
     for index, min_width in width_by_index.items():
         # If even the essential columns do not fit, shrink them, starting with the first.
         adjustment = (
             max(spare_count, 1 - min_width)
             if spare_count < 0
-            else min(spare_count, max(0, columns[index].most - min_width))
+            else min(spare_count, max(0, columns[index].max_width - min_width))
         )
         width_by_index[index] += adjustment
         spare_count -= adjustment
     return width_by_index
 
 
-def table(columns: Sequence[Column[R]], rows: Iterable[R], width: int, selected: R | None = None) -> list[Text]:
+def render_table(columns: Sequence[Column[R]], rows: Iterable[R], width: int, selected: R | None = None) -> list[Text]:
     """Return a header line followed by one line for each row."""
-    width_by_index = widths(columns, width)
-    titles = (fit(columns[index].title, cells, columns[index].left) for index, cells in width_by_index.items())
+    width_by_index = compute_widths(columns, width)
+    titles = (fit(columns[index].title, cells, columns[index].is_left) for index, cells in width_by_index.items())
     lines = [Text(fit((" " * GAP).join(titles), width), HEADER)]
 
     for row in rows:
         line = Text()
         for index, cells in width_by_index.items():
             column = columns[index]
-            line.append(fit(column.text(row), cells, column.left), column.style(row)).append(" " * GAP)
+            line.append(fit(column.text(row), cells, column.is_left), column.style(row)).append(" " * GAP)
         if selected is not None and row == selected:
             line.stylize(SELECTED)
         lines.append(line)
     return lines
 
 
-def words(parts: Iterable[Part], width: int) -> Text:
+def render_parts(parts: Iterable[Part], width: int) -> Text:
     """Return a line with as many of `parts` as fit into `width`."""
     line = Text()
     for part in parts:

@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from rich.text import Text
 
 from ...common.units import age_text, count_text
-from .lines import DIM, PROGRESS, Column, progress, table, words
+from .lines import DIM, PROGRESS_WIDTH, Column, format_progress, render_parts, render_table
 
 if TYPE_CHECKING:
     from ..types.queues import QueueInfo, TenantInfo
 
-LOOKED_AT: Final = 100  # The most running jobs to fetch from each queue.
+FETCHED_MAX: Final = 100  # The most running jobs to fetch from each queue.
 TENANTS_SHOWN: Final = 10  # The most users or tenants to list above the running jobs.
 
 
@@ -27,11 +27,11 @@ class Running(NamedTuple):
     text: str
 
 
-def running_jobs(client: Any, first_offsets: Mapping[str, int]) -> Iterator[Running]:
+def list_running_jobs(client: Any, first_offsets: Mapping[str, int]) -> Iterator[Running]:
     """Yield the running jobs, oldest first. `first_offsets` maps each queue to the lowest offset to include."""
     ranks = {worker.job: f"rank {worker.rank} on {pool.host}" for pool in client.pools() for worker in pool.workers}
     for queue, offset in first_offsets.items():
-        page = client.search_jobs(queue, status="running", newest=False, limit=LOOKED_AT, after=offset - 1)
+        page = client.search_jobs(queue, status="running", newest=False, limit=FETCHED_MAX, after=offset - 1)
         for job in page.jobs:
             where = ranks.get(job.id) or job.owner or ""
             yield Running(job.id, where, job.started_at, job.progress, job.text or "")
@@ -44,13 +44,15 @@ def running_lines(jobs: Iterable[Running], width: int, now_s: float) -> list[Tex
         return "" if job.since_s is None else age_text(max(0.0, now_s - job.since_s))
 
     columns: Sequence[Column[Running]] = (
-        Column("  JOB", 14, lambda job: f"  {job.id}", most=24, left=True),
-        Column("PROGRESS", PROGRESS, lambda job: progress(job.progress), lambda job: "green", left=True),
+        Column("  JOB", 14, lambda job: f"  {job.id}", max_width=24, is_left=True),
+        Column(
+            "PROGRESS", PROGRESS_WIDTH, lambda job: format_progress(job.progress), lambda job: "green", is_left=True
+        ),
         Column("FOR", 7, age),
-        Column("WHERE", 10, lambda job: job.where, lambda job: DIM, most=24, vanishes=2, left=True),
-        Column("", 16, lambda job: job.text, most=200, vanishes=1, left=True),
+        Column("WHERE", 10, lambda job: job.where, lambda job: DIM, max_width=24, hide_rank=2, is_left=True),
+        Column("", 16, lambda job: job.text, max_width=200, hide_rank=1, is_left=True),
     )
-    return table(columns, jobs, width)
+    return render_table(columns, jobs, width)
 
 
 def tenant_lines(info: QueueInfo, width: int) -> Iterator[Text]:
@@ -58,12 +60,12 @@ def tenant_lines(info: QueueInfo, width: int) -> Iterator[Text]:
     if not info.tenants:
         return
     columns: Sequence[Column[TenantInfo]] = (
-        Column(f"  {info.fair_by}".upper(), 14, lambda tenant: f"  {tenant.name or '-'}", most=40, left=True),
+        Column(f"  {info.fair_by}".upper(), 14, lambda tenant: f"  {tenant.name or '-'}", max_width=40, is_left=True),
         Column("WAITING", 7, lambda tenant: count_text(tenant.waiting)),
         Column("LEASED", 7, lambda tenant: count_text(tenant.leased)),
     )
 
-    yield from table(columns, info.tenants[:TENANTS_SHOWN], width)
+    yield from render_table(columns, info.tenants[:TENANTS_SHOWN], width)
     if (hidden_count := (info.tenant_count or 0) - TENANTS_SHOWN) > 0:
-        yield words([(f"  and {hidden_count:,} more", DIM)], width)
+        yield render_parts([(f"  and {hidden_count:,} more", DIM)], width)
     yield Text()

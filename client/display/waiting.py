@@ -20,19 +20,21 @@ if TYPE_CHECKING:
     from .running import Running
 
 RUNNING_MAX: Final = 10  # The most running jobs to show. With more, the first line could scroll off the screen.
-LOOK_S: Final = 1.0
-BAR: Final = 24  # The width of the progress bar, in terminal cells.
+POLL_INTERVAL_S: Final = 1.0
+BAR_WIDTH: Final = 24  # The width of the progress bar, in terminal cells.
 # The longest label of the progress bar, in characters. A longer label would crowd out the job counts.
 NAME_MAX: Final = 24
 # The seconds to wait before measuring the job rate, so that jobs which had already finished are counted first.
 SETTLE_S: Final = 2.0
-SURE_S: Final = 5.0  # The remaining time is estimated only after the rate has been measured for this many seconds.
+MIN_MEASURED_S: Final = (
+    5.0  # The remaining time is estimated only after the rate has been measured for this many seconds.
+)
 # Python programs show these in addition to the statuses of jobs.
 FAILED = "failed"
 REUSED = "reused"
 COLORS: Final[Mapping[str, str]] = {JobStatus.DONE: "green", JobStatus.DEAD: "red", FAILED: "red"}
-PLAIN_S: Final = 30.0  # The seconds between two lines of progress in a log file.
-PLAIN_WIDTH: Final = 120
+LOG_INTERVAL_S: Final = 30.0  # The seconds between two lines of progress in a log file.
+LOG_WIDTH: Final = 120
 
 
 class Waiting:
@@ -43,16 +45,16 @@ class Waiting:
         self.running: Sequence[Running] = ()
         self._name = name if len(name) <= NAME_MAX else "jobs"
         self.total = total
-        self._began_s = now_s
+        self._started_s = now_s
         # The time at which the rate measurement started, and the value of `done` at that time.
-        self._start: tuple[float, float] | None = None
+        self._rate_start: tuple[float, float] | None = None
 
     @property
     def done(self) -> float:
         """The number of finished jobs, plus the reported fraction of each running job."""
         return sum([*self.ended.values()]) + sum(job.progress or 0.0 for job in self.running)
 
-    def count(self, reused: int, statuses: Mapping[str, int]) -> None:
+    def set_counts(self, reused: int, statuses: Mapping[str, int]) -> None:
         """Take the numbers of an array's finished jobs, of which `reused` were done before they were submitted."""
         ended = Counter(
             {FAILED if status == JobStatus.DEAD else status: job_count for status, job_count in statuses.items()}
@@ -61,33 +63,33 @@ class Waiting:
         ended[JobStatus.DONE] -= ended[REUSED]
         self.ended = ended
 
-    def left_s(self, now_s: float) -> float | None:
+    def estimate_remaining_s(self, now_s: float) -> float | None:
         """Estimate the remaining seconds from the rate so far and the running jobs. Return None if that is a guess."""
-        from ..stats.time_left import SURE_JOBS, SURE_PART, time_left
+        from ..stats.time_left import MIN_FINISHED_FRACTION, MIN_FINISHED_JOBS, estimate_time_left
 
-        if now_s - self._began_s < SETTLE_S:
+        if now_s - self._started_s < SETTLE_S:
             return None
-        if self._start is None:
-            self._start = now_s, self.done
+        if self._rate_start is None:
+            self._rate_start = now_s, self.done
 
-        measured_s = now_s - self._start[0]
-        done_since = self.done - self._start[1]
-        if measured_s < SURE_S or done_since < min(SURE_JOBS, SURE_PART * self.total):
+        measured_s = now_s - self._rate_start[0]
+        done_since = self.done - self._rate_start[1]
+        if measured_s < MIN_MEASURED_S or done_since < min(MIN_FINISHED_JOBS, MIN_FINISHED_FRACTION * self.total):
             return None
 
         running = [(0.0 if job.since_s is None else now_s - job.since_s, job.progress) for job in self.running]
         is_last = self.ended.total() + len(running) >= self.total
-        return time_left(max(0.0, self.total - self.done) * measured_s / done_since, running, is_last)
+        return estimate_time_left(max(0.0, self.total - self.done) * measured_s / done_since, running, is_last)
 
     def lines(self, width: int, now_s: float) -> Iterator[Text]:
-        from .lines import DIM, bar, words
+        from .lines import DIM, format_bar, render_parts
         from .running import running_lines
 
         ended = sum([*self.ended.values()])  # Another thread may add a status.
         # `self.running` may be stale after the last job has finished.
         running = 0 if ended == self.total else len(self.running)
         queued = max(0, self.total - ended - running)
-        remaining_s = self.left_s(now_s) if queued or running else None
+        remaining_s = self.estimate_remaining_s(now_s) if queued or running else None
 
         status_parts = [
             (f"{count_text(count)} {status}", COLORS.get(status, DIM))
@@ -97,11 +99,11 @@ class Waiting:
         status_parts += [(f"{running} running", "cyan")] if running else []
         status_parts += [(f"{count_text(queued)} queued", DIM)] if queued else []
 
-        time_text = age_text(now_s - self._began_s) + (
+        time_text = age_text(now_s - self._started_s) + (
             "" if remaining_s is None else f", about {age_text(remaining_s)} left"
         )
-        progress_bar = (bar(self.done / max(1, self.total), BAR), "green")
-        yield words(
+        progress_bar = (format_bar(self.done / max(1, self.total), BAR_WIDTH), "green")
+        yield render_parts(
             [(self._name, "bold"), progress_bar, f"{ended:,} of {self.total:,}", time_text, *status_parts], width
         )
         if running:
@@ -119,7 +121,7 @@ def shown(client: Any, arrays: Sequence[Any], name: str) -> Iterator[Waiting]:
     from rich.live import Live
 
     from ..types.job_ids import parse_array_id, parse_id
-    from .running import running_jobs
+    from .running import list_running_jobs
 
     console = Console(stderr=True)
     stopping = threading.Event()
@@ -136,8 +138,8 @@ def shown(client: Any, arrays: Sequence[Any], name: str) -> Iterator[Waiting]:
     def poll_running_jobs() -> None:
         while not stopping.is_set():
             with suppress(PenstockError):  # The thread that waits for the jobs gets the same error and reports it.
-                waiting.running = [*filter(is_awaited, running_jobs(client, first_offsets))]
-            stopping.wait(LOOK_S)
+                waiting.running = [*filter(is_awaited, list_running_jobs(client, first_offsets))]
+            stopping.wait(POLL_INTERVAL_S)
 
     def render() -> Group:
         return Group(*waiting.lines(console.width, time.time()))
@@ -152,13 +154,13 @@ def shown(client: Any, arrays: Sequence[Any], name: str) -> Iterator[Waiting]:
 
 
 @contextmanager
-def shown_in_python(name: str, total: int) -> Iterator[Waiting]:
+def show_progress_in_python(name: str, total: int) -> Iterator[Waiting]:
     """Show the progress that the caller records in the yielded object: in a notebook, a terminal or a log file."""
     waiting = Waiting(name, total, time.time())
     stopping = threading.Event()
 
     def format_line() -> str:
-        return next(waiting.lines(PLAIN_WIDTH, time.time())).plain.rstrip()
+        return next(waiting.lines(LOG_WIDTH, time.time())).plain.rstrip()
 
     def repeat(show: Callable[[], object], pause_s: float) -> None:
         while not stopping.wait(pause_s):
@@ -167,7 +169,7 @@ def shown_in_python(name: str, total: int) -> Iterator[Waiting]:
     show: Callable[[], object]
     if getattr(sys.modules.get("IPython") and sys.modules["IPython"].get_ipython(), "kernel", None) is not None:
         cell = sys.modules["IPython"].display.display({"text/plain": format_line()}, raw=True, display_id=True)
-        show, pause_s = lambda: cell.update({"text/plain": format_line()}, raw=True), LOOK_S / 2
+        show, pause_s = lambda: cell.update({"text/plain": format_line()}, raw=True), POLL_INTERVAL_S / 2
     elif sys.stderr is not None and sys.stderr.isatty():
         from rich.console import Console, Group
         from rich.live import Live
@@ -182,7 +184,7 @@ def shown_in_python(name: str, total: int) -> Iterator[Waiting]:
             yield waiting
         return
     else:
-        show, pause_s = lambda: sys.stderr is not None and sys.stderr.write(f"{format_line()}\n"), PLAIN_S
+        show, pause_s = lambda: sys.stderr is not None and sys.stderr.write(f"{format_line()}\n"), LOG_INTERVAL_S
 
     (thread := threading.Thread(target=repeat, args=(show, pause_s), name="penstock-progress", daemon=True)).start()
     try:

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Iterable
 from typing import Any, Generic, Self
 
 from ...common.units import Duration
-from ..connection.async_methods import AsyncMethods, AsyncTiedMethods, awaited, like
+from ..connection.async_methods import AsyncMethods, AsyncTiedMethods, copy_docstring, make_async
 from .completed import BaseCompleted, Completed
 from .job import BaseJob, Job, T
 from .job_array import BaseJobArray, JobArray
@@ -27,24 +27,24 @@ class AsyncJob(AsyncTiedMethods, BaseJob, Generic[T]):
 
     __slots__ = ()
 
-    status = awaited(Job.status)
-    wait = awaited(Job.wait)
-    cancel = awaited(Job.cancel)
-    forget = awaited(Job.forget)
-    describe = awaited(Job.describe)
-    explain = awaited(Job.explain)
-    saved = awaited(Job.saved)
+    status = make_async(Job.status)
+    wait = make_async(Job.wait)
+    cancel = make_async(Job.cancel)
+    forget = make_async(Job.forget)
+    describe = make_async(Job.describe)
+    explain = make_async(Job.explain)
+    saved = make_async(Job.saved)
 
-    @like(Job.result)
+    @copy_docstring(Job.result)
     async def result(self, timeout: Duration | None = None, *, remove: bool = False) -> T:
         value: T = await self._run(self._result(timeout, remove))
         return value
 
-    @like(Job.retry)
+    @copy_docstring(Job.retry)
     async def retry(self, *, fresh: bool = False, once: str | None = None) -> AsyncJob[T]:
         return await self._run(self._retry(fresh, once))
 
-    @like(Job.run_here)
+    @copy_docstring(Job.run_here)
     async def run_here(self, *, current: bool = False, trust: bool = False, tasks: str | None = None) -> T:
         connection: Any = _FromThread(self._connection, asyncio.get_running_loop())
         job: Job[T] = Job(connection, self._ref, self.offset)
@@ -76,28 +76,28 @@ class AsyncJobArray(AsyncTiedMethods, BaseJobArray[AsyncJob]):
     JOB = AsyncJob
     KNOWN_MAX = 1_000
 
-    statuses = awaited(JobArray.statuses)
-    ranges = awaited(JobArray.ranges)
-    wait = awaited(JobArray.wait)
-    outcomes = awaited(JobArray.outcomes)
-    results = awaited(JobArray.results)
-    to_pandas = awaited(JobArray.to_pandas)
-    cancel = awaited(JobArray.cancel)
-    forget = awaited(JobArray.forget)
+    statuses = make_async(JobArray.statuses)
+    ranges = make_async(JobArray.ranges)
+    wait = make_async(JobArray.wait)
+    outcomes = make_async(JobArray.outcomes)
+    results = make_async(JobArray.results)
+    to_pandas = make_async(JobArray.to_pandas)
+    cancel = make_async(JobArray.cancel)
+    forget = make_async(JobArray.forget)
 
-    @like(JobArray.iter_outcomes)
+    @copy_docstring(JobArray.iter_outcomes)
     async def iter_outcomes(
         self, timeout: Duration | None = None, *, ordered: bool = True, progress: bool = False
     ) -> AsyncIterator[JobOutcome]:
-        reading = self._in_order(timeout) if ordered else self._reading(timeout)
+        reading = self._in_order(timeout) if ordered else self._new_reading(timeout)
         missing: Counter[str] = Counter()
-        with self._shown(progress) as show:
+        with self._show_progress(progress) as show:
             while not reading.over:
-                for outcome in self._warning(await self._run(reading.more()), missing, reading.over):
+                for outcome in self._warn_of_missing(await self._run(reading.more()), missing, reading.over):
                     yield outcome
                 show(reading.counts)
 
-    @like(JobArray.retry)
+    @copy_docstring(JobArray.retry)
     async def retry(
         self,
         *,
@@ -109,7 +109,7 @@ class AsyncJobArray(AsyncTiedMethods, BaseJobArray[AsyncJob]):
     ) -> AsyncJobArray:
         return await self._run(self._retry(fresh, status, cores, memory, time_limit))
 
-    @like(JobArray.latest)
+    @copy_docstring(JobArray.latest)
     async def latest(self) -> AsyncJobArray:
         return await self._run(self._latest())
 
@@ -119,14 +119,14 @@ class AsyncSchedules(AsyncMethods, BaseSchedules[AsyncJob]):
 
     JOB = AsyncJob
 
-    add = awaited(Schedules.add)
-    list = awaited(Schedules.list)
-    get = awaited(Schedules.get)
-    remove = awaited(Schedules.remove)
-    pause = awaited(Schedules.pause)
-    resume = awaited(Schedules.resume)
-    give = awaited(Schedules.give)
-    run = awaited(Schedules.run, AsyncJob)
+    add = make_async(Schedules.add)
+    list = make_async(Schedules.list)
+    get = make_async(Schedules.get)
+    remove = make_async(Schedules.remove)
+    pause = make_async(Schedules.pause)
+    resume = make_async(Schedules.resume)
+    give = make_async(Schedules.give)
+    run = make_async(Schedules.run, AsyncJob)
 
 
 class AsyncCompleted(AsyncMethods, BaseCompleted[AsyncJob]):
@@ -141,7 +141,7 @@ class AsyncCompleted(AsyncMethods, BaseCompleted[AsyncJob]):
             raise StopAsyncIteration
         return job
 
-    ended = awaited(Completed.ended, list[AsyncJob])
+    ended = make_async(Completed.ended, list[AsyncJob])
 
     async def aclose(self) -> None:
         """Stop waiting for the remaining jobs. The jobs themselves keep running."""

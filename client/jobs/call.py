@@ -19,12 +19,12 @@ from ..connection.background import Background
 from ..connection.base_connection import BaseConnection
 from ..connection.queue_ref import QueueRef
 from ..connection.steps import Deadline, Steps, within
-from ..connection.traced_steps import Pack, traced
+from ..connection.traced_steps import Pack, trace_steps
 from ..messages.tracked_sends import wait_for_lanes
 from ..session.request import OneWayRequest, Request
 from . import idle, other_code
-from .idle import why_late
-from .outcomes import PARK_MS, JobOutcome, fetch_large
+from .idle import explain_delay
+from .outcomes import LONG_POLL_MS, JobOutcome, fetch_large
 from .spec import JobSpec
 
 TTL_OVER = "its time to live was over"  # the broker's reason for a job whose ttl has expired
@@ -34,7 +34,7 @@ def call(connection: BaseConnection, spec: JobSpec, body: bytes, timeout: Durati
     """Submit a job, wait, and return its result. With `keep`, the job continues after a timeout or cancellation."""
     deadline = Deadline(timeout)
     steps = partial(_call, connection, spec, body, deadline, keep)
-    return within(deadline, traced(connection, "call", spec.queue, steps))
+    return within(deadline, trace_steps(connection, "call", spec.queue, steps))
 
 
 def _call(
@@ -53,7 +53,7 @@ def _call(
 
     # Keep the first wait short: checking whether a pool takes the job needs the job's offset, which comes with the
     # reply.
-    wait_ms = deadline.wait_ms(round(idle.PATIENCE_S * 1000))
+    wait_ms = deadline.wait_ms(round(idle.WARN_AFTER_S * 1000))
     call_args = {"queue": queue, "wait_ms": wait_ms, **properties}
     abandon = None if keep else lambda reply: _abandon(connection, _job_args(queue, reply))
     request = yield Request("call", call_args, payload, wait_ms=wait_ms, orphaned=abandon)
@@ -65,14 +65,14 @@ def _call(
     abandon = None if keep else lambda _: _abandon(connection, job_args)
 
     if request.body["status"] in UNFINISHED and not deadline.over:
-        Background(connection, idle.look(queue, offset))
+        Background(connection, idle.warn_if_not_taken(queue, offset))
     while (status := request.body["status"]) in UNFINISHED or (
         has_timeout_ttl and request.body.get("reason") == TTL_OVER
     ):
         if deadline.over or status not in UNFINISHED:
             hint = "wait longer"
             with contextlib.suppress(PenstockError):
-                hint = (yield from why_late(queue, offset)) if status in UNFINISHED else hint
+                hint = (yield from explain_delay(queue, offset)) if status in UNFINISHED else hint
             if not keep:
                 yield from _give_up(job_args)
                 cause_prefix = "" if hint == "wait longer" else f"{hint}; "
@@ -80,7 +80,7 @@ def _call(
             within_text = f"within {deadline.timeout_s:g} s"
             raise make_overdue(f"job {queue}/{offset} is {status} and did not end {within_text}", hint)
 
-        wait_ms = deadline.wait_ms(PARK_MS)
+        wait_ms = deadline.wait_ms(LONG_POLL_MS)
         request = yield Request("job_result", {**job_args, "wait_ms": wait_ms}, wait_ms=wait_ms, orphaned=abandon)
         if term_count != terms.count:
             from .restores import find_lost, make_error  # imported here because few programs need it

@@ -10,11 +10,11 @@ from pathlib import PureWindowsPath
 from typing import Any, TypedDict
 
 from ...common.errors import InvalidArgument, shown
-from ..types.checks import several
+from ..types.checks import check_list
 
 COMMANDS_QUEUE = "commands"  # the default queue for command jobs and for pools that run them
 # With the name of a stream, this names the saved value that has a command's whole output. That value is a list of the
-# `check_of` the excerpt, and either the bytes or the reason why they are missing.
+# `checksum_excerpt` the excerpt, and either the bytes or the reason why they are missing.
 WHOLE_OUTPUT = "penstock."
 OUTPUT_MAX = 20_000  # the bytes of each stream in the error of a failed command, which may have 64 KiB in all
 WAS_CONFINED = " while it was confined"  # The error of a confined command has these words after the exit code.
@@ -47,15 +47,15 @@ def command_job(
 
     Raises InvalidArgument if the command is invalid.
     """
-    arguments = several(command, "command", 'strings, such as ["./simulate", "--x", "3"]')
+    arguments = check_list(command, "command", 'strings, such as ["./simulate", "--x", "3"]')
     argv = [os.fspath(word) if isinstance(word, os.PathLike) else word for word in arguments]
-    directory = _on_the_pool(cwd) if os.name == "nt" else os.path.abspath(cwd or ".")
+    directory = _convert_windows_cwd(cwd) if os.name == "nt" else os.path.abspath(cwd or ".")
     environment = dict(env or {})
     check_command(argv, directory, environment)
     return {"command": argv, "cwd": directory, "env": environment, "final": final}
 
 
-def _on_the_pool(cwd: str | os.PathLike[str] | None) -> str | None:
+def _convert_windows_cwd(cwd: str | os.PathLike[str] | None) -> str | None:
     """Return the directory for a command from Windows. No pool runs there, so the default is the pool's directory."""
     if cwd is None:
         return None
@@ -86,14 +86,14 @@ def check_command(
     texts = {"command": command, "cwd": [cwd or ""], "env": [*env, *env.values()]}
     for name, values in texts.items():
         for value in values:
-            if not isinstance(value, str) or "\0" in value or not _encodes(value):
+            if not isinstance(value, str) or "\0" in value or not _is_valid_utf8(value):
                 raise InvalidArgument(f"{name} has {shown(value)}", "give strings in UTF-8, without NUL characters")
 
     if invalid_names := [name for name in env or {} if not name or "=" in name]:
         raise InvalidArgument(f"env has the name {shown(invalid_names[0])}", "a name must not be empty or contain =")
 
 
-def whole_environment() -> tuple[dict[str, Any], list[str]]:
+def capture_environment() -> tuple[dict[str, Any], list[str]]:
     """Return job arguments that copy this process's environment and umask, and the names of unsendable variables.
 
     Penstock's own variables are omitted, and so is any variable that contains a Penstock token.
@@ -103,14 +103,14 @@ def whole_environment() -> tuple[dict[str, Any], list[str]]:
     variables = {
         name: value for name, value in os.environ.items() if not name.startswith("PENSTOCK_") and "pstk1_" not in value
     }
-    unsendable_names = [name for name, value in variables.items() if not name or not _encodes(name + value)]
+    unsendable_names = [name for name, value in variables.items() if not name or not _is_valid_utf8(name + value)]
     return {
         "inherited": {name: value for name, value in variables.items() if name not in unsendable_names},
         "umask": umask,
     }, unsendable_names
 
 
-def other_executable(name: str, submitter_path: str, pool_path: str | None) -> str:
+def describe_other_executable(name: str, submitter_path: str, pool_path: str | None) -> str:
     """Return a warning if the pool finds a different executable than the submitter's shell, and "" otherwise.
 
     Only the directories are resolved, because the `python` of a virtual environment is a link to the system's Python.
@@ -130,12 +130,12 @@ def is_excerpt(text: str) -> bool:
     return "\ufffd" in text or _LEFT_OUT.search(text) is not None
 
 
-def check_of(text: str) -> int:
+def checksum_excerpt(text: str) -> int:
     """Return a checksum of those parts of an excerpt that both a result and an error keep."""
     return zlib.crc32((text[:2_000] + text[-2_000:]).encode())
 
 
-def _encodes(text: str) -> bool:
+def _is_valid_utf8(text: str) -> bool:
     """Return whether `text` is valid UTF-8. File names can contain other bytes, which cannot be sent."""
     try:
         text.encode()

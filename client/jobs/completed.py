@@ -36,7 +36,7 @@ class BaseCompleted(Generic[J]):
         ended_jobs = yield from self._wait(Deadline(None))
         return ended_jobs.popleft() if ended_jobs else None
 
-    def _all_ended(self, timeout: Duration | None) -> Steps[list[J]]:
+    def _take_all_ended(self, timeout: Duration | None) -> Steps[list[J]]:
         ended_jobs = yield from self._wait(Deadline(timeout))
         result = [*ended_jobs]
         ended_jobs.clear()
@@ -78,7 +78,7 @@ class Completed(SyncMethods, BaseCompleted[Job], Iterator[Job]):
         This waits up to `timeout` for the first job. The list is empty if that time passes, or if no jobs are left. It
         raises `Timeout` only when the timeout of `as_completed` is over, and `NotFound` if a job never existed.
         """
-        return self._run(self._all_ended(timeout))
+        return self._run(self._take_all_ended(timeout))
 
     def close(self) -> None:
         """Stop waiting for the remaining jobs. The jobs themselves keep running."""

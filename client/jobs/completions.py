@@ -19,14 +19,14 @@ from ...protocol.limits import RANGES_MAX, STATUSES_MAX
 from ..connection.queue_ref import QueueRef
 from ..connection.steps import Deadline, Steps, within
 from ..session.request import Request
-from ..types.checks import several
+from ..types.checks import check_list
 from ..types.info import ACKED, JobInfo
 from ..types.job_ids import Span, spans_of
-from ..types.queues import unfinished
+from ..types.queues import count_unfinished
 from . import other_code
-from .idle import Patience, explained
+from .idle import IdleCheck, explain_on_timeout
 from .job import BaseJob
-from .outcomes import JobOutcome, complete
+from .outcomes import JobOutcome, complete_outcomes
 
 WAIT_MS = 1_000  # how long to wait for outcomes before checking for jobs that finished without a stored outcome
 OUTCOMES_MAX = 5_000  # the maximum number of outcomes in one reply
@@ -35,7 +35,7 @@ OTHERS_BYTES = 64 << 10  # a waiting program tolerates this many bytes of other 
 J = TypeVar("J", bound=BaseJob)
 
 
-def outcomes_in(queue: str, reply: Request) -> Steps[list[JobOutcome]]:
+def decode_outcomes(queue: str, reply: Request) -> Steps[list[JobOutcome]]:
     """Decode a reply to `outcomes`, and mark the outcomes that other code has computed."""
     bodies = wire.unpack_payload(reply.data)[0] if reply.data else []
     outcomes: list[JobOutcome] = []
@@ -57,7 +57,7 @@ class OutcomeStream:
         self.logged: Sequence[int] = ()  # the offsets of the jobs in the latest reply that have log lines
         self.saved: Sequence[int] = ()  # likewise, the jobs that have saved values
         self._queue = queue
-        self._is_choosy = False  # true if most results probably belong to other programs
+        self._skips_results = False  # true if most results probably belong to other programs
 
     def read(self, wait_ms: int) -> Steps[list[JobOutcome]]:
         """Return the next outcomes, or [] if no job finishes within `wait_ms`. Large results are stubs."""
@@ -66,7 +66,7 @@ class OutcomeStream:
     def _read(self, wait_ms: int, extra_args: Mapping[str, Any]) -> Steps[list[JobOutcome]]:
         args = {"queue": self._queue, "after": self.cursor, "limit": OUTCOMES_MAX, "wait_ms": wait_ms, **extra_args}
         reply = yield Request("outcomes", args, wait_ms=wait_ms)
-        outcomes = yield from outcomes_in(self._queue, reply)
+        outcomes = yield from decode_outcomes(self._queue, reply)
         self.cursor, self.logged = int(reply.body["next"]), reply.body.get("logged", ())
         self.saved = reply.body.get("saved", ())
         return outcomes
@@ -81,7 +81,7 @@ class OutcomeStream:
         that cannot do that.
         """
         start_cursor = self.cursor
-        skipped_results = self._is_choosy
+        skipped_results = self._skips_results
         outcomes = yield from self._read(wait_ms, {"bodies": False} if skipped_results else {})
         own_offsets = get_own_offsets()
 
@@ -89,15 +89,17 @@ class OutcomeStream:
             wasted_bytes = sum(
                 [len(outcome.data) for outcome in outcomes if outcome.data and outcome.offset not in own_offsets]
             )
-            self._is_choosy = may_filter and (not outcomes or wasted_bytes > OTHERS_BYTES)
+            self._skips_results = may_filter and (not outcomes or wasted_bytes > OTHERS_BYTES)
             return outcomes
 
         needed_offsets = sorted([outcome.offset for outcome in outcomes if outcome.offset in own_offsets])
-        self._is_choosy = len(needed_offsets) < len(outcomes) or not outcomes
+        self._skips_results = len(needed_offsets) < len(outcomes) or not outcomes
         foreign_outcomes = [outcome for outcome in outcomes if outcome.offset not in own_offsets]
-        return foreign_outcomes + (yield from self._with_results(start_cursor, self.cursor, spans_of(needed_offsets)))
+        return foreign_outcomes + (
+            yield from self._read_with_results(start_cursor, self.cursor, spans_of(needed_offsets))
+        )
 
-    def _with_results(self, cursor: int, end: int, spans: Sequence[Span]) -> Steps[list[JobOutcome]]:
+    def _read_with_results(self, cursor: int, end: int, spans: Sequence[Span]) -> Steps[list[JobOutcome]]:
         """Read the outcomes of some jobs again, with their results. They lie between the two log positions."""
         outcomes: list[JobOutcome] = []
         for first in range(0, len(spans), RANGES_MAX):
@@ -107,7 +109,7 @@ class OutcomeStream:
             while after < end and len(outcomes) < count:
                 args = {"queue": self._queue, "after": after, "limit": OUTCOMES_MAX, "wait_ms": 0, "jobs": jobs}
                 reply = yield Request("outcomes", args)
-                outcomes += yield from outcomes_in(self._queue, reply)
+                outcomes += yield from decode_outcomes(self._queue, reply)
                 after = int(reply.body["next"]) if reply.body["outcomes"] or reply.body.get("more") else end
         return outcomes
 
@@ -120,7 +122,7 @@ class Completions(Generic[J]):
 
     def __init__(self, jobs: Iterable[J], timeout: Duration | None) -> None:
         self._deadline = Deadline(timeout)
-        self._coming = deque(several(jobs, "jobs", "jobs"))  # jobs that were added since the last call of `more`
+        self._added_jobs = deque(check_list(jobs, "jobs", "jobs"))  # jobs that were added since the last call of `more`
         # by queue: newly added jobs, which may have finished before the queue's outcome stream starts
         self._new: dict[QueueRef, list[J]] = {}
         self._waiting: dict[QueueRef, dict[int, list[J]]] = {}
@@ -128,25 +130,25 @@ class Completions(Generic[J]):
         self._refs: dict[tuple[str, str | None], QueueRef] = {}  # one key for the dictionaries above per queue
         # the queues that the current pass over all queues has yet to read; None before the first pass
         self._round: deque[QueueRef] | None = None
-        self._patience = Patience()
+        self._idle_check = IdleCheck()
         self._connection: Any = None  # These two attributes make this object a `Holder`.
         self._terms = 0
         self._rewound: set[QueueRef] = set()  # the queues whose streams are beyond the log, since a restore or import
 
     @property
     def over(self) -> bool:
-        return not (self._waiting or self._coming)
+        return not (self._waiting or self._added_jobs)
 
     def add(self, jobs: Iterable[J]) -> None:
-        self._coming.extend(several(jobs, "jobs", "jobs"))
+        self._added_jobs.extend(check_list(jobs, "jobs", "jobs"))
 
     def more(self, wait_ms: int = WAIT_MS) -> Steps[list[J]]:
         """Wait up to `wait_ms`, and return the jobs that have finished.
 
         Raises Timeout, or NotFound for an unknown job.
         """
-        while self._coming:
-            job = self._coming.popleft()
+        while self._added_jobs:
+            job = self._added_jobs.popleft()
             self._terms = job._terms if self._connection is None else min(self._terms, job._terms)
             self._connection = self._connection or job._connection
             queue = job._ref = self._refs.setdefault((job.queue, job._ref.incarnation), job._ref)
@@ -154,20 +156,22 @@ class Completions(Generic[J]):
             self._new.setdefault(queue, []).append(job)
 
         queue, waiting = next(iter(self._waiting.items()))
-        return explained(self._deadline, queue.name, next(iter(waiting)), within(self._deadline, self._more(wait_ms)))
+        return explain_on_timeout(
+            self._deadline, queue.name, next(iter(waiting)), within(self._deadline, self._poll_next_queue(wait_ms))
+        )
 
     def all(self) -> Steps[None]:
         """Wait until all jobs have finished. Raises Timeout, or NotFound if a job never existed."""
         while not self.over:
             yield from self.more()
 
-    def _more(self, wait_ms: int) -> Steps[list[J]]:
+    def _poll_next_queue(self, wait_ms: int) -> Steps[list[J]]:
         if not self._round:
             if self._deadline.over and self._round is not None:
                 example_id = next(
                     f"{ref.name}/{offset}" for ref, waiting in self._waiting.items() for offset in waiting
                 )
-                raise not_ended(self._deadline, example_id, sum(map(len, self._waiting.values())))
+                raise make_timeout(self._deadline, example_id, sum(map(len, self._waiting.values())))
             self._round = deque(self._waiting)
 
         queue = self._round[0]
@@ -178,7 +182,7 @@ class Completions(Generic[J]):
             self._new[queue] = [job for jobs in waiting.values() for job in jobs]
 
         if queue in self._new:
-            ended = yield from queue.tie(self._begin(queue, waiting), self)
+            ended = yield from queue.tie(self._check_new_jobs(queue, waiting), self)
         else:
             ended = yield from queue.tie(self._read(queue, waiting, wait_ms), self)
 
@@ -199,19 +203,21 @@ class Completions(Generic[J]):
         )
         self._terms = count
 
-    def _begin(self, ref: QueueRef, waiting: dict[int, list[J]]) -> Steps[list[J]]:
+    def _check_new_jobs(self, ref: QueueRef, waiting: dict[int, list[J]]) -> Steps[list[J]]:
         """Return the newly added jobs of a queue that finished too early to appear in the queue's outcome stream."""
         queue = ref.name
         new_jobs = self._new[ref]
         stream = self._streams.get(ref)
         if stream is None:
             # A job that another process submitted has no known log position, so start at the current end of the log.
-            cursor = min(job.cursor for job in new_jobs) or (yield from present_cursor())
+            cursor = min(job.cursor for job in new_jobs) or (yield from fetch_current_cursor())
             stream = OutcomeStream(queue, cursor)
 
         ended: list[J] = []
-        for info in (yield from statuses(queue, {job.offset: None for job in new_jobs if job.cursor < stream.cursor})):
-            must_exist(queue, info)
+        for info in (
+            yield from fetch_statuses(queue, {job.offset: None for job in new_jobs if job.cursor < stream.cursor})
+        ):
+            check_exists(queue, info)
             if info.status not in UNFINISHED:
                 for job in waiting.pop(info.offset, ()):
                     job.info = info
@@ -222,32 +228,32 @@ class Completions(Generic[J]):
         return ended
 
     def _read(self, queue: QueueRef, waiting: dict[int, list[J]], wait_ms: int) -> Steps[list[J]]:
-        if self._patience.over:
-            yield from self._patience.look(
+        if self._idle_check.over:
+            yield from self._idle_check.check_jobs(
                 {ref.name: spans_of(sorted(jobs_by_offset)) for ref, jobs_by_offset in self._waiting.items()}
             )
 
         outcomes = yield from self._streams[queue].read(self._deadline.wait_ms(wait_ms // len(self._waiting)))
         ended: list[J] = []
-        yield from complete([outcome for outcome in outcomes if outcome.offset in waiting])
-        for outcome in outcomes or (yield from ended_without_outcome(queue.name, waiting)):
+        yield from complete_outcomes([outcome for outcome in outcomes if outcome.offset in waiting])
+        for outcome in outcomes or (yield from find_ended_without_outcome(queue.name, waiting)):
             for job in waiting.pop(outcome.offset, ()):
                 job.ended(outcome)
                 ended.append(job)
 
         if ended:
-            self._patience.renew()
+            self._idle_check.renew()
         return ended
 
 
-def not_ended(deadline: Deadline, job: str, count: int) -> Timeout:
+def make_timeout(deadline: Deadline, job: str, count: int) -> Timeout:
     """Return the error for `count` jobs that are unfinished at the deadline. `job` is the id of one of them."""
     when_text = f"within {deadline.timeout_s:g} s" if deadline.timeout_s else "yet"
     subject = f"job {job}" if count == 1 else f"{count} jobs, such as {job},"
     return make_overdue(f"{subject} did not end {when_text}", "wait longer")
 
 
-def present_cursor() -> Steps[int]:
+def fetch_current_cursor() -> Steps[int]:
     """Return the current log position. The outcomes of all jobs that finish from now on come after it."""
     body = (yield Request("ping", {})).body
     # Older brokers report the log position only in `status`. If the user may not request `status`, return 0, the start
@@ -258,23 +264,23 @@ def present_cursor() -> Steps[int]:
         return 0
 
 
-def ended_without_outcome(queue: str, waiting: Iterable[int]) -> Steps[list[JobOutcome]]:
+def find_ended_without_outcome(queue: str, waiting: Iterable[int]) -> Steps[list[JobOutcome]]:
     """Return outcomes for the `waiting` jobs that a plain consumer has acked, or that have expired."""
     outcomes = []
-    for info in (yield from statuses(queue, waiting)):
-        must_exist(queue, info)
+    for info in (yield from fetch_statuses(queue, waiting)):
+        check_exists(queue, info)
         if info.status == JobStatus.EXPIRED or info.reason == ACKED:
             outcomes.append(JobOutcome(queue, info.offset, info.status, None, info.reason))
     return outcomes
 
 
-def must_exist(queue: str, info: JobInfo) -> None:
+def check_exists(queue: str, info: JobInfo) -> None:
     """Raise NotFound if the job never existed."""
     if info.status == JobStatus.UNKNOWN:
         raise NotFound(f"job {queue}/{info.offset} does not exist")
 
 
-def statuses(queue: str, offsets: Iterable[int]) -> Steps[list[JobInfo]]:
+def fetch_statuses(queue: str, offsets: Iterable[int]) -> Steps[list[JobInfo]]:
     """Return the current status of these jobs, using as many requests as necessary."""
     offset_list = list(offsets)
     infos: list[JobInfo] = []
@@ -292,17 +298,17 @@ def drain(queue: str, timeout: Duration | None) -> Steps[list[JobOutcome]]:
 
 def _drain(queue: str, deadline: Deadline) -> Steps[list[JobOutcome]]:
     stream = OutcomeStream(queue)
-    idle_check = Patience()
+    idle_check = IdleCheck()
     outcome_by_offset: dict[int, JobOutcome] = {}
     while True:
         # Count the unfinished jobs before reading outcomes. If the count is 0, all outcomes are already stored, and an
         # empty reply means that all have been read. In the opposite order, a job that finishes in between would be
         # missed.
         body = (yield Request("describe", {"name": queue})).body
-        unfinished_count = unfinished(body)
+        unfinished_count = count_unfinished(body)
         wait_ms = deadline.wait_ms(WAIT_MS) if unfinished_count else 0
         while outcomes := (yield from stream.read(wait_ms)):
-            yield from complete(outcomes)
+            yield from complete_outcomes(outcomes)
             outcome_by_offset.update((outcome.offset, outcome) for outcome in outcomes)
             wait_ms = 0
             idle_check.renew()
@@ -310,7 +316,7 @@ def _drain(queue: str, deadline: Deadline) -> Steps[list[JobOutcome]]:
         if not unfinished_count:
             return [outcome_by_offset[offset] for offset in sorted(outcome_by_offset)]
         if idle_check.over:
-            yield from idle_check.look({queue: ()})
+            yield from idle_check.check_jobs({queue: ()})
         if deadline.over:
             raise make_overdue(
                 f"{unfinished_count} jobs of {queue!r} are not done within {deadline.timeout_s:g} s",

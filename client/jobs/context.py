@@ -14,7 +14,7 @@ from ...common.warnings import warn_once
 from ...protocol.headers import OWN_TENANT
 from ...protocol.message_options import PROPERTIES
 from .. import types
-from ..types.headers import one_header
+from ..types.headers import build_header
 
 F = TypeVar("F", bound=Callable[["NewJob"], object])
 
@@ -83,17 +83,17 @@ def on_enqueue(function: F) -> F:
 
 def run_hooks(queue: str, task: str | None, options: Mapping[str, Any]) -> tuple[Mapping[str, Any], dict[str, Any]]:
     """Return the options of some jobs, and the headers to add. Raises InvalidArgument, or what a hook raises."""
-    explicit_headers = one_header(options.get("headers"), None) or {}
+    explicit_headers = build_header(options.get("headers"), None) or {}
     tenant = options.get("tenant")
     job = NewJob(queue, task, {**explicit_headers}, tenant)
     for hook in hooks:
         call_hook(partial(hook, job))
 
     added_headers = {
-        name: value for name, value in (one_header(job.headers, None) or {}).items() if name not in explicit_headers
+        name: value for name, value in (build_header(job.headers, None) or {}).items() if name not in explicit_headers
     }
     if (tenant := job.tenant if tenant is None else tenant) is not None:
-        added_headers[OWN_TENANT] = tenant = PROPERTIES["tenant"].of_one.pack(tenant, "tenant")
+        added_headers[OWN_TENANT] = tenant = PROPERTIES["tenant"].item_kind.pack(tenant, "tenant")
         options = {**options, "tenant": tenant}
         ids = options["ids"][:1] if isinstance(options.get("ids"), list | tuple) else ()
         for unique_key in map(str, filter(None, [options.get("id"), options.get("once"), *ids])):

@@ -23,12 +23,14 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("penstock")
 
-_LONG: Final = b"\xdd\xdf"  # Very long lists and dictionaries start like this, whether or not they were converted.
-_IMPORT: Final = "its task is unknown here: import the task's module, and submit jobs with the task's name"
-_PICKLE: Final = "an executor has pickled it: call pickle.loads if you trust the queue's workers"
+_LONG_HEADERS: Final = (
+    b"\xdd\xdf"  # Very long lists and dictionaries start like this, whether or not they were converted.
+)
+_UNKNOWN_TASK_REASON: Final = "its task is unknown here: import the task's module, and submit jobs with the task's name"
+_PICKLED_REASON: Final = "an executor has pickled it: call pickle.loads if you trust the queue's workers"
 
 
-def rows_between(queue: str, first: int, end: int, arguments: bool) -> Steps[dict[int, JobRow]]:
+def fetch_rows(queue: str, first: int, end: int, arguments: bool) -> Steps[dict[int, JobRow]]:
     """Return the JobRow of each job whose offset is in [first, end), keyed by offset."""
     rows: dict[int, JobRow] = {}
     after: int | None = first - 1
@@ -47,7 +49,7 @@ class Decoders:
 
     def __init__(self, queue: str, decoder: Any = None, typed: bool = False) -> None:
         self._queue = queue
-        self._own = decoder
+        self._common_decoder = decoder
         self._typed = typed
         self._has_warned = False
         self._by_name = decoders.get(queue, dict)()
@@ -56,7 +58,7 @@ class Decoders:
 
     def learn(self, offsets: Sequence[int], rows: Mapping[int, JobRow]) -> Steps[None]:
         """Find the tasks of these jobs. The broker is asked only about the jobs whose rows do not say enough."""
-        for offset in () if self._own else offsets:
+        for offset in () if self._common_decoder else offsets:
             name = (rows[offset].task or "") if offset in rows else BUNDLED
             if without_suffix(name) == BUNDLED or not (name in self._by_name or name in self._is_converted):
                 info = (yield Request("job_info", {"queue": self._queue, "offset": offset})).body
@@ -72,11 +74,13 @@ class Decoders:
     def attach(self, outcomes: Sequence[JobOutcome]) -> Steps[None]:
         """Make the outcomes of consecutive jobs decode their values. Plain results of plain tasks cost no request."""
         has_types = any(decoder and decoder.returns is not None for decoder in self._by_name.values())
-        candidates = [outcome for outcome in outcomes if outcome.data and (has_types or _is_suspect(outcome.data))]
+        candidates = [
+            outcome for outcome in outcomes if outcome.data and (has_types or _may_need_decoding(outcome.data))
+        ]
         rows: dict[int, JobRow] = {}
         with suppress(PermissionDenied):  # A worker may lack the right to search, and `learn` then asks for each job.
             rows = (
-                (yield from rows_between(self._queue, candidates[0].offset, candidates[-1].offset + 1, False))
+                (yield from fetch_rows(self._queue, candidates[0].offset, candidates[-1].offset + 1, False))
                 if candidates
                 else {}
             )
@@ -86,31 +90,33 @@ class Decoders:
 
     def result(self, offset: int, data: bytes) -> Any:
         name = self._names.get(offset, "")
-        if (decoder := self._own or self._by_name.get(name)) and decoder.returns is not None:
+        if (decoder := self._common_decoder or self._by_name.get(name)) and decoder.returns is not None:
             try:
                 return decoder.result(data, self._typed)
             except InvalidArgument as error:
-                self._complain(offset, f"it does not fit this version of its task: {error.message}")
-        elif is_marked(data) or (data[0] in _LONG and not (decoder or name in self._by_name or pool_option(name))):
-            self._complain(offset, _IMPORT)
+                self._report_lost_type(offset, f"it does not fit this version of its task: {error.message}")
+        elif is_marked(data) or (
+            data[0] in _LONG_HEADERS and not (decoder or name in self._by_name or pool_option(name))
+        ):
+            self._report_lost_type(offset, _UNKNOWN_TASK_REASON)
         elif name.startswith((CALL, PICKLED)) and _is_pickle(data):
-            self._complain(offset, _PICKLE)
+            self._report_lost_type(offset, _PICKLED_REASON)
         return unpack(data)
 
     def arguments(self, offset: int, arguments: Any) -> Any:
         name = self._names.get(offset, "")
-        if (decoder := self._own or self._by_name.get(name)) and isinstance(arguments, dict):
+        if (decoder := self._common_decoder or self._by_name.get(name)) and isinstance(arguments, dict):
             arguments = dict(arguments)
             for key, value in arguments.items():
                 try:
-                    arguments[key] = decoder.argument(key, value)
+                    arguments[key] = decoder.decode_argument(key, value)
                 except InvalidArgument as error:
-                    self._complain(offset, f"it does not fit its annotation: {error.message}")
+                    self._report_lost_type(offset, f"it does not fit its annotation: {error.message}")
         elif self._is_converted.get(name):
-            self._complain(offset, _IMPORT)
+            self._report_lost_type(offset, _UNKNOWN_TASK_REASON)
         return arguments
 
-    def _complain(self, offset: int, reason: str) -> None:
+    def _report_lost_type(self, offset: int, reason: str) -> None:
         text = f"a value of job {self._queue}/{offset} cannot get its type back, because {reason}"
         if self._typed:
             raise InvalidArgument(text)
@@ -119,7 +125,7 @@ class Decoders:
             log.warning("%s. You get plain values, such as a string for a Decimal.", text)
 
 
-def as_parents(queue: str, outcomes: Sequence[JobOutcome], typed: bool) -> Steps[None]:
+def attach_parent_decoders(queue: str, outcomes: Sequence[JobOutcome], typed: bool) -> Steps[None]:
     """Make outcomes decode their values for a child. Of a Django task's stored result, that is the return value."""
 
     def decode_return_value(decode: Callable[[bytes], Any], data: bytes) -> Any:
@@ -133,8 +139,8 @@ def as_parents(queue: str, outcomes: Sequence[JobOutcome], typed: bool) -> Steps
         outcome._unpack = partial(decode_return_value, outcome._unpack or unpack)
 
 
-def _is_suspect(data: bytes) -> bool:
-    return is_marked(data) or data[0] in _LONG or _is_pickle(data)
+def _may_need_decoding(data: bytes) -> bool:
+    return is_marked(data) or data[0] in _LONG_HEADERS or _is_pickle(data)
 
 
 def _is_pickle(data: bytes) -> bool:

@@ -14,11 +14,11 @@ from ...protocol.refusal_texts import parse_cause
 from ..connection.queue_ref import QueueRef
 from ..connection.steps import Steps
 from ..session.request import Request
-from ..types.job_errors import job_failed
+from ..types.job_errors import make_job_error
 from ..types.job_ids import parse_id
 
 _FRAME: Final = re.compile(r'^  File ".*", line \d+, in (\S+)$', re.MULTILINE)
-KNOWN_MAX: Final = 10_000
+CACHED_MAX: Final = 10_000
 
 
 class FirstError(NamedTuple):
@@ -35,12 +35,12 @@ class FirstError(NamedTuple):
         return f"the stage {self.stage} (job {self.id})" if self.stage else f"job {self.id}"
 
 
-def failed_parent(status: str, reason: str | None) -> str | None:
+def find_failed_parent(status: str, reason: str | None) -> str | None:
     """Return the id of the parent whose failure has cancelled a job, or None for any other job."""
     return parse_cause(reason or "") if status == JobStatus.CANCELLED else None
 
 
-def info_of(id: str, child: Mapping[str, Any] | None = None) -> Steps[dict[str, Any] | None]:
+def fetch_details(id: str, child: Mapping[str, Any] | None = None) -> Steps[dict[str, Any] | None]:
     """Return the broker's details of a job, or None if the caller may not read them or the queue is gone.
 
     If the job is read as a parent, `child` has the details of its child.
@@ -54,20 +54,20 @@ def info_of(id: str, child: Mapping[str, Any] | None = None) -> Steps[dict[str, 
     return info
 
 
-def first_error(info: dict[str, Any] | None, parent: str, cache: dict[str, FirstError]) -> Steps[FirstError]:
+def find_first_error(info: dict[str, Any] | None, parent: str, cache: dict[str, FirstError]) -> Steps[FirstError]:
     """Follow the cancellations from a failed parent to the first error.
 
     `info` has the details of the cancelled child. `cache` caches the answers by job id.
     """
-    if len(cache) > KNOWN_MAX:
+    if len(cache) > CACHED_MAX:
         cache.clear()
 
     path: dict[str, None] = {}
     while parent not in cache:
-        path[parent], info = None, (yield from info_of(parent, info))
+        path[parent], info = None, (yield from fetch_details(parent, info))
         if info is None or not (info["reason"] or info["status"] == JobStatus.DEAD):
             cache[parent] = FirstError(parent)
-        elif (next_parent := failed_parent(info["status"], info["reason"])) is None or next_parent in path:
+        elif (next_parent := find_failed_parent(info["status"], info["reason"])) is None or next_parent in path:
             cache[parent] = FirstError(parent, info["status"], info["error"], info["reason"], _stage_of(info))
         else:
             parent = next_parent
@@ -82,5 +82,5 @@ def _stage_of(info: dict[str, Any]) -> str:
         return str(info["headers"].get(TARGET, "")).partition(":")[2]
     if info["task"] and not pool_option(info["task"]):
         return str(info["task"])
-    match = _FRAME.search(job_failed("", info["error"], "").traceback)
+    match = _FRAME.search(make_job_error("", info["error"], "").traceback)
     return match[1] if match else ""

@@ -12,13 +12,13 @@ from typing import Any, Final
 from ...common.errors import InvalidArgument
 from ...common.installation import install_hint
 from ...common.spreadsheets.csv_writer import LateName
-from ...common.text.json_values import jsonable, list_of
+from ...common.text.json_values import jsonable, to_python_values
 
 MOMENTS: Final = ("job.started", "job.ended")
 EXACT_FLOATS: Final = 2**53  # A float holds every integer up to this size.
 
 
-def library(name: str, extra: str) -> Any:
+def import_library(name: str, extra: str) -> Any:
     """Import an optional library, or raise InvalidArgument with the command that installs it."""
     try:
         return import_module(name)
@@ -59,18 +59,18 @@ def rows_of(frame: Any, labels: Any = None) -> list[dict[str, Any]]:
 
 def _values_of_pandas(column: Any) -> list[Any]:
     return [
-        None if is_missing else _plain(value)
+        None if is_missing else _to_python_value(value)
         for value, is_missing in zip(column.tolist(), column.isna().tolist(), strict=True)
     ]
 
 
-def _plain(value: Any) -> Any:
+def _to_python_value(value: Any) -> Any:
     if hasattr(value, "to_pydatetime"):
         return value.to_pydatetime()
     return value.to_pytimedelta() if hasattr(value, "to_pytimedelta") else value
 
 
-def _columns(rows: Iterable[Mapping[str, Any]]) -> dict[str, list[Any]]:
+def _to_columns(rows: Iterable[Mapping[str, Any]]) -> dict[str, list[Any]]:
     """Turn rows into columns of equal length, with None where a row has no value."""
     row_list = [*rows]
     names = sorted({name: None for row in row_list for name in row}, key=lambda name: type(name) is LateName)
@@ -81,7 +81,7 @@ def _columns(rows: Iterable[Mapping[str, Any]]) -> dict[str, list[Any]]:
     return columns
 
 
-def _kinds(values: list[Any]) -> set[Any]:
+def _column_types(values: list[Any]) -> set[Any]:
     """Return the types in a column. Integers count as floats if they stand beside floats that can hold them."""
     kinds: set[Any] = {type(value) for value in values} - {type(None)}
     if kinds == {int, float} and all(abs(value) <= EXACT_FLOATS for value in values if type(value) is int):
@@ -93,10 +93,10 @@ def _kinds(values: list[Any]) -> set[Any]:
 
 def to_pandas(rows: Iterable[Mapping[str, Any]]) -> Any:
     """Return a data frame in which each column has the narrowest dtype that keeps its values."""
-    pandas = library("pandas", "pandas")
+    pandas = import_library("pandas", "pandas")
     series = {}
-    for name, values in _columns(rows).items():
-        kinds = _kinds(values)
+    for name, values in _to_columns(rows).items():
+        kinds = _column_types(values)
         has_gaps = any(value is None for value in values)
         dtype: Any = object if len(kinds) > 1 or any(issubclass(kind, Enum) for kind in kinds) else None
         if any(hasattr(kind, "shape") and hasattr(kind, "__len__") for kind in kinds):
@@ -115,7 +115,7 @@ def _is_kept(value: Any, stored: Any, warnings: set[str] | None) -> bool:
     """Return whether Arrow has stored all of a value. It silently drops masks, and times that stand beside dates."""
     if type(value).__name__ == "ndarray":
         return True
-    value = list_of(value, warnings)
+    value = to_python_values(value, warnings)
     if isinstance(value, dict):
         names = (key.decode() if isinstance(key, bytes) else key for key in value)
         return _is_kept([*value.values()], [stored[name] for name in names], warnings)
@@ -126,18 +126,18 @@ def _is_kept(value: Any, stored: Any, warnings: set[str] | None) -> bool:
 
 def to_arrow(rows: Iterable[Mapping[str, Any]], warnings: set[str] | None = None) -> tuple[Any, list[str]]:
     """Return an Arrow table, and the names of the columns that hold JSON because no type of Parquet fits them."""
-    arrow = library("pyarrow", "parquet")
+    arrow = import_library("pyarrow", "parquet")
     arrays = {}
     json_columns = []
-    for name, values in _columns(rows).items():
-        python_values = [list_of(value, warnings) for value in values]
+    for name, values in _to_columns(rows).items():
+        python_values = [to_python_values(value, warnings) for value in values]
         try:
-            if len(_kinds(python_values)) > 1:
+            if len(_column_types(python_values)) > 1:
                 raise TypeError(name)
             arrays[name] = arrow.array(python_values)
             if "struct<>" in str(arrays[name].type):  # Parquet cannot store an empty dictionary.
                 raise TypeError(name)
-            if not _kinds(python_values) <= {str, int, float} and not _is_kept(
+            if not _column_types(python_values) <= {str, int, float} and not _is_kept(
                 values, arrays[name].to_pylist(), warnings
             ):
                 raise TypeError(name)

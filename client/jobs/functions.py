@@ -29,7 +29,7 @@ PYTHON = str(sys.implementation.cache_tag)  # such as "cpython-311"; bytecode ru
 VERSIONED_CALL = f"{CALL}.{PYTHON}"
 _APPENDIX_END = b"penstock"  # the last bytes of a pickle that has extra data appended; a bare pickle ends with a dot
 
-_HOW_ELSE = (
+_UNIMPORTABLE_HINT = (
     "move it into a module that the pool can import, or send it as a pickle: pickled=True, and a pool with "
     f"--allow '{EVERYTHING}'"
 )
@@ -71,19 +71,21 @@ def name_of(function: Callable[..., Any]) -> str:
     module = getattr(function, "__module__", None)
     path = getattr(function, "__qualname__", None)
     if not isinstance(module, str) or not isinstance(path, str):
-        raise InvalidArgument(f"{function!r} has no name by which a pool could find it", _HOW_ELSE)
+        raise InvalidArgument(f"{function!r} has no name by which a pool could find it", _UNIMPORTABLE_HINT)
     if module == "__main__":
-        raise InvalidArgument(f"{path} is defined in the program itself, where no pool can import it", _HOW_ELSE)
+        raise InvalidArgument(
+            f"{path} is defined in the program itself, where no pool can import it", _UNIMPORTABLE_HINT
+        )
 
     imported: Any = sys.modules.get(module)
     for part in path.split("."):
         imported = getattr(imported, part, None)
     if imported is None or imported != function:  # not `is`: each lookup creates a new bound method
-        raise InvalidArgument(f"{module}.{path} is not what a pool would find under this name", _HOW_ELSE)
+        raise InvalidArgument(f"{module}.{path} is not what a pool would find under this name", _UNIMPORTABLE_HINT)
     return f"{module}:{path}"
 
 
-def appendix_of(call: bytes) -> dict[str, Any]:
+def read_appendix(call: bytes) -> dict[str, Any]:
     """Return what `function_job` has appended to a pickle: `python` and `call`. Both may be missing or None."""
     if not call.endswith(_APPENDIX_END):
         return {}
@@ -92,7 +94,7 @@ def appendix_of(call: bytes) -> dict[str, Any]:
     return appendix
 
 
-def other_python(call_version: str | None, pool_versions: Sequence[str]) -> InvalidArgument:
+def make_python_mismatch_error(call_version: str | None, pool_versions: Sequence[str]) -> InvalidArgument:
     """Return the error for a call whose bytecode no pool can run, because the Python versions differ.
 
     `call_version` is the version that pickled the call, or None for this process's version. `pool_versions` lists
@@ -111,7 +113,7 @@ def _python_name(tag: str) -> str:
     return tag if match is None else f"Python {match[1]}.{match[2]}"
 
 
-def unpicklable(error: Exception) -> InvalidArgument:
+def make_pickling_error(error: Exception) -> InvalidArgument:
     text = f"{type(error).__name__}: {error}"
     hint = ""
     if "through inheritance" in text:  # A lock, value or queue of multiprocessing says this.
@@ -126,5 +128,5 @@ def _pickle(call: tuple[Any, ...]) -> bytes:
     try:
         PortablePickler(file := io.BytesIO()).dump(call)
     except Exception as error:  # pickling runs user code, which can raise anything
-        raise unpicklable(error) from error
+        raise make_pickling_error(error) from error
     return file.getvalue()

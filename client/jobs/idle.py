@@ -30,11 +30,11 @@ NOT_TAKEN = {
     "result_held",
 }  # fmt: skip
 # reason codes of a job that may just be waiting for a free worker
-FOR_A_RANK = {NO_CONSUMER, "other_host", "turn", "behind", "next"}
+NEEDS_FREE_RANK = {NO_CONSUMER, "other_host", "turn", "behind", "next"}
 # Warn after this many seconds in which no job has finished. Restarting a pool takes less time than that.
-PATIENCE_S = 3
-LOOK_AGAIN = 10  # the pause between two checks of whether a pool takes the jobs grows by this factor
-ANSWER_S = 1.0  # after a timeout, spend at most this many seconds asking the broker why the job is late
+WARN_AFTER_S = 3
+BACKOFF_FACTOR = 10  # the pause between two checks of whether a pool takes the jobs grows by this factor
+EXPLAIN_TIMEOUT_S = 1.0  # after a timeout, spend at most this many seconds asking the broker why the job is late
 
 log = logging.getLogger("penstock.idle")  # the command line disables this logger and prints its own warning
 
@@ -45,25 +45,25 @@ def with_idle_warning(connection: BaseConnection, queue: str, offset: int, steps
     """Run `steps`, which wait for a job, and log a warning meanwhile if no pool takes the job."""
     from ..connection.background import Background
 
-    idle_check = Background(connection, look(queue, offset, PATIENCE_S))
+    idle_check = Background(connection, warn_if_not_taken(queue, offset, WARN_AFTER_S))
     try:
         return (yield from steps)
     finally:
         idle_check.cancel()
 
 
-def look(queue: str, offset: int, after_s: float = 0) -> Steps[None]:
+def warn_if_not_taken(queue: str, offset: int, after_s: float = 0) -> Steps[None]:
     """Warn if no pool takes this job. In a task, check until the job ends, because it may need a rank only later."""
     reported_problem = ""
     with suppress(PenstockError):  # ignore errors here, because the caller that waits for the job gets them too
         if after_s:
             yield Wait(lambda: False, after_s)
         while True:
-            if (problem := (yield from what_is_wrong(queue, offset))) and not reported_problem:
+            if (problem := (yield from describe_problem(queue, offset))) and not reported_problem:
                 log.warning("job %s/%d %s", queue, offset, reported_problem := problem)
             if lending.lend_rank is None or not (yield from _find_unfinished([(queue, offset, 1)])):
                 return
-            yield Wait(lambda: False, PATIENCE_S)
+            yield Wait(lambda: False, WARN_AFTER_S)
 
 
 def _find_unfinished(ranges: Sequence[tuple[str, int, int]]) -> Steps[tuple[str, int] | None]:
@@ -79,7 +79,7 @@ def _find_unfinished(ranges: Sequence[tuple[str, int, int]]) -> Steps[tuple[str,
     return None
 
 
-class Patience:
+class IdleCheck:
     """A timer for waiting on many jobs.
 
     It checks at growing intervals whether pools take the jobs, and warns if not. While other jobs keep finishing, it
@@ -87,8 +87,8 @@ class Patience:
     """
 
     def __init__(self) -> None:
-        self._pause_s: float = PATIENCE_S
-        self._busy_pause_s: float = PATIENCE_S
+        self._pause_s: float = WARN_AFTER_S
+        self._busy_pause_s: float = WARN_AFTER_S
         self._next, self._next_if_busy = Deadline(self._pause_s), Deadline(self._pause_s)
         self._warnings: dict[str, str] = {}  # the latest warning about each queue
 
@@ -98,20 +98,20 @@ class Patience:
 
     def renew(self) -> None:
         """Restart the timer, because a job has finished."""
-        self._pause_s = PATIENCE_S
+        self._pause_s = WARN_AFTER_S
         self._next = Deadline(self._pause_s)
 
-    def look(self, jobs: Mapping[str, Sequence[Span]], waits_for: int | None = None) -> Steps[None]:
+    def check_jobs(self, jobs: Mapping[str, Sequence[Span]], waits_for: int | None = None) -> Steps[None]:
         """Warn if no pool takes one of these jobs.
 
         `jobs` maps each queue to ranges of jobs. If a queue has no ranges, its newest queued job is checked.
         `waits_for` is the offset of an unfinished job, and defaults to the last job.
         """
         if is_idle := self._next.over:
-            self._pause_s *= LOOK_AGAIN if lending.lend_rank is None else 1  # A task may have to lend its rank.
+            self._pause_s *= BACKOFF_FACTOR if lending.lend_rank is None else 1  # A task may have to lend its rank.
             self._next = Deadline(self._pause_s)
         if self._next_if_busy.over:
-            self._busy_pause_s *= LOOK_AGAIN
+            self._busy_pause_s *= BACKOFF_FACTOR
             self._next_if_busy = Deadline(self._busy_pause_s)
 
         with suppress(PenstockError):  # ignore errors here, because the caller that waits for the jobs gets them too
@@ -122,16 +122,16 @@ class Patience:
                     ).jobs
                     spans = [(parse_id(job.id)[1], 1) for job in queued_jobs]
 
-                offset = yield from first_untaken(queue, spans)
+                offset = yield from find_first_untaken(queue, spans)
                 if offset is None and is_idle and spans:
                     offset = sum(spans[-1]) - 1 if waits_for is None else waits_for
-                problem = "" if offset is None else (yield from what_is_wrong(queue, offset))
+                problem = "" if offset is None else (yield from describe_problem(queue, offset))
                 if problem and problem != self._warnings.get(queue):
                     log.warning("job %s/%d %s", queue, offset, problem)
                 self._warnings[queue] = problem
 
 
-def first_untaken(queue: str, spans: Sequence[Span]) -> Steps[int | None]:
+def find_first_untaken(queue: str, spans: Sequence[Span]) -> Steps[int | None]:
     """Return the first waiting job in `spans` whose task or needs none of the running pools accepts, or None."""
     for start in range(0, len(spans), RANGES_MAX):
         args = {"queue": queue, "offset": spans[start][0], "jobs": spans[start : start + RANGES_MAX]}
@@ -144,7 +144,7 @@ def first_untaken(queue: str, spans: Sequence[Span]) -> Steps[int | None]:
     return None
 
 
-def explained(deadline: Deadline, queue: str, offset: int, steps: Steps[T]) -> Steps[T]:
+def explain_on_timeout(deadline: Deadline, queue: str, offset: int, steps: Steps[T]) -> Steps[T]:
     """Run `steps`, which wait for a job. If they raise Timeout, add a hint that says why the job has not finished.
 
     A timeout of 0 only polls the job, so it gets no explanation.
@@ -154,25 +154,27 @@ def explained(deadline: Deadline, queue: str, offset: int, steps: Steps[T]) -> S
     except Timeout as error:
         if deadline.over and deadline.timeout_s:
             with suppress(PenstockError):
-                error.hint = (yield from within(Deadline(ANSWER_S), why_late(queue, offset))) or error.hint
+                error.hint = (
+                    yield from within(Deadline(EXPLAIN_TIMEOUT_S), explain_delay(queue, offset))
+                ) or error.hint
         raise
 
 
-def why_late(queue: str, offset: int) -> Steps[str]:
+def explain_delay(queue: str, offset: int) -> Steps[str]:
     """Return why a job has not finished.
 
     If there are reasons that persist until someone acts, such as a missing pool, only those reasons are returned.
     """
     reasons = yield from explain(queue, offset)
-    return (yield from _not_taken(queue, offset, reasons)) or "; ".join(reason.text for reason in reasons)
+    return (yield from _format_lasting_reasons(queue, offset, reasons)) or "; ".join(reason.text for reason in reasons)
 
 
-def why_not_taken(queue: str, offset: int) -> Steps[str]:
+def explain_not_taken(queue: str, offset: int) -> Steps[str]:
     """Return why no pool will take or finish this job and what to do, or "" if nothing is wrong."""
-    return (yield from what_is_wrong(queue, offset)).partition(": ")[2]
+    return (yield from describe_problem(queue, offset)).partition(": ")[2]
 
 
-def what_is_wrong(queue: str, offset: int) -> Steps[str]:
+def describe_problem(queue: str, offset: int) -> Steps[str]:
     """Return the words that follow a job's id in a warning, such as "does not run: ...", or "" if nothing is wrong."""
     reasons = yield from explain(queue, offset)
     if lending.lend_rank is None:
@@ -188,7 +190,7 @@ def what_is_wrong(queue: str, offset: int) -> Steps[str]:
         reasons = yield from explain(queue, offset)
 
     codes = {reason.code for reason in reasons}
-    if codes <= FOR_A_RANK or codes == {JobStatus.LEASED}:  # A pool holds a wide job while it gathers the ranks.
+    if codes <= NEEDS_FREE_RANK or codes == {JobStatus.LEASED}:  # A pool holds a wide job while it gathers the ranks.
         job = yield from describe_job(queue, offset)
         awaited_job = lending.AwaitedJob(queue, job.task, job.needs, JobStatus.LEASED in codes)
         if (problem := lending.lend_rank(awaited_job)) is not None:
@@ -199,12 +201,12 @@ def what_is_wrong(queue: str, offset: int) -> Steps[str]:
 
 
 def _describe_obstacle(queue: str, offset: int, reasons: Sequence[Reason]) -> Steps[str]:
-    problem = yield from _not_taken(queue, offset, reasons)
+    problem = yield from _format_lasting_reasons(queue, offset, reasons)
     is_taken = any(reason.code in (JobStatus.LEASED, JobStatus.RUNNING, "result_held") for reason in reasons)
     return problem and f"{'is held up' if is_taken else 'does not run'}: {problem}"
 
 
-def _not_taken(queue: str, offset: int, reasons: Sequence[Reason]) -> Steps[str]:
+def _format_lasting_reasons(queue: str, offset: int, reasons: Sequence[Reason]) -> Steps[str]:
     texts = []
     for reason in reasons:
         if reason.code == NO_CONSUMER:

@@ -14,7 +14,7 @@ from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ...common.errors import InvalidArgument
-from ...protocol.incarnations import deleted
+from ...protocol.incarnations import make_deleted_error
 from ...protocol.limits import PARENTS_MAX
 from ...protocol.markers import BaseHandle
 from ...protocol.values import ParentValue
@@ -114,7 +114,7 @@ def contains(value: Any, kind: type) -> bool:
     return False
 
 
-def replaced(
+def replace_instances(
     value: Any, kind: type, replace_item: Callable[[Any], Any], replace_list: Callable[[Any], Any] | None = None
 ) -> Any:
     """Return `value` with `new(item)` in place of each instance of `kind`. Only containers that change are copied.
@@ -146,7 +146,7 @@ def replaced(
             for key, old_value in pairs
             if type(old_value) not in _LEAVES and (new_value := walk(old_value)) is not old_value
         }:
-            replacements[id(item)] = _changed(item, changes)
+            replacements[id(item)] = _copy_with_changes(item, changes)
         return replacements[id(item)]
 
     try:
@@ -155,7 +155,7 @@ def replaced(
         walk = None  # type: ignore[assignment]  # Its cycle would keep futures alive until a garbage collection.
 
 
-def _changed(container: Any, changes: Mapping[Any, Any]) -> Any:
+def _copy_with_changes(container: Any, changes: Mapping[Any, Any]) -> Any:
     new_container = [*container] if isinstance(container, tuple) else copy(container)
     for key, item in changes.items():
         new_container[key] = item
@@ -164,11 +164,11 @@ def _changed(container: Any, changes: Mapping[Any, Any]) -> Any:
     )
 
 
-def repeats_in(value: Any) -> bytes:
+def describe_repeats(value: Any) -> bytes:
     """Describe which places in `value` hold the same handle, whose result is one object. Return b"" if none do."""
     seen: list[int] = []
     if contains(value, Handle):
-        replaced(value, Handle, lambda handle: seen.append(id(handle)))
+        replace_instances(value, Handle, lambda handle: seen.append(id(handle)))
     numbers = {key: number for number, key in enumerate(dict.fromkeys(seen))}
     return b"" if len(numbers) == len(seen) else repr([numbers[key] for key in seen]).encode()
 
@@ -185,7 +185,7 @@ def with_references(value: Any, is_pickled: bool = False) -> tuple[Any, Inputs]:
         uses[id(handle)] += 1
         return handles.setdefault(id(handle), handle)
 
-    replaced(value, Handle, record_use)
+    replace_instances(value, Handle, record_use)
     sources = {key: handle._source() for key, handle in handles.items()}
     if not is_pickled and any(source.is_pickled for source in sources.values()):
         raise InvalidArgument(
@@ -199,7 +199,7 @@ def with_references(value: Any, is_pickled: bool = False) -> tuple[Any, Inputs]:
             parent.incarnation is not None
             and incarnations.setdefault(parent.queue, parent.incarnation) != parent.incarnation
         ):
-            raise deleted(parent.queue, is_replaced=True)
+            raise make_deleted_error(parent.queue, is_replaced=True)
 
     single_jobs = sorted({(source.queue, source.spans[0][0]) for source in sources.values() if not source.is_array})
     index_by_job = {job: index - len(single_jobs) for index, job in enumerate(single_jobs)}
@@ -241,7 +241,7 @@ def with_references(value: Any, is_pickled: bool = False) -> tuple[Any, Inputs]:
 
     after = [Parent(array_id(queue, spans), incarnations.get(queue)) for queue, spans in parents if spans]
     inputs = Inputs(after, [*sources.values()], [*handles.values()])
-    return replaced(value, Handle, lambda handle: references[id(handle)], reference_for_list), inputs
+    return replace_instances(value, Handle, lambda handle: references[id(handle)], reference_for_list), inputs
 
 
 def is_same_broker(first: BaseConnection, second: BaseConnection) -> bool:
@@ -275,7 +275,7 @@ def check_parents(connection: BaseConnection, sources: Sequence[Source]) -> Step
             yield from source.holder._check_kept()
 
 
-def origins(queue: str, sources: Sequence[Source]) -> Steps[bytes]:
+def identify_parents(queue: str, sources: Sequence[Source]) -> Steps[bytes]:
     """Return what tells these parents from the jobs with the same ids in a queue that was deleted and created again.
 
     Parents in `queue` itself need nothing, because the results of their children are deleted with them. Raises

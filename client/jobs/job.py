@@ -6,8 +6,8 @@ else, so any process can create a handle from a job id, and the handle survives 
 `BaseJob` describes each operation as a generator that yields requests and receives replies, without doing I/O. `Job`
 runs these steps in the calling thread, and `AsyncJob` runs them in an event loop.
 
-A long wait is a series of requests that each wait at the broker for at most `PARK_MS`. A single unlimited request would
-never notice a connection that broke silently.
+A long wait is a series of requests that each wait at the broker for at most `LONG_POLL_MS`. A single unlimited request
+would never notice a connection that broke silently.
 """
 
 from __future__ import annotations
@@ -28,15 +28,15 @@ from ..connection.clock import monotonic
 from ..connection.queue_ref import QueueRef
 from ..connection.steps import Deadline, Steps, within
 from ..connection.sync_methods import TiedMethods
-from ..large.stubs import saved_whole
+from ..large.stubs import read_saved_inline
 from ..session.request import OneWayRequest, Request
 from ..types.guesses import explain_attributes
 from ..types.info import JobInfo, Reason
 from ..types.job_ids import parse_id
 from . import other_code
-from .idle import explained, with_idle_warning
+from .idle import explain_on_timeout, with_idle_warning
 from .inputs import Handle, Source
-from .outcomes import PARK_MS, JobOutcome, Unpacker, complete
+from .outcomes import LONG_POLL_MS, JobOutcome, Unpacker, complete_outcomes
 from .read_ahead import read_ahead_of
 
 if TYPE_CHECKING:
@@ -116,10 +116,10 @@ class BaseJob(Handle):
         return self.info.status
 
     def _wait(self, timeout: Duration | None) -> Steps[str]:
-        return (yield from self._end(timeout)).status
+        return (yield from self._wait_for_outcome(timeout)).status
 
     def _result(self, timeout: Duration | None, remove: bool) -> Steps[Any]:
-        outcome = yield from self._end(timeout)
+        outcome = yield from self._wait_for_outcome(timeout)
         if remove and outcome.status != JobStatus.EXPIRED:
             yield OneWayRequest("job_forget", self._job_args)
         return outcome.result()
@@ -129,12 +129,12 @@ class BaseJob(Handle):
 
     def _retry(self, fresh: bool, once: str | None = None) -> Steps[Self]:
         from .repairs import is_stalled, plan_repair  # imported here because few programs need it
-        from .retries import check_key, conclude, retry_part
+        from .retries import check_key, finish_retry, retry_part
 
         once = check_key(once)
         try:
             retry_reply = yield from retry_part("job_retry", self._job_args, fresh, once)
-            ((offset, _),) = yield from conclude(self.queue, retry_reply)
+            ((offset, _),) = yield from finish_retry(self.queue, retry_reply)
         except (InvalidArgument, NotFound):
             (info,) = (yield Request("job_status", {"queue": self.queue, "offsets": [self.offset]})).body["jobs"]
             if not is_stalled(info["status"], info.get("reason")) or (info.get("retried_as") and once is None):
@@ -150,22 +150,22 @@ class BaseJob(Handle):
         new_job._index = 0
         return new_job
 
-    def _saved(self, name: str) -> Steps[Any]:
+    def _read_saved(self, name: str) -> Steps[Any]:
         from ..values.saved_types import SavedTypes  # imported here because few programs need it
 
-        data = yield from saved_whole(self.queue, self.offset, name)
+        data = yield from read_saved_inline(self.queue, self.offset, name)
         if data is None:
             return None
-        types = SavedTypes((yield from saved_whole(self.queue, self.offset, SAVED_TYPES)))
-        is_missing = name in types.shapes and not types.entry(name, data)
-        if is_missing and data != (yield from saved_whole(self.queue, self.offset, name)):
-            return (yield from self._saved(name))  # The job has replaced the value and its types in the meantime.
-        return types.unpack(data, types.entry(name, data), is_needed=False)
+        types = SavedTypes((yield from read_saved_inline(self.queue, self.offset, SAVED_TYPES)))
+        is_missing = name in types.shapes and not types.find_entry(name, data)
+        if is_missing and data != (yield from read_saved_inline(self.queue, self.offset, name)):
+            return (yield from self._read_saved(name))  # The job has replaced the value and its types in the meantime.
+        return types.unpack(data, types.find_entry(name, data), is_needed=False)
 
-    def _end(self, timeout: Duration | None) -> Steps[JobOutcome]:
+    def _wait_for_outcome(self, timeout: Duration | None) -> Steps[JobOutcome]:
         deadline = Deadline(timeout)
         if self._outcome is not None:
-            return (yield from self._ended(deadline))
+            return (yield from self._poll_outcome(deadline))
 
         connection = self._connection
         read_ahead = read_ahead_of(self._connection)
@@ -174,29 +174,29 @@ class BaseJob(Handle):
             yield from self._check_kept()
         if (outcome := read_ahead.take(connection, self._ref, self.offset)) is not None:
             self.ended(outcome)
-            return (yield from self._ended(deadline))
+            return (yield from self._poll_outcome(deadline))
 
-        steps = within(deadline, self._ended(deadline))
+        steps = within(deadline, self._poll_outcome(deadline))
         if deadline.timeout_s != 0:
             steps = with_idle_warning(
-                connection, self.queue, self.offset, explained(deadline, self.queue, self.offset, steps)
+                connection, self.queue, self.offset, explain_on_timeout(deadline, self.queue, self.offset, steps)
             )
 
         outcome = yield from steps
-        if read_ahead.note(connection, outcome, monotonic() - started_s):
+        if read_ahead.record_read(connection, outcome, monotonic() - started_s):
             with suppress(Timeout, NoQuorum, Closed):  # The caller has its result, and the next call gets the error.
                 yield from within(Deadline(0), read_ahead.fetch(connection, self._ref, self.offset + 1))
         return outcome
 
-    def _ended(self, deadline: Deadline) -> Steps[JobOutcome]:
+    def _poll_outcome(self, deadline: Deadline) -> Steps[JobOutcome]:
         while self._outcome is None:
-            wait_ms = deadline.wait_ms(PARK_MS)
+            wait_ms = deadline.wait_ms(LONG_POLL_MS)
             request = yield Request("job_result", {**self._job_args, "wait_ms": wait_ms}, wait_ms=wait_ms)
             status = str(request.body["status"])
             if status not in UNFINISHED:
                 outcome = JobOutcome.from_answer(self.queue, self.offset, request)
                 yield from other_code.mark(self.queue, request.body, [outcome])
-                yield from complete([outcome])
+                yield from complete_outcomes([outcome])
                 self.ended(outcome)
             elif deadline.over:
                 when_text = f"within {deadline.timeout_s:g} s" if deadline.timeout_s else "yet"
@@ -229,7 +229,7 @@ class Job(TiedMethods, BaseJob, Generic[T]):
     __slots__ = ()
 
     def _read_outcome(self) -> None:
-        self._run(self._end(0))
+        self._run(self._wait_for_outcome(0))
 
     def status(self, *, consistency: Consistency = "primary") -> str:
         """Return the current status of the job.
@@ -350,7 +350,7 @@ class Job(TiedMethods, BaseJob, Generic[T]):
         The result is `None` if nothing was saved. `describe().saved` lists the names. Raises `NotFound` if the job
         never existed.
         """
-        return self._run(self._saved(name))
+        return self._run(self._read_saved(name))
 
     def describe(self) -> types.JobDetails:
         """Return the details of the job, such as its times, submitter, history, progress, log and error.

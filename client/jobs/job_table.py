@@ -20,9 +20,9 @@ from ..types.calls import format_call
 from ..types.job_details import JobRun, host_of
 from ..types.job_ids import Span
 from ..types.job_search import JobRow
-from .array_reading import ArrayReading, InOrder, ranges_of
-from .decoders import Decoders, rows_between
-from .keeping import missing_results
+from .array_reading import ArrayReading, InOrder, fetch_ranges
+from .decoders import Decoders, fetch_rows
+from .keeping import describe_missing_results
 from .outcomes import NOT_KEPT, JobOutcome
 from .parameter_gaps import ParameterGaps
 from .result_cells import ResultCells
@@ -30,7 +30,7 @@ from .result_cells import ResultCells
 FIRST_COLUMNS: Final = ("id", "status", "error", "seconds", "host")
 APPENDED: Final = "call"  # The key of a row that has the columns of an executor's call, which follow all other columns.
 # The table has these columns already, so a parameter with such a name gets the prefix "call.".
-_TAKEN: Final = frozenset({
+_RESERVED_COLUMNS: Final = frozenset({
     *FIRST_COLUMNS, "retried_as", "result", "function", "arguments", "namespace", "final", "pickled_results", "state",
     "block", "call", "args", "kwargs",
 })  # fmt: skip
@@ -56,9 +56,9 @@ class JobTable:
             for first, count in spans
             for start in range(first, first + count, ITEMS_MAX)
         )
-        self._left = self._total = sum(count for _, count in spans)
+        self._remaining = self._total = sum(count for _, count in spans)
         self._missing: Counter[str] = Counter()  # the number of rows so far without a result, by status
-        self._incomplete = 0  # the number of rows so far that lack some or all of their arguments
+        self._incomplete_count = 0  # the number of rows so far that lack some or all of their arguments
         self._gaps = ParameterGaps()
         self._ended: set[int] | None = None  # the offsets of the jobs that have a stored outcome
         self._reading: InOrder | None = None
@@ -67,16 +67,16 @@ class JobTable:
 
     @property
     def over(self) -> bool:
-        return not self._left
+        return not self._remaining
 
     @property
     def warnings(self) -> list[str]:
         """Warnings about the results and arguments that the rows so far lack."""
-        messages = [missing_results(self._connection, self._queue, self._missing, self._total)]
-        if self._incomplete:
+        messages = [describe_missing_results(self._connection, self._queue, self._missing, self._total)]
+        if self._incomplete_count:
             messages.append(
-                f"{self._incomplete:,} of the rows lack some arguments. If they were too large to keep, raise the "
-                f"limit for future jobs: penstock queue configure {self._queue} --max-kept-arguments 1MiB"
+                f"{self._incomplete_count:,} of the rows lack some arguments. If they were too large to keep, raise "
+                f"the limit for future jobs: penstock queue configure {self._queue} --max-kept-arguments 1MiB"
             )
         return [*filter(None, (*messages, self._cells.warning))]
 
@@ -90,7 +90,7 @@ class JobTable:
         if self._reading is None:
             stored_spans = [
                 (first, count)
-                for first, count, _, is_kept in (yield from ranges_of(self._queue, self._spans))
+                for first, count, _, is_kept in (yield from fetch_ranges(self._queue, self._spans))
                 if is_kept
             ]
             self._ended = {offset for first, count in stored_spans for offset in range(first, first + count)}
@@ -98,11 +98,11 @@ class JobTable:
             self._reading = InOrder(ArrayReading(self._queue, stored_spans, Deadline(None)), offsets, self._is_repeated)
 
         first, count = next(self._parts)
-        self._left -= count
-        job_by_offset = yield from rows_between(self._queue, first, first + count, True)
+        self._remaining -= count
+        job_by_offset = yield from fetch_rows(self._queue, first, first + count, True)
         if decoders := self._decoders:
             yield from decoders.learn([*job_by_offset], job_by_offset)
-        self._incomplete += sum(
+        self._incomplete_count += sum(
             not job.has_all_arguments and not _is_described_pickle(job) for job in job_by_offset.values()
         )
 
@@ -115,7 +115,7 @@ class JobTable:
                 outcome = self._outcomes.popleft()
                 outcome._unpack = partial(decoders.result, offset) if decoders else None
 
-            rows.append(_row(f"{self._queue}/{offset}", job_by_offset.get(offset), outcome))
+            rows.append(_build_row(f"{self._queue}/{offset}", job_by_offset.get(offset), outcome))
             if job := job_by_offset.get(offset):
                 rows[-1][APPENDED] = _columns_of_call(job, self._cells.read(job, rows[-1]["result"]))
                 self._gaps.add(job, "job.call" in rows[-1][APPENDED])
@@ -133,7 +133,7 @@ class JobTable:
         return rows
 
 
-def _row(id: str, job: JobRow | None, outcome: JobOutcome | None) -> dict[str, Any]:
+def _build_row(id: str, job: JobRow | None, outcome: JobOutcome | None) -> dict[str, Any]:
     if job is None:  # the broker has forgotten the job, or a consumer acked it
         return {"id": id, "status": JobStatus.EXPIRED if outcome is None else outcome.status}
     took_s = job._times()[1]
@@ -158,7 +158,7 @@ def _columns_of_call(job: JobRow, result_columns: dict[str, Any]) -> dict[str, A
     parameters = job.parameters or {}
     columns: dict[str, Any] = {"job.function": function}
     for name, value in parameters.items():
-        column = f"call.{name}" if name in _TAKEN or name.startswith(("job.", "result.")) else name
+        column = f"call.{name}" if name in _RESERVED_COLUMNS or name.startswith(("job.", "result.")) else name
         columns[LateName(column) if name in getattr(parameters, "further", ()) else column] = value
     columns |= result_columns
     if job.call != format_call(function, parameters):  # A parameter such as a list has no column of its own.

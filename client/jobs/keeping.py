@@ -15,7 +15,7 @@ from ...protocol.version import PROTOCOLS, RESULTS_PROTOCOL
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import Steps
 from ..session.request import Request
-from ..types.job_ids import Span, distinct
+from ..types.job_ids import Span, merge_spans
 
 log = logging.getLogger("penstock")
 
@@ -27,7 +27,7 @@ def keeps_arrays(connection: BaseConnection) -> bool:
 
 def keep_together(connection: BaseConnection, queue: str, spans: Iterable[Span]) -> Steps[None]:
     """Declare stored jobs as one array. A failure is only logged, or the caller might submit the jobs again."""
-    jobs = distinct(spans)
+    jobs = merge_spans(spans)
     args = dict[str, object](queue=queue)
     if connection.session.revision < PROTOCOLS[RESULTS_PROTOCOL].revision or sum(count for _, count in jobs) < 2:
         return
@@ -41,7 +41,7 @@ def keep_together(connection: BaseConnection, queue: str, spans: Iterable[Span])
 
 def stop_after(queue: str, spans: Iterable[Span], max_dead: int) -> Steps[None]:
     """Ask the broker to cancel the rest of these stored jobs once `max_dead` of them are dead."""
-    jobs = distinct(spans)
+    jobs = merge_spans(spans)
     args = dict[str, object](queue=queue, max_dead=max_dead)
     for start in range(0, len(jobs), ARRAY_RANGES_MAX):
         args["array"] = (yield Request("job_keep", {**args, "jobs": jobs[start : start + ARRAY_RANGES_MAX]})).body[
@@ -49,7 +49,7 @@ def stop_after(queue: str, spans: Iterable[Span], max_dead: int) -> Steps[None]:
         ]
 
 
-def missing_results(connection: BaseConnection, queue: str, missing: Mapping[str, int], total: int) -> str:
+def describe_missing_results(connection: BaseConnection, queue: str, missing: Mapping[str, int], total: int) -> str:
     """Return a warning about the jobs without a result, given their number by status, or "" if there are none."""
     if not (missing_count := sum(missing.values())):
         return ""
@@ -59,7 +59,9 @@ def missing_results(connection: BaseConnection, queue: str, missing: Mapping[str
     text = f"{missing_count:,} of {total:,} jobs {'has' if missing_count == 1 else 'have'} no result: {statuses}"
     if study := _find_study(connection, queue):
         return f"{text}. For one row for each call of the latest run: penstock study results {shlex.quote(study)}"
-    return f"{text}. To keep future results longer: {keep_longer(queue)}" if JobStatus.EXPIRED in missing else text
+    return (
+        f"{text}. To keep future results longer: {suggest_longer_ttl(queue)}" if JobStatus.EXPIRED in missing else text
+    )
 
 
 def _find_study(connection: BaseConnection, queue: str) -> str | None:
@@ -77,6 +79,6 @@ def _find_study(connection: BaseConnection, queue: str) -> str | None:
     return directory if is_study and queue in (FUNCTIONS_QUEUE, COMMANDS_QUEUE) else None
 
 
-def keep_longer(queue: str, ttl_ms: int = 0) -> str:
+def suggest_longer_ttl(queue: str, ttl_ms: int = 0) -> str:
     """Return a command that makes a queue keep its results for longer than `ttl_ms`."""
     return f"penstock queue configure {queue} --result-ttl {max(30, 2 * ttl_ms // 86_400_000)}d"

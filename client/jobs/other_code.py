@@ -70,10 +70,10 @@ def find(queue: str, body: Mapping[str, Any]) -> Steps[list[tuple[set[int], tupl
     for task, version, ranges in body.get("codes", ()):
         comparison = comparisons.get((task, version))
         if comparison is None or not comparison.is_current():
-            from ..connection.operations import pool_code  # Workers import this module, but not the client.
+            from ..connection.operations import fetch_pool_code  # Workers import this module, but not the client.
 
             try:
-                code = yield from pool_code(queue, version)
+                code = yield from fetch_pool_code(queue, version)
             except PenstockError as error:  # The caller must still get its results. The next reply tries again.
                 log.debug("the code %s of %s cannot be compared: %s", version, queue, error)
                 break

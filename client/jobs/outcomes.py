@@ -9,19 +9,19 @@ from ...common.errors import JobCancelled, JobFailed, NotFound, PenstockError
 from ...protocol import values, wire
 from ...protocol.headers import FROM_PARENTS
 from ...protocol.job_status import PARENT_FAILED, JobStatus, status_in
-from ...protocol.large_values import MARK, MARK_AT
+from ...protocol.large_values import MARK, MARK_OFFSET
 from ...protocol.refusal_texts import CANCELLED
 from ..connection.steps import Steps
-from ..large.stubs import whole
+from ..large.stubs import read_inline
 from ..session.request import Request
 from ..types.info import ACKED
-from ..types.job_errors import job_failed
+from ..types.job_errors import make_job_error
 from ..types.job_ids import parse_id
 from . import other_code
-from .first_errors import FirstError, failed_parent, first_error, info_of
+from .first_errors import FirstError, fetch_details, find_failed_parent, find_first_error
 
 NOT_KEPT = "it was purged or forgotten, or it ended longer ago than the result_ttl of its queue"
-PARK_MS = 20_000  # the longest that one request waits at the broker; after that the client repeats it
+LONG_POLL_MS = 20_000  # the longest that one request waits at the broker; after that the client repeats it
 # Looking up a member of an enumeration is too slow to do for every job.
 _DONE = JobStatus.DONE.value
 _CANCELLED = JobStatus.CANCELLED.value
@@ -96,9 +96,9 @@ class JobOutcome:
                 return NotFound(f"job {self.id} is done, and has no result: {ACKED}", "only `complete` stores a result")
             case JobStatus.DEAD:
                 self._warn_of_other_code()
-                return job_failed(self.id, self.data, self.reason)
+                return make_job_error(self.id, self.data, self.reason)
             case JobStatus.CANCELLED if self._first is not None:
-                return self._after(*self._first)
+                return self._make_pipeline_error(*self._first)
             case JobStatus.CANCELLED:
                 hint = "" if self.reason == CANCELLED else self.reason or ""
                 return JobCancelled(f"job {self.id} was cancelled", hint)
@@ -107,10 +107,10 @@ class JobOutcome:
             case _:
                 return NotFound(f"job {self.id} has ended, and its outcome is no longer kept", NOT_KEPT)
 
-    def _after(self, first: FirstError, takes_results: bool) -> JobFailed | JobCancelled:
+    def _make_pipeline_error(self, first: FirstError, takes_results: bool) -> JobFailed | JobCancelled:
         """Return the error of a job that was cancelled because of the `first` error in its pipeline."""
         if not first.status:
-            origin = "" if first.id == failed_parent(self.status, self.reason) else f"; it began in {first.name}"
+            origin = "" if first.id == find_failed_parent(self.status, self.reason) else f"; it began in {first.name}"
             return JobCancelled(f"job {self.id} was cancelled", f"{self.reason}{origin}")
 
         cause = JobOutcome(*parse_id(first.id), first.status, first.data, first.reason).error
@@ -143,19 +143,23 @@ def explain_cancelled(outcomes: Iterable[JobOutcome], shared_cache: dict[str, Fi
     first_errors: dict[tuple[str, str], tuple[FirstError, bool]] = {}
     cache = {} if shared_cache is None else shared_cache
     for outcome in outcomes:
-        if outcome.status == _CANCELLED and (parent := failed_parent(outcome.status, outcome.reason)) is not None:
+        if outcome.status == _CANCELLED and (parent := find_failed_parent(outcome.status, outcome.reason)) is not None:
             if (key := (outcome.queue, parent)) not in first_errors and (
                 shared_cache is not None or len(first_errors) < EXPLAINED_MAX
             ):
-                info = None if shared_cache is not None and parent in shared_cache else (yield from info_of(outcome.id))
-                first = yield from first_error(info, parent, cache)
+                info = (
+                    None
+                    if shared_cache is not None and parent in shared_cache
+                    else (yield from fetch_details(outcome.id))
+                )
+                first = yield from find_first_error(info, parent, cache)
                 first_errors[key] = first, shared_cache is None and FROM_PARENTS in (info or {}).get("headers", ())
             outcome._first = first_errors.get(key)
             if shared_cache is not None:
                 shared_cache[outcome.id] = first_errors[key][0]
 
 
-def complete(outcomes: Collection[JobOutcome]) -> Steps[None]:
+def complete_outcomes(outcomes: Collection[JobOutcome]) -> Steps[None]:
     """Add what a reader of these outcomes needs: their large results, and the causes of their cancellations."""
     yield from fetch_large(outcomes)
     yield from explain_cancelled(outcomes)
@@ -164,9 +168,9 @@ def complete(outcomes: Collection[JobOutcome]) -> Steps[None]:
 def fetch_large(outcomes: Iterable[JobOutcome]) -> Steps[None]:
     """Download the results that these outcomes have as stubs. An outcome whose result is gone by now has expired."""
     for outcome in outcomes:
-        if outcome.data and outcome.data.startswith(MARK, MARK_AT) and outcome.status == _DONE:
+        if outcome.data and outcome.data.startswith(MARK, MARK_OFFSET) and outcome.status == _DONE:
             try:
-                outcome.data = yield from whole(outcome.queue, outcome.offset, outcome.data)
+                outcome.data = yield from read_inline(outcome.queue, outcome.offset, outcome.data)
             except NotFound:
                 outcome.status = JobStatus.EXPIRED
                 outcome.data = None

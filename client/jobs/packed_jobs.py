@@ -12,8 +12,8 @@ from ...protocol import values
 from ...protocol.large_values import LARGE_BYTES, Buffer
 from ...protocol.values import lost_zones
 from ..large.stubs import split_body
-from ..messages.in_order import PART_MAX, parts
-from ..types.checks import is_frame, iterable
+from ..messages.in_order import PART_MAX, split_bodies
+from ..types.checks import check_iterable, is_frame
 from .array_order import warn_of_fortran_order
 from .functions import function_job
 from .inputs import Handle, Inputs, contains, with_references
@@ -35,7 +35,7 @@ class PackedJobs:
 
     def __init__(self) -> None:
         self._recent: list[bytes] = []  # the jobs since the last spill
-        self._recent_bytes = self._spilled = 0
+        self._recent_bytes = self._spilled_count = 0
         self._pieces: list[bytes | tuple[int, int]] = []  # the data, or its position and size in the file
         self._blocks: list[int] = []  # the numbers of the pieces that are lists of spilled jobs
         self._by_sample: dict[int, int] = {}  # the number of the latest piece with this hash of a sample
@@ -62,13 +62,13 @@ class PackedJobs:
 
     def _spill(self) -> None:
         """Store the recent jobs as short lists, in which a large job is represented by the numbers of its pieces."""
-        for part in parts(self._recent, PART_MAX):
+        for part in split_bodies(self._recent, PART_MAX):
             block = [
                 body if len(body) < LARGE_BYTES else [self._store(piece) for piece, _ in split_body(body, LARGE_BYTES)]
                 for body in part
             ]
             self._blocks.append(self._store(values.pack(block)))
-        self._spilled += len(self._recent)
+        self._spilled_count += len(self._recent)
         self._recent.clear()
 
     def _store(self, data: Buffer) -> int:
@@ -115,10 +115,10 @@ class PackedJobs:
     @property
     def bodies(self) -> Self | list[bytes]:
         """The jobs, as a list if none has been spilled, because a list is split into batches faster."""
-        return self if self._spilled else self._recent
+        return self if self._spilled_count else self._recent
 
     def __len__(self) -> int:
-        return self._spilled + len(self._recent)
+        return self._spilled_count + len(self._recent)
 
     def __iter__(self) -> Iterator[bytes]:
         for block in self._blocks:
@@ -170,7 +170,7 @@ def pack_rows(spec: JobSpec, rows: Iterable[Any], task: Any = None) -> tuple[Job
         pack = values.small_packer()
         uses_mpi = spec.uses_mpi
         check = None
-        for row in iterable(rows, names[0], f"{names[1]}, one for each job"):
+        for row in check_iterable(rows, names[0], f"{names[1]}, one for each job"):
             body = None
             zone_count = lost_zones.count  # The generator may have packed other values.
             try:

@@ -12,13 +12,13 @@ class ParameterGaps:
     """The gaps in the parameter columns of one table."""
 
     def __init__(self) -> None:
-        self._described = 0
+        self._described_count = 0
         # For each function, this counts the rows by the parameters for which they have a cell.
         self._rows: defaultdict[str, Counter[frozenset[str]]] = defaultdict(Counter)
 
     def add(self, job: JobRow, is_described: bool) -> None:
         """Count the next row. `is_described` means that the row needs the column `job.call`."""
-        self._described += is_described
+        self._described_count += is_described
         if job.call:
             names = frozenset(job.parameters or ()).difference(getattr(job.parameters, "further", ()))
             self._rows[job.call.partition("(")[0]][names] += 1
@@ -40,9 +40,10 @@ class ParameterGaps:
                 "calls of the same function have one. Default values get no cell, so pass such a parameter in every "
                 "call"
             )
-        if self._described:
+        if self._described_count:
             notes.append(
-                f"in {self._described:,} of the rows, a parameter is not a number or a short string, and job.call may "
+                f"in {self._described_count:,} of the rows, a parameter is not a number or a short string, and "
+                "job.call may "
                 "abbreviate it. If a value that you need has no column, pass it as an argument of its own, or "
                 "return it: {'rate': rate, 'loss': loss}"
             )

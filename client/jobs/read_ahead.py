@@ -47,7 +47,7 @@ class ReadAhead:
         key, until_s, outcomes = self._fetched
         if not outcomes:
             return None
-        is_stale = key[:2] != (ref.name, _changes(connection)) or ref.incarnation not in (None, key[2])
+        is_stale = key[:2] != (ref.name, _count_changes(connection)) or ref.incarnation not in (None, key[2])
         if is_stale or monotonic() > until_s or connection.dead is not None:
             self._fetched = NO_KEY, 0.0, {}
             return None
@@ -56,9 +56,9 @@ class ReadAhead:
         ref.incarnation = key[2] if offset in outcomes else ref.incarnation
         return outcomes.pop(offset, None)
 
-    def note(self, connection: BaseConnection, outcome: JobOutcome, took_s: float) -> bool:
+    def record_read(self, connection: BaseConnection, outcome: JobOutcome, took_s: float) -> bool:
         """Record that an outcome was read on its own, and return whether to fetch the following outcomes."""
-        changes = _changes(connection)
+        changes = _count_changes(connection)
         is_in_order = self._next == (outcome.queue, outcome.offset) and self._changes == changes
         is_cheap = took_s < PROMPT_S and len(outcome.data or b"") < SMALL_BYTES
         self._streak = self._streak + 1 if is_in_order and is_cheap else 0
@@ -68,7 +68,7 @@ class ReadAhead:
 
     def fetch(self, connection: BaseConnection, ref: QueueRef, first: int) -> Steps[None]:
         queue = ref.name
-        key = (queue, _changes(connection), ref.incarnation)
+        key = (queue, _count_changes(connection), ref.incarnation)
         until_s = monotonic() + FRESH_S
         outcomes = {}
         args = {"queue": queue, "after": 0, "limit": self._count, "bytes": BYTES_MAX, "jobs": [(first, self._count)]}
@@ -89,12 +89,12 @@ class ReadAhead:
             self._streak = -JOBS_MIN
 
 
-def _changes(connection: BaseConnection) -> int:
+def _count_changes(connection: BaseConnection) -> int:
     return connection.session._window.next_counted
 
 
-_of_connections: Final = WeakKeyDictionary[BaseConnection, ReadAhead]()
+_by_connection: Final = WeakKeyDictionary[BaseConnection, ReadAhead]()
 
 
 def read_ahead_of(connection: BaseConnection) -> ReadAhead:
-    return _of_connections.get(connection) or _of_connections.setdefault(connection, ReadAhead())
+    return _by_connection.get(connection) or _by_connection.setdefault(connection, ReadAhead())

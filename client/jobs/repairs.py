@@ -43,11 +43,11 @@ def plan_repair(queue: str, offsets: Sequence[int], chosen: Iterable[int] = ()) 
     """
     plan = Repair(queue, offsets, (yield Request("whoami", {})).body if offsets else {})
     plan.chosen = {(queue, offset) for offset in chosen}
-    yield from plan.add(plan.last)
+    yield from plan.add(plan.final_jobs)
     return plan
 
 
-def _by_queue(jobs: Iterable[Any]) -> dict[str, list[int]]:
+def _group_by_queue(jobs: Iterable[Any]) -> dict[str, list[int]]:
     offsets_by_queue: dict[str, list[int]] = {}
     for queue, offset in sorted(jobs):
         offsets_by_queue.setdefault(queue, []).append(offset)
@@ -58,7 +58,7 @@ class Repair:
     """The jobs to retry. `needs` has the ranges of parents of each job, and the failed jobs of each range."""
 
     def __init__(self, queue: str, offsets: Sequence[int], caller: Mapping[str, Any]) -> None:
-        self.last = {(queue, offset): None for offset in offsets}
+        self.final_jobs = {(queue, offset): None for offset in offsets}
         self._queue = queue
         self.dead: set[Job] = set()
         self.needs: dict[Any, list[Any]] = {}
@@ -76,13 +76,13 @@ class Repair:
         new_offsets = dict[int, int]()
         order.prepare()
         while ready := order.get_ready():
-            for queue, offsets in _by_queue(job for job in ready if job in self.dead).items():
-                yield from retry_jobs(queue, spans_of(offsets), args["fresh"], tells=False)
+            for queue, offsets in _group_by_queue(job for job in ready if job in self.dead).items():
+                yield from retry_jobs(queue, spans_of(offsets), args["fresh"], should_warn=False)
             jobs = [job for job in ready if len(job) == 2 and job in self.needs and job not in self.dead]
-            for queue, offsets in _by_queue(job for job in jobs if job not in self.last).items():
+            for queue, offsets in _group_by_queue(job for job in jobs if job not in self.final_jobs).items():
                 yield from rerun(queue, offsets, {"fresh": args["fresh"]})
 
-            final_offsets = sorted(job[1] for job in jobs if job in self.last)
+            final_offsets = sorted(job[1] for job in jobs if job in self.final_jobs)
             spans = yield from rerun(self._queue, final_offsets, args)
             new_offsets |= zip(
                 final_offsets,
@@ -90,7 +90,7 @@ class Repair:
                 strict=True,
             )
             order.done(*ready)
-        return spans_of([new_offsets[offset] for _, offset in self.last])
+        return spans_of([new_offsets[offset] for _, offset in self.final_jobs])
 
     def add(self, jobs: Iterable[Job]) -> Steps[None]:
         """Add these jobs, and all failed jobs that they need."""
@@ -99,7 +99,7 @@ class Repair:
             requests = [Request("job_info", {"queue": queue, "offset": offset}) for queue, offset in chunk]
             yield AllOf(requests)
             for job, request in zip(chunk, requests, strict=True):
-                self._check(job, info := request.body)
+                self._check_retriable(job, info := request.body)
                 if info["status"] == JobStatus.DEAD:
                     self.dead.add(job)
                     if info["properties"].get("on_failure") == "release":
@@ -115,10 +115,10 @@ class Repair:
                     ref = QueueRef.of_parent(parents[0], info.get(INCARNATIONS))
                     if (ref.name, ref.incarnation) not in self._queues:
                         self._queues.add((ref.name, ref.incarnation))
-                        with suppress(PermissionDenied):  # `_failed` explains that error.
+                        with suppress(PermissionDenied):  # `_find_failed` explains that error.
                             yield from ref.ask()
                     if parents not in self.needs:
-                        self.needs[parents], missing = yield from _failed(parents, self.chosen)
+                        self.needs[parents], missing = yield from _find_failed(parents, self.chosen)
                         self._missing |= {parents: missing} if missing else {}
                         waiting.update(parent for parent in self.needs[parents] if parent not in self.needs)
                     _check_missing(info, self._missing.get(parents, ()))
@@ -132,9 +132,9 @@ class Repair:
             if key not in self.needs:
                 self.needs[key] = []
                 with suppress(InvalidArgument, NotFound, PermissionDenied):
-                    self.needs[key], _ = yield from _failed(key[:3], self.chosen)
+                    self.needs[key], _ = yield from _find_failed(key[:3], self.chosen)
 
-    def _check(self, job: Job, info: Mapping[str, Any]) -> None:
+    def _check_retriable(self, job: Job, info: Mapping[str, Any]) -> None:
         job_id = f"{job[0]}/{job[1]}"
         if not self._may_retry(job[0], info["user"]):
             identity = Identity.from_body(self._caller)
@@ -168,7 +168,7 @@ def _check_missing(info: Mapping[str, Any], missing: Sequence[str]) -> None:
             raise InvalidArgument(f"the jobs need job {job_id}, which has expired or was purged", hint)
 
 
-def _failed(parents: Range, chosen: Container[Job]) -> Steps[tuple[list[Job], list[str]]]:
+def _find_failed(parents: Range, chosen: Container[Job]) -> Steps[tuple[list[Job], list[str]]]:
     """Return the latest retries of the jobs in a range that have to run again. Raises an error if one cannot.
 
     Also return the ids of the jobs that are no longer stored.

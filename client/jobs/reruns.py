@@ -20,7 +20,7 @@ RETRIABLE: Final = (JobStatus.DEAD, JobStatus.DONE, JobStatus.CANCELLED)
 log = logging.getLogger("penstock")
 
 
-def statuses_of(status: str | Iterable[str]) -> set[str]:
+def parse_statuses(status: str | Iterable[str]) -> set[str]:
     """Return the statuses in a list, or in a string with commas. Raises InvalidArgument."""
     names = [name.strip() for name in status.split(",")] if isinstance(status, str) else status
     if (
@@ -32,7 +32,7 @@ def statuses_of(status: str | Iterable[str]) -> set[str]:
     return {*names}
 
 
-def changes_of(cores: Any, memory: Any, time_limit: Any) -> dict[str, int]:
+def pack_changes(cores: Any, memory: Any, time_limit: Any) -> dict[str, int]:
     """Return the arguments of `job_rerun` for these options. Raises InvalidArgument."""
     options = (
         ("cores", "cores", cores, NEED_OPTIONS["cores"]),

@@ -50,7 +50,7 @@ class KeptJobs:
 
 
 # For each client: the current `Terms.count`, and the kept jobs by queue, incarnation and first doubted term.
-_kept: Final = WeakKeyDictionary[Terms, tuple[int, dict[tuple[str, str | None, Term], KeptJobs]]]()
+_kept_by_client: Final = WeakKeyDictionary[Terms, tuple[int, dict[tuple[str, str | None, Term], KeptJobs]]]()
 
 
 def find_lost_in(terms: Terms, ref: QueueRef, term: Term, indexes: Mapping[int, int]) -> Steps[list[int]]:
@@ -59,10 +59,10 @@ def find_lost_in(terms: Terms, ref: QueueRef, term: Term, indexes: Mapping[int, 
     if not doubted:
         return []
 
-    count, by_queue = _kept.get(terms, (-1, {}))
+    count, by_queue = _kept_by_client.get(terms, (-1, {}))
     if count != terms.count:  # The latest term may have begun on a backup.
         by_queue = {}
-        _kept[terms] = terms.count, by_queue
+        _kept_by_client[terms] = terms.count, by_queue
     kept_jobs = by_queue.setdefault((ref.name, ref.incarnation, term), KeptJobs())
 
     yield from kept_jobs.extend(ref.name, term, max(doubted))

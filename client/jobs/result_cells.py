@@ -23,7 +23,7 @@ ADVICE: Final = (
 )
 
 
-def plain_result(job: JobRow | JobDetails, result: Any, is_saved: bool = False) -> dict[Any, Any]:
+def flatten_result(job: JobRow | JobDetails, result: Any, is_saved: bool = False) -> dict[Any, Any]:
     """Return the items of a call's pickled result, or its only "value". An ellipsis stands for any object.
 
     Only a saved table gets the fields of dataclasses, because a pickle does not say which of them have `repr=False`.
@@ -75,7 +75,7 @@ class ResultCells:
 
     def read(self, job: JobRow, result: Any) -> dict[str, Any]:
         """Return the cells of the next row."""
-        items = {f"result.{key}": value for key, value in plain_result(job, result, is_saved=True).items()}
+        items = {f"result.{key}": value for key, value in flatten_result(job, result, is_saved=True).items()}
         cells = {column: value for column, value in items.items() if value is not ...}
         self._filled.update(cells)
         if len(cells) < len(items):

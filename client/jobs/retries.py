@@ -21,15 +21,15 @@ from ...protocol import wire
 from ...protocol.incarnations import INCARNATIONS
 from ...protocol.job_status import JobStatus
 from ...protocol.limits import RETRY_MAX
-from ..connection.operations import answered, apply_to_spans, ask, cut_spans
+from ..connection.operations import apply_to_spans, ask, cut_spans, fetch_stored_reply
 from ..connection.steps import PARTS_ONCE, AllOf, Steps, once_each
 from ..session.request import Request
-from ..types.checks import how_many
+from ..types.checks import check_count
 from ..types.job_ids import Span, array_id, spans_of
 from .reruns import rerun_batch
 
 AT_ONCE: Final = 100  # The most jobs that are read at the same time.
-TOLD_MAX: Final = 10  # The most retried jobs whose children are looked up for a warning.
+WARNED_MAX: Final = 10  # The most retried jobs whose children are looked up for a warning.
 WARNED_FIELDS: Final = ("status", "reason", "saved", "dependents")  # What the warnings need to know about a job.
 Retried = tuple[int | None, int, int]  # The first dead job if it is known, the count, and the first new job.
 Run = tuple[int, int, bool]  # The first dead job, the count, and whether the jobs need `job_rerun`.
@@ -45,15 +45,15 @@ def retry_jobs(queue: str, spans: Iterable[Span], fresh: bool = False, should_wa
     with suppress(ProtocolError):  # A broker before 0.9.0 has no plans.
         plans = yield from apply_to_spans("job_retry_plan", queue, spans)
     if not any(plan["runs"] or plan["forgotten"] is not None for plan in plans):  # These requests can share commits.
-        return (yield from conclude(queue, (yield from _move_letters(queue, spans, fresh)), should_warn))
+        return (yield from finish_retry(queue, (yield from _move_letters(queue, spans, fresh)), should_warn))
 
     for first, count in cut_spans(spans, RETRY_MAX):
         args = {"queue": queue, "offset": first, "count": count}
-        if runs := (yield from _plan("job_retry", args)):
+        if runs := (yield from _fetch_plan("job_retry", args)):
             retried += yield from _follow_plan("job_retry", args | _fresh_args(fresh), runs, itertools.repeat(None))
         else:
             retried += yield from _move_letters(queue, [(first, count)], fresh)
-    return (yield from conclude(queue, retried, should_warn))
+    return (yield from finish_retry(queue, retried, should_warn))
 
 
 def _move_letters(queue: str, spans: Iterable[Span], fresh: bool) -> Steps[list[Retried]]:
@@ -69,7 +69,7 @@ def retry_dead(queue: str, limit: int | None, fresh: bool = False, once: str | N
     """Retry the oldest dead jobs of a queue, and return the ranges of offsets of the new jobs."""
     retried = list[Retried]()
     number = 0
-    remaining = None if limit is None else how_many(limit, "limit")
+    remaining = None if limit is None else check_count(limit, "limit")
     key = check_key(once)
 
     while remaining != 0:
@@ -81,7 +81,7 @@ def retry_dead(queue: str, limit: int | None, fresh: bool = False, once: str | N
         remaining = remaining and remaining - request_limit
         number = number + 1
         key = once and f"{once}/{number}"
-    return (yield from conclude(queue, retried))
+    return (yield from finish_retry(queue, retried))
 
 
 def check_key(once: str | None) -> str | None:
@@ -92,7 +92,7 @@ def retry_part(op: str, args: Mapping[str, Any], fresh: bool, once: str | None =
     """Do what one `job_retry` or `job_retry_dead` does, but let each job wait for the latest retries of its parents."""
     request_args = {**args, **_fresh_args(fresh)}
     prefix = once and sha256(repr((once, op, {**request_args, INCARNATIONS: None})).encode()).hexdigest()
-    stored_reply = (yield from answered(once)) if once else None
+    stored_reply = (yield from fetch_stored_reply(once)) if once else None
     done_steps = (yield from _read_steps(prefix)) if prefix else []
     retried = [entry for body in done_steps for entry in _list_retried(body)]
     if done_steps and stored_reply is not None:
@@ -101,7 +101,7 @@ def retry_part(op: str, args: Mapping[str, Any], fresh: bool, once: str | None =
     remaining_args = (
         {**args, "limit": args["limit"] - sum(count for _, count, _ in retried)} if "limit" in args else args
     )
-    runs = [] if stored_reply is not None else (yield from _plan(op, remaining_args))
+    runs = [] if stored_reply is not None else (yield from _fetch_plan(op, remaining_args))
     if not runs and not done_steps:
         return _list_retried((yield from _send(op, request_args, once)))
     if not runs and remaining_args.get("limit"):  # An interrupted call has left only jobs that need no plan.
@@ -206,7 +206,7 @@ def _read_jobs(queue: str, offsets: Iterable[int]) -> Steps[dict[int, Mapping[st
     return jobs
 
 
-def _plan(op: str, args: Mapping[str, Any]) -> Steps[list[Run]]:
+def _fetch_plan(op: str, args: Mapping[str, Any]) -> Steps[list[Run]]:
     try:
         plan = (yield Request(f"{op}_plan", {**args})).body
     # The broker is older than 0.9.0, or the retry itself will report what is wrong.
@@ -223,7 +223,7 @@ def _plan(op: str, args: Mapping[str, Any]) -> Steps[list[Run]]:
 def _read_steps(prefix: str) -> Steps[list[dict[str, Any]]]:
     """Return the replies to the steps that an earlier call has carried out."""
     bodies: list[dict[str, Any]] = []
-    while (body := (yield from answered(f"{prefix}/{len(bodies)}"))) is not None:
+    while (body := (yield from fetch_stored_reply(f"{prefix}/{len(bodies)}"))) is not None:
         bodies.append(body)
     return bodies
 
@@ -242,12 +242,12 @@ def _fresh_args(fresh: bool) -> dict[str, Any]:
     return {"fresh": True} if fresh else {}
 
 
-def conclude(queue: str, retried: Sequence[Retried], should_warn: bool = True) -> Steps[list[Span]]:
+def finish_retry(queue: str, retried: Sequence[Retried], should_warn: bool = True) -> Steps[list[Span]]:
     """Return the new jobs. If `should_warn`, warn that the jobs which the dead jobs have cancelled stay so."""
     offsets = (
         offset for old, count, _ in retried if should_warn and old is not None for offset in range(old, old + count)
     )
-    jobs = yield from _read_jobs(queue, itertools.islice(offsets, TOLD_MAX))
+    jobs = yield from _read_jobs(queue, itertools.islice(offsets, WARNED_MAX))
     dependents = [(offset, child) for offset, info in jobs.items() for child in info["dependents"] or ()]
     for offset, (name, first, count) in dependents[:1]:
         jobs_id = array_id(name, [(first, count)])

@@ -28,20 +28,24 @@ from ...protocol.job_needs import NEED_OPTIONS, pack_needs
 from ...protocol.markers import is_task
 from ...protocol.message_options import PROPERTIES
 from ...protocol.values import lost_zones
-from ..types.checks import is_frame, several
+from ..types.checks import check_list, is_frame
 from ..types.guesses import list_options, refuse_option
-from ..types.headers import Header, copy_nested, one_header, with_own
-from ..types.message_options import EACH, pack_batch, parents_of
+from ..types.headers import Header, build_header, copy_nested, with_parent_ids
+from ..types.message_options import SINGULAR_OPTIONS, pack_batch, parents_of
 from .array_order import warn_of_fortran_order
 from .context import hooks, run_hooks
 from .inputs import Handle, Inputs, Source, contains, with_references
 from .support import ARRAY, CALL, GAPS, JOB, OUTBOX, SCHEDULE, check_support
 
-OF_POOL: Final = ("time_limit", *NEED_OPTIONS)  # the options that say what a job needs from its pool
-OF_ARRAYS: Final = ("afters", "needs", "labels")  # options with a value for each job, which the client distributes
+POOL_OPTIONS: Final = ("time_limit", *NEED_OPTIONS)  # the options that say what a job needs from its pool
+ARRAY_OPTIONS: Final = ("afters", "needs", "labels")  # options with a value for each job, which the client distributes
 # options that become headers or that the client handles, rather than request arguments
-_OF_CLIENT: Final = frozenset({"key", "headers", *OF_POOL, *OF_ARRAYS, "id", "if_exists", "once", "create"})
-JOB_NAMES: Final = frozenset({*PROPERTIES, *EACH, *_OF_CLIENT})  # the options of jobs, for any destination
+_CLIENT_OPTIONS: Final = frozenset(
+    {"key", "headers", *POOL_OPTIONS, *ARRAY_OPTIONS, "id", "if_exists", "once", "create"}
+)
+JOB_NAMES: Final = frozenset(
+    {*PROPERTIES, *SINGULAR_OPTIONS, *_CLIENT_OPTIONS}
+)  # the options of jobs, for any destination
 TASK_JOB_NAMES: Final = JOB_NAMES | {"reuse"}  # The jobs of tasks also have the options that `_job_spec` removes.
 _REFILLABLE: Final = (list, set, Iterator)
 
@@ -131,7 +135,7 @@ class JobSpec(NamedTuple):
         """Add the parents that the arguments of each job refer to, after those that the options name."""
         options = {**self.options}
         explicit_afters = options.pop("afters", None) or [options.get("after")] * len(job_inputs)
-        if len(explicit_afters := several(explicit_afters, "afters", "one for each job")) != len(job_inputs):
+        if len(explicit_afters := check_list(explicit_afters, "afters", "one for each job")) != len(job_inputs):
             raise InvalidArgument(
                 f"{len(explicit_afters)} afters for {len(job_inputs)} jobs", "give one for each job, or None"
             )
@@ -222,7 +226,7 @@ class JobSpec(NamedTuple):
                 'give each of them a name="..." of its own, so that pools can tell them apart',
             )
 
-        header = one_header(options.get("headers"), options.get("key")) or {}
+        header = build_header(options.get("headers"), options.get("key")) or {}
         if task is not None:
             header[TASK] = _task_header(task + self._suffix if pool_option(str(task)) else task)
         header |= self.headers
@@ -251,7 +255,7 @@ class JobSpec(NamedTuple):
                 body, {TASK: _task_header(self.task), **self.headers}, {"jobs": True} if is_checked else {}
             )
         args = properties_of(self.options, 1)
-        return PackedJob(body, with_own(self.header(), args), {**args, "jobs": True} if is_checked else args)
+        return PackedJob(body, with_parent_ids(self.header(), args), {**args, "jobs": True} if is_checked else args)
 
 
 def warn_of_partial(function: Any) -> None:
@@ -358,7 +362,7 @@ def job_for(destination: str, queue: Any, args: Any, task: Any, options: Mapping
 
 def properties_of(options: Mapping[str, Any], count: int) -> dict[str, Any]:
     """Return the arguments of the `append` request for `count` jobs with these options. Raises InvalidArgument."""
-    message_options = {name: value for name, value in options.items() if name not in _OF_CLIENT}
+    message_options = {name: value for name, value in options.items() if name not in _CLIENT_OPTIONS}
     for name in message_options:
         if name not in JOB_NAMES:
             refuse_option(name, "", sorted(JOB_NAMES))

@@ -74,7 +74,7 @@ def job_parts(queue: str, span: Span, size: int) -> Steps[list[Part]]:
     return parts
 
 
-def mixed_code(queue: str, spans: Sequence[Span], is_table: bool) -> Steps[str]:
+def describe_mixed_code(queue: str, spans: Sequence[Span], is_table: bool) -> Steps[str]:
     """Return a warning if more than one version of the code has computed these jobs, and "" otherwise.
 
     `is_table` says that the user is getting a table of the results, which shows the versions.

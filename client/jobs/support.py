@@ -16,7 +16,7 @@ LOCAL = "Executor.local"
 TRANSACTION = "a transaction"
 SCHEDULE = "a schedule"
 OUTBOX = "the outbox of a Django transaction"
-_LATER = (TRANSACTION, SCHEDULE, OUTBOX)
+_DEFERRED = (TRANSACTION, SCHEDULE, OUTBOX)
 _FUTURES = (EXECUTOR, LOCAL)
 
 # Each row has some options, the destinations that warn and continue without them, the destinations that refuse them,
@@ -24,11 +24,11 @@ _FUTURES = (EXECUTOR, LOCAL)
 _TABLE: Final = (
     (
         "reuse",
-        (CALL, *_LATER),
+        (CALL, *_DEFERRED),
         (),
         "the job runs even if a result is stored, because only submit and executors look for one",
     ),
-    ("bundle", (), _LATER, "leave out bundle=True, or submit the job directly (in Django: transaction.on_commit)"),
+    ("bundle", (), _DEFERRED, "leave out bundle=True, or submit the job directly (in Django: transaction.on_commit)"),
     ("backend", (), (LOCAL,), "start a pool with `penstock up --tasks MODULE`, and use Executor() or submit"),
     (
         "concurrency rate hooks",
@@ -41,7 +41,7 @@ _TABLE: Final = (
     ("once", (CALL, *_FUTURES, TRANSACTION), (SCHEDULE,), "pass it to submit, or to client.transaction"),
     ("delay due after on_failure", (), (SCHEDULE,), "leave it out"),
     ("ids delays dues", (), (*_FUTURES, SCHEDULE), "use submit_many"),
-    ("afters needs labels", (), (CALL, *_FUTURES, *_LATER), "use submit_many"),
+    ("afters needs labels", (), (CALL, *_FUTURES, *_DEFERRED), "use submit_many"),
 )
 # For each pair of a destination and an option that does not work there: whether it is refused, and the hint.
 GAPS: Final = {

@@ -10,18 +10,18 @@ from ...common.errors import ProtocolError
 from ...protocol.values import unpack
 
 # After a dollar sign, the name is a shell's variable.
-TIME: Final = re.compile(
+TIME_PLACEHOLDER: Final = re.compile(
     r"(?i)(?<![${])\{\{? ?(?:(?:\w{1,20}_)?(?:date|time|datetime|timestamp)|ds|ds_nodash|ts|due|now|today|yesterday"
     r"|year|month|day|hour|minute|second)(?::[ -z]{1,30})? ?\}\}?"
 )
 # A text with another field, or with Python's formatting, is a template that the job fills in itself.
-OWN_TEMPLATE: Final = re.compile(r"""(?<!\$)\{ ?\w+(?:[:!.][^{}]{0,30})? ?\}|(?<![\w./-])r?fr?["']|\.format\(""")
+JOB_TEMPLATE: Final = re.compile(r"""(?<!\$)\{ ?\w+(?:[:!.][^{}]{0,30})? ?\}|(?<![\w./-])r?fr?["']|\.format\(""")
 
 
 def find_time_placeholder(body: bytes) -> str | None:
     """Return the first placeholder for a time that nothing is likely to fill in, or None."""
     whole_text = body.decode(errors="replace")
-    if not TIME.search(whole_text):
+    if not TIME_PLACEHOLDER.search(whole_text):
         return None
 
     try:
@@ -30,7 +30,7 @@ def find_time_placeholder(body: bytes) -> str | None:
         arguments = whole_text
 
     for text in _iterate_texts(arguments):
-        if (match := TIME.search(text)) and not OWN_TEMPLATE.search(TIME.sub("", text)):
+        if (match := TIME_PLACEHOLDER.search(text)) and not JOB_TEMPLATE.search(TIME_PLACEHOLDER.sub("", text)):
             return match[0]
     return None
 

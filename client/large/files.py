@@ -20,7 +20,7 @@ from ...common.durable_file import sync_folder
 from ...common.errors import NotFound, StorageFull
 from ...common.system import system
 from ...common.units import size_text
-from ...protocol.large_values import DRAFT, Buffer, name_of
+from ...protocol.large_values import DRAFT_SUFFIX, Buffer, name_of
 from ..connection.steps import Steps, Wait
 from ..session.request import Request
 
@@ -61,7 +61,7 @@ class Files(NamedTuple):
     def write(self, id: str, buffers: Sequence[Buffer]) -> None:
         """Write a value, which appears only when it is complete. Raises StorageFull."""
         path = self.path_of(id)
-        draft = path + DRAFT
+        draft = path + DRAFT_SUFFIX
         try:
             with open(draft, "wb") as file:  # Writing through a mapping would end in SIGBUS on a full disk.
                 file.writelines(buffers)
@@ -72,7 +72,7 @@ class Files(NamedTuple):
         except BaseException as error:
             Path(draft).unlink(missing_ok=True)
             if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
-                raise self.full(sum(map(len, buffers))) from error
+                raise self.make_full_error(sum(map(len, buffers))) from error
             raise
         if self.is_durable:
             sync_folder(Path(self.directory))
@@ -88,11 +88,11 @@ class Files(NamedTuple):
             os.unlink(self.path_of(claim["id"]))
             raise request.error
 
-    def full(self, size: int) -> StorageFull:
+    def make_full_error(self, size: int) -> StorageFull:
         hint = "free some space" if self.is_durable else "set TMPDIR to a directory on a larger disk"
         return StorageFull(f"the disk of {self.directory} has no room for a value of {size_text(size)}", hint)
 
-    def room_bytes(self) -> int:
+    def free_bytes(self) -> int:
         """Return how many bytes can be written before the broker gets short of space."""
         total, _, free = shutil.disk_usage(self.directory)
         return free - min(RESERVE_BYTES, total // 10) - BROKER_BYTES
@@ -158,7 +158,7 @@ def new_buffer(size: int) -> Any:
     return buffer
 
 
-def private_buffer(path: str | Path, is_shared: bool) -> Any:
+def load_private_buffer(path: str | Path, is_shared: bool) -> Any:
     """Return the contents of a file as a buffer that the caller may change.
 
     A file that other calls share is mapped, because that costs nothing for the pages that a call does not write to.

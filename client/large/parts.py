@@ -16,7 +16,7 @@ from ..session.request import Request
 if TYPE_CHECKING:  # Worker processes must not import ZeroMQ before they need it.
     from ..connection.base_connection import BaseConnection
 
-AT_ONCE: Final = 2  # The most parts that are in flight. More would delay the broker's other clients.
+PARTS_IN_FLIGHT_MAX: Final = 2  # The most parts that are in flight. More would delay the broker's other clients.
 PAYLOAD_BYTES: Final = 16  # An upper bound for what a payload adds to its only body.
 
 
@@ -43,13 +43,13 @@ def size_of(buffers: Iterable[Buffer]) -> int:
 def send(connection: BaseConnection, args: Mapping[str, Any], buffers: Sequence[Buffer]) -> Steps[None]:
     """Claim a value, and send the parts that the broker lacks. `args` are the arguments of `value_put`."""
     start = (yield Request("value_put", args)).body["stored"]
-    parts = _parts(buffers, start, min(PART_BYTES, connection.session.max_message - PAYLOAD_BYTES))
+    parts = _split_into_parts(buffers, start, min(PART_BYTES, connection.session.max_message - PAYLOAD_BYTES))
     requests = (Request("value_put", {**args, "start": offset}, wire.pack_payload([part])) for offset, part in parts)
-    while request_group := [*islice(requests, AT_ONCE)]:
+    while request_group := [*islice(requests, PARTS_IN_FLIGHT_MAX)]:
         yield AllOf(request_group)
 
 
-def _parts(buffers: Sequence[Buffer], start: int, size: int) -> Iterator[tuple[int, Any]]:
+def _split_into_parts(buffers: Sequence[Buffer], start: int, size: int) -> Iterator[tuple[int, Any]]:
     """Cut the buffers into parts of `size` bytes from the position `start` on, and yield each with its position."""
     pending = list[memoryview]()
     free_bytes = size
@@ -89,10 +89,10 @@ def release(connection: BaseConnection, ids: Iterable[str]) -> None:
             connection.ask(Request("value_release", {"ids": chunk}))
 
 
-def read_some(queue: str, offset: int, id: str, start: int, size: int | None) -> Steps[tuple[int, list[bytes]]]:
+def read_next_parts(queue: str, offset: int, id: str, start: int, size: int | None) -> Steps[tuple[int, list[bytes]]]:
     """Return the size of a value that a job names, and its next few parts. `size` is None if it is unknown."""
     args = {"queue": queue, "offset": offset, "id": id}
-    starts = range(start, size or start + 1, PART_BYTES)[:AT_ONCE]
+    starts = range(start, size or start + 1, PART_BYTES)[:PARTS_IN_FLIGHT_MAX]
     yield AllOf(requests := [Request("value_read", {**args, "start": part_start}) for part_start in starts])
     return requests[0].body["size"], [wire.unpack_payload(request.data or b"")[0][0] for request in requests]
 
@@ -102,7 +102,7 @@ def read(
 ) -> Steps[None]:
     """Pass a value that a job names to `write`, part by part. Raises NotFound or PermissionDenied."""
     while size is None or start < size:
-        size, parts = yield from read_some(queue, offset, id, start, size)
+        size, parts = yield from read_next_parts(queue, offset, id, start, size)
         for part in parts:
             write(part)
             start += len(part)

@@ -12,8 +12,18 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Final, TypeVar
 import msgpack
 
 from ...common.errors import NotFound
-from ...protocol.large_values import FILES, Piece, Ref, is_stub, name_of, pack_stub, pieces_of, refs_in, too_large
-from ..connection.operations import saved_value
+from ...protocol.large_values import (
+    FILES,
+    Piece,
+    Ref,
+    is_stub,
+    make_too_large_error,
+    name_of,
+    pack_stub,
+    pieces_of,
+    refs_in,
+)
+from ..connection.operations import fetch_saved_value
 from ..connection.steps import Steps
 from . import parts
 from .files import UNCHECKED, Files
@@ -23,26 +33,26 @@ if TYPE_CHECKING:  # Worker processes must not import ZeroMQ before they need it
 
 T = TypeVar("T")
 
-SPREAD_BYTES: Final = 1 << 20  # An argument of at least this size is a value of its own, which jobs can share.
+LARGE_VALUE_BYTES: Final = 1 << 20  # An argument of at least this size is a value of its own, which jobs can share.
 ITEMS_MAX: Final = 256  # A longer list or dictionary is one value, whatever it contains.
 DEPTH: Final = 2  # The arguments of a function are two levels below the top of the body.
 
 
-def least_spread(connection: BaseConnection) -> int:
+def stub_threshold(connection: BaseConnection) -> int:
     """Return the size from which a body is sent as a stub."""
-    return min(SPREAD_BYTES, connection.session.max_message * 3 // 4)
+    return min(LARGE_VALUE_BYTES, connection.session.max_message * 3 // 4)
 
 
 def with_stubs(
     connection: BaseConnection, queue: str, bodies: list[bytes], steps: Callable[[list[bytes]], Steps[T]]
 ) -> Steps[T]:
     """Store the large arguments in these bodies, and then run `steps` with the bodies to send. Raises TooLarge."""
-    threshold = least_spread(connection)
+    threshold = stub_threshold(connection)
     session = connection.session
     if not parts.has_values(connection) or session.files or (longest := max(map(len, bodies), default=0)) < threshold:
         return (yield from steps(bodies))
     if longest > session.max_body:
-        raise too_large("a job", longest, session.max_body)
+        raise make_too_large_error("a job", longest, session.max_body)
 
     user = yield from parts.user_of(connection)
     claimed = dict[str, None]()
@@ -69,7 +79,7 @@ def split_body(body: bytes, threshold: int) -> Iterator[tuple[memoryview, bool]]
     view = memoryview(body)
     position = 0
     try:
-        spans = _large_spans(view, 0, len(body), threshold, DEPTH)
+        spans = _find_large_spans(view, 0, len(body), threshold, DEPTH)
     except (ValueError, msgpack.UnpackException):  # A body may be any bytes.
         spans = [(0, len(body))]
 
@@ -80,27 +90,27 @@ def split_body(body: bytes, threshold: int) -> Iterator[tuple[memoryview, bool]]
     yield view[position:], False
 
 
-def _large_spans(view: memoryview, start: int, end: int, threshold: int, depth: int) -> list[tuple[int, int]]:
+def _find_large_spans(view: memoryview, start: int, end: int, threshold: int, depth: int) -> list[tuple[int, int]]:
     """Return the positions of the large items inside the MessagePack item [start, end), or of that item itself."""
     type_byte = view[start]
     spans = list[tuple[int, int]]()
     is_map = 0x80 <= type_byte <= 0x8F or type_byte in b"\xde\xdf"
     if depth and (is_map or 0x90 <= type_byte <= 0x9F or type_byte in b"\xdc\xdd"):
         (file := io.BytesIO(view.obj)).seek(start)  # BytesIO shares the memory of a `bytes` object.
-        reader = msgpack.Unpacker(file, max_buffer_size=end - start + SPREAD_BYTES)
+        reader = msgpack.Unpacker(file, max_buffer_size=end - start + LARGE_VALUE_BYTES)
         count = 2 * reader.read_map_header() if is_map else reader.read_array_header()
         for _ in range(count if count <= ITEMS_MAX else 0):
             first = start + reader.tell()
             reader.skip()
             if (last := start + reader.tell()) - first >= threshold:
-                spans += _large_spans(view, first, last, threshold, depth - 1)
+                spans += _find_large_spans(view, first, last, threshold, depth - 1)
 
     if end - start - sum([last - first for first, last in spans]) < threshold:
         return spans
     return [(start, end)]
 
 
-def whole(queue: str, offset: int, data: bytes) -> Steps[bytes]:
+def read_inline(queue: str, offset: int, data: bytes) -> Steps[bytes]:
     """Return a job's body, result or saved value in its inline form. Raises NotFound or PermissionDenied."""
     if not is_stub(data):
         return data
@@ -119,19 +129,19 @@ def whole(queue: str, offset: int, data: bytes) -> Steps[bytes]:
     return file.getvalue()
 
 
-def saved_whole(queue: str, offset: int, name: str) -> Steps[bytes | None]:
+def read_saved_inline(queue: str, offset: int, name: str) -> Steps[bytes | None]:
     """Return the packed value that a job has saved under this name, or None."""
-    data = yield from saved_value(queue, offset, name)
+    data = yield from fetch_saved_value(queue, offset, name)
     while data is not None:
         try:
-            return (yield from whole(queue, offset, data))
+            return (yield from read_inline(queue, offset, data))
         except NotFound:  # The job may have replaced the value during the download.
-            if data == (data := (yield from saved_value(queue, offset, name))):
+            if data == (data := (yield from fetch_saved_value(queue, offset, name))):
                 raise
     return None
 
 
-def opened_pickle(
+def open_pickle(
     run: Callable[..., Any], files: Files | None, queue: str, offset: int, stub: bytes, is_old: bool
 ) -> BinaryIO:
     """Open the pickle in the stub of a call's result, so that it is loaded without a copy. Raises NotFound.
@@ -159,7 +169,7 @@ class _ValueReader(io.RawIOBase):
     def _read(run: Callable[..., tuple[int, Sequence[bytes]]], queue: str, offset: int, ref: Ref) -> Iterator[bytes]:
         start = 0
         while start < ref.size:
-            next_parts = run(partial(parts.read_some, queue, offset, ref.id, start, ref.size))[1]
+            next_parts = run(partial(parts.read_next_parts, queue, offset, ref.id, start, ref.size))[1]
             start += parts.size_of(next_parts)
             yield from next_parts
 

@@ -11,26 +11,26 @@ from contextlib import contextmanager
 
 from ...common.errors import Timeout
 
-_coming: set[str] = set()
-_HERE = "127.0.0.1"
+_future_endpoints: set[str] = set()
+_LOOPBACK = "127.0.0.1"
 
 
 @contextmanager
 def starts_after(listen: Sequence[str]) -> Iterator[None]:
     """Declare that the broker at the `listen` endpoints starts only after the `with` block."""
-    _coming.update(map(_one_name, listen))
+    _future_endpoints.update(map(_normalize_endpoint, listen))
     try:
         yield
     finally:
-        _coming.clear()
+        _future_endpoints.clear()
 
 
-def refuse_coming(endpoints: Sequence[str]) -> None:
+def refuse_unstarted_broker(endpoints: Sequence[str]) -> None:
     """Raise Timeout if all these endpoints belong to a broker that this process will start later."""
-    if _coming and _coming.issuperset(map(_one_name, endpoints)):
+    if _future_endpoints and _future_endpoints.issuperset(map(_normalize_endpoint, endpoints)):
         raise Timeout(f"the broker at {' '.join(endpoints)} starts only after this import")
 
 
-def _one_name(endpoint: str) -> str:
+def _normalize_endpoint(endpoint: str) -> str:
     """Normalize the different names of the local host in an endpoint."""
-    return endpoint.replace("//localhost:", f"//{_HERE}:").replace("//0.0.0.0:", f"//{_HERE}:")
+    return endpoint.replace("//localhost:", f"//{_LOOPBACK}:").replace("//0.0.0.0:", f"//{_LOOPBACK}:")

@@ -105,7 +105,7 @@ def changing() -> Iterator[Contexts]:
     with alone_in(file.parent):
         contexts = load()
         yield contexts
-        write_durably(file, _text(contexts).encode())
+        write_durably(file, _format_toml(contexts).encode())
 
 
 def save(name: str, token: Token, use: bool = True, published: str = "") -> None:
@@ -124,7 +124,7 @@ def save(name: str, token: Token, use: bool = True, published: str = "") -> None
             contexts.current = name
 
 
-def _text(contexts: Contexts) -> str:
+def _format_toml(contexts: Contexts) -> str:
     lines = [f"current = {json.dumps(contexts.current)}"]
     for name, token in contexts.tokens.items():
         lines += ["", f"[contexts.{json.dumps(name)}]", f"user = {json.dumps(token.user)}", f'token = "{token}"']

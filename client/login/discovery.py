@@ -16,17 +16,17 @@ from ...common.sockets.monitor import socket_event
 from ...common.text.endpoints import parse
 from ...common.text.ssh_addresses import is_ssh
 from ...protocol.users.addresses import ADDRESS_PREFIX, Address
-from ..connection.credentials import Credentials, mechanism_of
+from ..connection.credentials import Credentials, query_mechanism
 
 # the URL schemes for a published address; with http://, an attacker could redirect clients
 URLS: Final = ("https://", "file://")
-READ_S: Final = 10.0
+READ_TIMEOUT_S: Final = 10.0
 SIZE_MAX: Final = 1 << 20
 PROBE_MS: Final = 2_000
 # Handshake events that prove that the node has the expected key. FAILED_AUTH counts, because the node must decrypt the
 # handshake before it can refuse the user.
-PROVEN: Final = (zmq.EVENT_HANDSHAKE_SUCCEEDED, zmq.EVENT_HANDSHAKE_FAILED_AUTH)
-ENDED: Final = (
+KEY_PROVEN_EVENTS: Final = (zmq.EVENT_HANDSHAKE_SUCCEEDED, zmq.EVENT_HANDSHAKE_FAILED_AUTH)
+HANDSHAKE_FAILED_EVENTS: Final = (
     zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL,
     zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL,
     zmq.EVENT_DISCONNECTED,
@@ -58,7 +58,7 @@ def read_published(url: str) -> Address:
     from urllib.request import urlopen
 
     try:
-        with urlopen(url, timeout=READ_S) as response:
+        with urlopen(url, timeout=READ_TIMEOUT_S) as response:
             text = response.read(SIZE_MAX).decode("ascii", "replace").strip()
     except (OSError, ValueError, HTTPException) as error:
         raise NotFound(f"cannot read the address at {url}: {error}", "ask the person who publishes it") from error
@@ -70,7 +70,7 @@ def read_published(url: str) -> Address:
     return Address.parse(text)
 
 
-def nodes_at(endpoints: list[str], credentials: Credentials) -> dict[str, str]:
+def find_nodes_at(endpoints: list[str], credentials: Credentials) -> dict[str, str]:
     """Return {endpoint: node key} for the endpoints at which a node answers whose key is in `credentials`.
 
     This takes milliseconds.
@@ -81,7 +81,7 @@ def nodes_at(endpoints: list[str], credentials: Credentials) -> dict[str, str]:
         for endpoint in endpoints:
             # Skip nodes without encryption. Also skip SSH endpoints, because a login through SSH already has the node's
             # key.
-            if is_ssh(endpoint) or mechanism_of(endpoint) != "CURVE":
+            if is_ssh(endpoint) or query_mechanism(endpoint) != "CURVE":
                 continue
             for key in dict.fromkeys(credentials.token.address.nodes.values()):
                 if _has_key(context, endpoint, key, credentials):
@@ -100,13 +100,13 @@ def _has_key(context: zmq.Context[zmq.Socket[bytes]], endpoint: str, key: str, c
     socket.set(zmq.CURVE_SERVERKEY, key.encode())
     socket.set(zmq.IPV6, int(":" in parse(endpoint).host))
 
-    events = socket.get_monitor_socket(sum(PROVEN) | sum(ENDED))
+    events = socket.get_monitor_socket(sum(KEY_PROVEN_EVENTS) | sum(HANDSHAKE_FAILED_EVENTS))
     socket.connect(endpoint)
     try:
         while events.poll(PROBE_MS):
             event = socket_event(events.recv_multipart())
-            if event.event in (*PROVEN, *ENDED):
-                return event.event in PROVEN
+            if event.event in (*KEY_PROVEN_EVENTS, *HANDSHAKE_FAILED_EVENTS):
+                return event.event in KEY_PROVEN_EVENTS
         return False
     finally:
         socket.disable_monitor()

@@ -11,26 +11,26 @@ from tempfile import TemporaryFile
 from ...common.errors import InvalidArgument, NotFound
 from ...common.text.ssh_addresses import is_ssh, read_ssh, to_reach
 from ...protocol.users.addresses import ADDRESS_PREFIX, Address
-from ..connection.ssh_command import command, failure
+from ..connection.ssh_command import build_ssh_command, explain_failure
 from .discovery import address_in
 
-NONE_HERE = 3  # the exit code of `penstock address` if there is no broker with users
+NO_BROKER_EXIT_CODE = 3  # the exit code of `penstock address` if there is no broker with users
 
 
-def address_behind(endpoint: str) -> Address:
+def fetch_address_over_ssh(endpoint: str) -> Address:
     """Run `penstock address` through SSH, and return the result. Raises an error that explains any failure."""
     ssh_target = read_ssh(endpoint)
     with TemporaryFile() as stderr:  # use a file, because a shared SSH connection would keep a pipe open
-        argv = command(ssh_target, may_ask=True, verb="address")
+        argv = build_ssh_command(ssh_target, may_ask=True, verb="address")
         process = subprocess.run(argv, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=stderr, check=False)
         if process.returncode:
-            if process.returncode == NONE_HERE:
+            if process.returncode == NO_BROKER_EXIT_CODE:
                 raise NotFound(
                     f"there is no broker with users behind {endpoint}",
                     f"a broker without users needs no login: export PENSTOCK_ENDPOINT={endpoint}",
                 )
             stderr.seek(0)
-            reason, error = failure(ssh_target, process.returncode, stderr.read().decode(errors="replace"))
+            reason, error = explain_failure(ssh_target, process.returncode, stderr.read().decode(errors="replace"))
             raise error or InvalidArgument(reason, f"ask there: ssh {ssh_target.host} penstock address")
 
     lines = process.stdout.decode(errors="replace").splitlines()
@@ -50,5 +50,5 @@ def address_of(text: str) -> Address:
     `text` is an address, the URL of an address, or an SSH endpoint.
     """
     if is_ssh(text):
-        return address_behind(to_reach(text))
+        return fetch_address_over_ssh(to_reach(text))
     return address_in(text) or Address.parse(text)

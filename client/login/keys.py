@@ -27,23 +27,23 @@ from ...protocol.users.addresses import Address, Token
 from ...protocol.users.passwords import check_password, password_keys
 from ..connection.base_connection import BaseConnection
 from ..connection.connection import Connection
-from ..connection.credentials import Credentials, mechanism_of, mismatch
+from ..connection.credentials import Credentials, diagnose_handshake, query_mechanism
 from ..session.request import Request
 from . import contexts
-from .coming_daemon import refuse_coming
-from .discovery import address_in, nodes_at, read_published
-from .far_address import address_behind, address_of
+from .coming_daemon import refuse_unstarted_broker
+from .discovery import address_in, find_nodes_at, read_published
+from .far_address import address_of, fetch_address_over_ssh
 
 DEFAULT_ENDPOINT = EXAMPLE
 KEY_FILE = "run-key:"  # Between the processes of `Executor.cluster`, this prefix and a path stand for an endpoint.
-LOG_IN = "log in again: penstock login"
+LOG_IN_HINT = "log in again: penstock login"
 RENEW_BEFORE_MS = 6 * 3_600_000  # renew a login this long before it expires, which is half of its lifetime
 RENEW_AGAIN_MS = 60_000
-REFUSED_PASSWORD = (
+REFUSED_PASSWORD_HINT = (
     "check both; if passwords are switched off, or you have none, ask an admin for a token, and log in with that: "
     "penstock login -"
 )
-NO_KEY = "give an address with a user and a password, or a token"
+NO_KEY_HINT = "give an address with a user and a password, or a token"
 
 
 def log_in(address: str | Address, user: str, password: str, retry_for_ms: int = 25_000) -> Token:
@@ -54,7 +54,7 @@ def log_in(address: str | Address, user: str, password: str, retry_for_ms: int =
     new_pair = new_keys()
     with _with_password(address, user, password, retry_for_ms) as connection:
         reply = connection.call("key_add", {"public": raw(new_pair.public), "kind": LOGIN})
-        return Token(known_address(connection), new_pair.secret, user, reply.body["expires_ms"], is_login=True)
+        return Token(get_known_address(connection), new_pair.secret, user, reply.body["expires_ms"], is_login=True)
 
 
 def login(address: str, user: str, password: str) -> str:
@@ -99,7 +99,7 @@ def change_password(
     """
     check_password(new)
     with _with_password(address, user, password, retry_for_ms) as connection:
-        realm = known_address(connection).realm
+        realm = get_known_address(connection).realm
         public = raw(password_keys(realm, user, new).public)
         tokens: tuple[str, ...] = connection.call("key_add", {"public": public, "kind": PASSWORD}).body["tokens"]
         return tokens
@@ -111,7 +111,7 @@ def _with_password(address: str | Address, user: str, password: str, retry_for_m
     if isinstance(address, str):
         address = address_of(address)
     secret = password_keys(address.realm, user, password).secret
-    credentials = Credentials.of(Token(address, secret, user), "this user and password", REFUSED_PASSWORD)
+    credentials = Credentials.of(Token(address, secret, user), "this user and password", REFUSED_PASSWORD_HINT)
     hello = {"version": wire.VERSION, "client": f"login of {user}"}
     connection = Connection([*address.nodes], hello, retry_for_ms, credentials)
     try:
@@ -121,7 +121,7 @@ def _with_password(address: str | Address, user: str, password: str, retry_for_m
         connection.close()
 
 
-def known_address(connection: BaseConnection) -> Address:
+def get_known_address(connection: BaseConnection) -> Address:
     """Return the broker's address as this connection knows it. Raises Unauthenticated if the broker has no users."""
     if connection.credentials is None:
         raise Unauthenticated("this broker has no users, so it has no address", "clients need only its endpoint")
@@ -129,13 +129,13 @@ def known_address(connection: BaseConnection) -> Address:
     return Address(connection.credentials.token.address.realm, dict(nodes.keys), nodes.members_index)
 
 
-def published_address(connection: BaseConnection) -> Address:
+def get_published_address(connection: BaseConnection) -> Address:
     """Return the broker's address with the endpoints that its nodes advertise.
 
     This client may reach the nodes at other endpoints, such as tunnels. Raises Unauthenticated if the broker has no
     users.
     """
-    address = known_address(connection)
+    address = get_known_address(connection)
     return address._replace(nodes=connection.session.known_nodes.listed or address.nodes)
 
 
@@ -150,37 +150,39 @@ def resolve(
     if isinstance(raw_endpoint, list | tuple) and len(raw_endpoint) == 1:
         raw_endpoint = raw_endpoint[0]
     if isinstance(raw_endpoint, str) and raw_endpoint.startswith(KEY_FILE):
-        return _of_key_file(raw_endpoint.removeprefix(KEY_FILE))
+        return _read_key_file(raw_endpoint.removeprefix(KEY_FILE))
 
-    endpoints, address = _read(endpoint, "endpoint")
+    endpoints, address = _parse_endpoints(endpoint, "endpoint")
     if endpoint is None and (text := os.environ.get("PENSTOCK_ENDPOINT", "").strip()):
-        endpoints, address = _read(text, "PENSTOCK_ENDPOINT")
+        endpoints, address = _parse_endpoints(text, "PENSTOCK_ENDPOINT")
 
     if password is not None:
         if token is not None or not user:
-            raise InvalidArgument("a password needs a user, and a token needs neither", NO_KEY)
-        login = log_in(address or _address_of(endpoints), user, password, retry_for_ms)
-        return [*login.address.nodes], replace(Credentials.of(login, "this login", LOG_IN), is_own=True)
+            raise InvalidArgument("a password needs a user, and a token needs neither", NO_KEY_HINT)
+        login = log_in(address or _find_address(endpoints), user, password, retry_for_ms)
+        return [*login.address.nodes], replace(Credentials.of(login, "this login", LOG_IN_HINT), is_own=True)
 
     if token is not None:
         if user is not None:
             raise InvalidArgument("user and token are both given", "a token belongs to a user: give one of them")
         credentials: Credentials | None = Credentials.of(Token.parse(token))
     elif user is not None:
-        credentials = _login_of(user, endpoints, address)
+        credentials = _find_user_login(user, endpoints, address)
     else:
-        credentials = _found(endpoints, address)
+        credentials = _find_credentials(endpoints, address)
 
     if address is not None and (credentials is None or credentials.token.address.realm != address.realm):
-        raise InvalidArgument("this address needs a user", f"{NO_KEY}; or log in first: penstock login ADDRESS")
+        raise InvalidArgument("this address needs a user", f"{NO_KEY_HINT}; or log in first: penstock login ADDRESS")
     if credentials is None:
-        refuse_coming(endpoints or [DEFAULT_ENDPOINT])
+        refuse_unstarted_broker(endpoints or [DEFAULT_ENDPOINT])
         return endpoints or [DEFAULT_ENDPOINT], None
 
     token_address = credentials.token.address
     if address is None:
         address = (
-            token_address if endpoints or not credentials.context else present(contexts.load(), credentials.context)
+            token_address
+            if endpoints or not credentials.context
+            else find_current_address(contexts.load(), credentials.context)
         )
     if endpoints and token is None:
         # connect only to the nodes that the caller named
@@ -189,18 +191,18 @@ def resolve(
             for node_endpoint in endpoints
             if node_endpoint in token_address.nodes
         }
-        address = token_address._replace(nodes=listed_nodes or nodes_at(endpoints, credentials))
+        address = token_address._replace(nodes=listed_nodes or find_nodes_at(endpoints, credentials))
         if not address.nodes:
             return endpoints, None
     elif endpoints:
-        address = token_address._replace(nodes=_keys_at(endpoints, credentials))
+        address = token_address._replace(nodes=_find_node_keys(endpoints, credentials))
 
     if not address.nodes.keys() <= token_address.nodes.keys():
         address = address._replace(members_index=-1)  # -1 marks the stored list of nodes as out of date
     return [*address.nodes], credentials.at(address)
 
 
-def _of_key_file(path: str) -> tuple[list[str], Credentials]:
+def _read_key_file(path: str) -> tuple[list[str], Credentials]:
     """Return the endpoints and credentials for the broker of `Executor.cluster`.
 
     The key comes from a file, so the calls can still use the user's own tokens and logins.
@@ -218,7 +220,7 @@ def default_endpoints(user: str | None = None) -> list[str]:
     return resolve(None, user, None, None, 0)[0]
 
 
-def _read(endpoint: str | Sequence[str] | None, name: str) -> tuple[list[str], Address | None]:
+def _parse_endpoints(endpoint: str | Sequence[str] | None, name: str) -> tuple[list[str], Address | None]:
     """Parse the `endpoint` argument of `connect`.
 
     Returns (endpoints, None) for one or more endpoints, and ([], address) for a broker's address or its URL.
@@ -233,7 +235,7 @@ def _read(endpoint: str | Sequence[str] | None, name: str) -> tuple[list[str], A
     return [*dict.fromkeys(read_all(texts, name, to_reach))], None
 
 
-def _keys_at(endpoints: list[str], credentials: Credentials) -> dict[str, str]:
+def _find_node_keys(endpoints: list[str], credentials: Credentials) -> dict[str, str]:
     """Return the public key of the node at each endpoint.
 
     Nodes that joined after the token was created are left out, because the client learns their keys from the others.
@@ -244,13 +246,13 @@ def _keys_at(endpoints: list[str], credentials: Credentials) -> dict[str, str]:
     tunnels = {endpoint: only_key for endpoint in endpoints if is_ssh(endpoint) or nodes.keys().isdisjoint(endpoints)}
     keys = {endpoint: key for endpoint in endpoints if (key := nodes.get(endpoint, tunnels.get(endpoint))) is not None}
     if unknown := [endpoint for endpoint in endpoints if endpoint not in keys]:
-        keys |= nodes_at(unknown, credentials)
+        keys |= find_nodes_at(unknown, credentials)
     if not keys:
         raise InvalidArgument(f"the token has no key for {unknown[0]}", f"add one of its nodes: {', '.join(nodes)}")
     return keys
 
 
-def present(stored: contexts.Contexts, name: str) -> Address:
+def find_current_address(stored: contexts.Contexts, name: str) -> Address:
     """Return the current address of the broker that the stored login `name` belongs to.
 
     If none of the stored nodes answers, the address is downloaded from the URL at which it is published. Raises
@@ -258,13 +260,13 @@ def present(stored: contexts.Contexts, name: str) -> Address:
     """
     address = stored.token(name).address
     url = stored.published.get(name)
-    if url is None or any(map(mechanism_of, address.nodes)):
+    if url is None or any(map(query_mechanism, address.nodes)):
         return address
     published = read_published(url)
     return published if published.realm == address.realm else address
 
 
-def _address_of(endpoints: list[str]) -> Address:
+def _find_address(endpoints: list[str]) -> Address:
     """Return the address of the broker at these endpoints, from a stored login or through SSH.
 
     Raises an error if the address cannot be found.
@@ -275,17 +277,17 @@ def _address_of(endpoints: list[str]) -> Address:
 
     endpoint = endpoints[0] if endpoints else DEFAULT_ENDPOINT
     if is_ssh(endpoint):
-        return address_behind(endpoint)
+        return fetch_address_over_ssh(endpoint)
     # Without the node's key, the login could go to an impostor. So do not log in, and probe the node only to choose the
     # error message.
     probe = Credentials.of(Token(Address("", {}), new_keys().secret))
-    raise mismatch(endpoint, probe) or InvalidArgument(
+    raise diagnose_handshake(endpoint, probe) or InvalidArgument(
         f"{endpoint} does not say which key the broker has",
         "give its address (penstock1:...), which `penstock address` shows on that machine",
     )
 
 
-def _login_of(user: str, endpoints: list[str], address: Address | None) -> Credentials:
+def _find_user_login(user: str, endpoints: list[str], address: Address | None) -> Credentials:
     """Return this user's stored login for the broker, preferring the current context."""
     stored = contexts.load()
     for name, token in sorted(stored.tokens.items(), key=lambda item: item[0] != stored.current):
@@ -293,7 +295,7 @@ def _login_of(user: str, endpoints: list[str], address: Address | None) -> Crede
         realm = token.address.realm
         has_endpoint = not endpoints or not nodes.keys().isdisjoint(endpoints)
         if token.user == user and has_endpoint and (address is None or address.realm == realm):
-            return _of_context(stored, name)
+            return _credentials_of_context(stored, name)
 
     location = f" at {endpoints[0]}" if endpoints else ""
     raise Unauthenticated(
@@ -302,7 +304,7 @@ def _login_of(user: str, endpoints: list[str], address: Address | None) -> Crede
     )
 
 
-def _found(endpoints: list[str], address: Address | None) -> Credentials | None:
+def _find_credentials(endpoints: list[str], address: Address | None) -> Credentials | None:
     """Return the credentials from the environment or from contexts.toml, or None if there are none."""
     text = os.environ.get("PENSTOCK_TOKEN")
     source = "the token in PENSTOCK_TOKEN"
@@ -336,7 +338,7 @@ def _needs_stored_login(endpoints: list[str]) -> bool:
         login_endpoints = []
     # A node that the login lists must prove its identity, even if it claims to have no users.
     is_broker_of_login = any(not endpoints or endpoint in endpoints for endpoint in login_endpoints)
-    return is_broker_of_login or "CURVE" in map(mechanism_of, endpoints or [DEFAULT_ENDPOINT])
+    return is_broker_of_login or "CURVE" in map(query_mechanism, endpoints or [DEFAULT_ENDPOINT])
 
 
 def endpoints_despite_login(endpoint: Sequence[str]) -> list[str] | None:
@@ -347,7 +349,7 @@ def endpoints_despite_login(endpoint: Sequence[str]) -> list[str] | None:
     """
     if os.environ.get("PENSTOCK_TOKEN") or os.environ.get("PENSTOCK_TOKEN_FILE"):
         return None
-    endpoints, address = _read(endpoint or None, "endpoint")
+    endpoints, address = _parse_endpoints(endpoint or None, "endpoint")
     try:
         _find_stored_login(address)
     except (InvalidArgument, NotFound):
@@ -363,12 +365,12 @@ def _find_stored_login(address: Address | None) -> Credentials | None:
     name = os.environ.get("PENSTOCK_CONTEXT") or stored.current
     if address is not None and (name not in stored.tokens or stored.tokens[name].address.realm != address.realm):
         name = next((name for name, token in stored.tokens.items() if token.address.realm == address.realm), "")
-    return _of_context(stored, name) if name else None
+    return _credentials_of_context(stored, name) if name else None
 
 
-def _of_context(stored: contexts.Contexts, name: str) -> Credentials:
+def _credentials_of_context(stored: contexts.Contexts, name: str) -> Credentials:
     token = stored.token(name)
-    kind, remedy = ("key", LOG_IN) if token.is_login else ("token", "ask for a new token")
+    kind, remedy = ("key", LOG_IN_HINT) if token.is_login else ("token", "ask for a new token")
     return Credentials.of(token, f"the {kind} of context {name}", remedy, name)
 
 
@@ -386,7 +388,7 @@ def remember(connection: BaseConnection) -> None:
     ):
         # The condition above keeps a one-time tunnel endpoint from being saved.
         with contextlib.suppress(OSError):  # If the file is read-only, the next connection learns the nodes again.
-            _update(credentials, address=known_address(connection))
+            _update_stored_token(credentials, address=get_known_address(connection))
 
     if credentials.token.is_login and not session.read_only:
         connection.timers.append(Renewal(connection, credentials))
@@ -400,24 +402,24 @@ class Renewal:
     def __init__(self, connection: BaseConnection, credentials: Credentials) -> None:
         self._connection = connection
         self._credentials = credentials
-        self._follow(credentials.token.expires_ms or 0)
+        self._schedule(credentials.token.expires_ms or 0)
 
-    def _follow(self, expires_ms: int) -> None:
+    def _schedule(self, expires_ms: int) -> None:
         remaining_ms = expires_ms - round(time.time() * 1000)
         self.due_ms = self._connection.now_ms() + max(0, remaining_ms - RENEW_BEFORE_MS)
 
     def tick(self, now_ms: int) -> None:
         self.due_ms = now_ms + RENEW_AGAIN_MS  # the time of the next attempt, in case this renewal fails
         public = raw(self._credentials.keys.public)
-        self._connection.ask(Request("key_add", {"public": public, "kind": LOGIN}, then=self._renewed))
+        self._connection.ask(Request("key_add", {"public": public, "kind": LOGIN}, then=self._on_renewed))
 
-    def _renewed(self, request: Request) -> None:
+    def _on_renewed(self, request: Request) -> None:
         if request.error is None:
-            self._follow(request.body["expires_ms"])
-            _update(self._credentials, expires_ms=request.body["expires_ms"])
+            self._schedule(request.body["expires_ms"])
+            _update_stored_token(self._credentials, expires_ms=request.body["expires_ms"])
 
 
-def _update(credentials: Credentials, **changes: Any) -> None:
+def _update_stored_token(credentials: Credentials, **changes: Any) -> None:
     """Apply `changes` to the token of these credentials in contexts.toml, unless it has since been replaced."""
     name = credentials.context
     if name and contexts.load().tokens.get(name, credentials.token).secret == credentials.token.secret:

@@ -15,17 +15,17 @@ from typing import Final
 from ...common.system import system
 
 SLOTS: Final = 8  # The number of processes that can announce a pool for one endpoint at the same time.
-_own: list[object] = []  # One item for each announcement of this process.
+_announcements: list[object] = []  # One item for each announcement of this process.
 
 
 @contextmanager
 def announce_pool(endpoints: Iterable[str]) -> Iterator[None]:
     """Tell clients on this machine that a pool for the broker at `endpoints` is starting while the block runs."""
     with ExitStack() as stack:
-        _own.append(stack)
-        stack.callback(_own.remove, stack)
+        _announcements.append(stack)
+        stack.callback(_announcements.remove, stack)
         for endpoint in endpoints:
-            for name in _names(endpoint):
+            for name in _slot_names(endpoint):
                 if stack.enter_context(system.holding_name(name)):  # Otherwise another starting pool has this slot.
                     break
         yield
@@ -36,10 +36,12 @@ def is_pool_starting(endpoints: Iterable[str]) -> bool:
 
     The result is False inside a starting pool, which would otherwise wait for itself.
     """
-    return not _own and any(system.is_name_held(name) for endpoint in endpoints for name in _names(endpoint))
+    return not _announcements and any(
+        system.is_name_held(name) for endpoint in endpoints for name in _slot_names(endpoint)
+    )
 
 
-def _names(endpoint: str) -> list[str]:
+def _slot_names(endpoint: str) -> list[str]:
     """Return the names for an endpoint. Only the port of a TCP endpoint counts, since a host has many names."""
     if os.name == "nt":
         return []

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from ...common.errors import PenstockError
 from ...protocol.large_values import inline_size
 from ...protocol.limits import RANGES_MAX
-from ...protocol.runs import RunFields, within
+from ...protocol.runs import RunFields, slice_runs
 
 if TYPE_CHECKING:
     from ..tracing import SettleSpans
@@ -80,7 +80,7 @@ class Settlement:
         """Return the arguments of the request for this settlement."""
         # Results are listed in the order of the ranges, so ranges with results must not be sorted.
         ranges = self.ranges if self.bodies is not None else sorted(self.ranges)
-        args = {"lease": self.lease, "ranges": joined(ranges), **self.args}
+        args = {"lease": self.lease, "ranges": merge_adjacent(ranges), **self.args}
         if self.runs:
             args["runs"] = self.runs
         return args
@@ -88,9 +88,9 @@ class Settlement:
     def add_runs(self, runs: Sequence[RunFields], ranges: Sequence[Range]) -> None:
         """Add the run records of the jobs in `ranges`. `runs` must be sorted by offset."""
         for first, count in ranges:
-            self.runs += within(runs, first, first + count)
+            self.runs += slice_runs(runs, first, first + count)
 
-    def halves(self) -> tuple[Settlement, Settlement]:
+    def split_in_halves(self) -> tuple[Settlement, Settlement]:
         """Split this settlement into two, each with half of the messages."""
         middle = self.count // 2
         first, second = (Settlement(self.op, self.lease, self.args, None) for _ in range(2))
@@ -138,7 +138,7 @@ class Settlement:
                 parent.end(None)
 
 
-def joined(ranges: Sequence[Range]) -> list[Range]:
+def merge_adjacent(ranges: Sequence[Range]) -> list[Range]:
     """Return the ranges in the same order, with adjacent ranges merged."""
     merged: list[Range] = []
     for first, count in ranges:
@@ -155,7 +155,7 @@ class AckBatcher:
     def __init__(self) -> None:
         self.gathered: list[Settlement] = []
         self.requests_open = 0  # requests that are sent but not answered
-        self._messages = 0
+        self._message_count = 0
         self._latest: dict[tuple[str, int], Settlement] = {}
 
     def add(
@@ -184,18 +184,18 @@ class AckBatcher:
         settlement.add(ranges, bodies)
         if runs:
             settlement.add_runs(runs, ranges)
-        self._messages += settlement.count - count_before
+        self._message_count += settlement.count - count_before
         return settlement
 
-    def due(self) -> bool:
+    def is_due(self) -> bool:
         """Return whether the collected acks and other settlements should be sent now."""
-        return bool(self.gathered) and (not self.requests_open or self._messages >= GATHER_MAX)
+        return bool(self.gathered) and (not self.requests_open or self._message_count >= GATHER_MAX)
 
     def take(self) -> list[Settlement]:
         """Remove and return the collected acks and other settlements. The caller must send each as one request."""
         gathered = self.gathered
         self.gathered = []
         self._latest.clear()
-        self._messages = 0
+        self._message_count = 0
         self.requests_open += len(gathered)
         return gathered

@@ -1,6 +1,6 @@
 """Sends one consumer's settlements (ack, nack, complete and so on), and handles the broker's replies.
 
-`BaseConsumer` calls `settle` for a run of messages, `AckBatcher` decides when to send, and `_answered` gets the reply.
+`BaseConsumer` calls `settle` for a run of messages, `AckBatcher` decides when to send, and `_on_reply` gets the reply.
 The broker refuses a whole request if even one of its messages is not leased any more. After LeaseLost:
 
 1. `_probe` tries to extend the lease. If that fails, the lease is gone, and the whole settlement has failed.
@@ -29,7 +29,7 @@ from . import at_exit
 from .ack_batcher import GATHER_BYTES, AckBatcher, Range, Settlement
 from .delivery import Delivery, lost_hint
 from .message import BaseMessage
-from .refusals import LOOK_MS
+from .refusals import REFUSAL_GRACE_MS
 
 if TYPE_CHECKING:
     from ..tracing import Tracing
@@ -37,14 +37,14 @@ if TYPE_CHECKING:
 log = logging.getLogger("penstock")
 
 
-def checked_outputs(outputs: Mapping[str, Iterable[bytes]]) -> dict[str, list[bytes]]:
+def check_outputs(outputs: Mapping[str, Iterable[bytes]]) -> dict[str, list[bytes]]:
     """Validate the `outputs` of `complete`, and return them as lists of bytes by queue."""
     if not isinstance(outputs, Mapping) or not all(isinstance(queue, str) for queue in outputs):
         raise InvalidArgument(f"outputs is {shown(outputs)}", 'give a dictionary of bodies, as {"queue": [b"body"]}')
     return {queue: [*read_bodies(bodies, f"outputs[{queue!r}]")] for queue, bodies in outputs.items()}
 
 
-def checked_ms(duration: Duration, name: str) -> int:
+def check_delay_ms(duration: Duration, name: str) -> int:
     """Return a duration in milliseconds, or raise InvalidArgument now, since nobody may look at the broker's reply."""
     if (ms := duration_ms(duration, name)) > DELAY_MAX_MS:
         raise InvalidArgument(f"{name} is {shown(duration)}", f"give at most {duration_text(DELAY_MAX_MS)}")
@@ -52,10 +52,10 @@ def checked_ms(duration: Duration, name: str) -> int:
 
 
 def _delay_args(delay: Duration | None) -> dict[str, Any]:
-    return {} if delay is None else {"delay_ms": checked_ms(delay, "delay")}
+    return {} if delay is None else {"delay_ms": check_delay_ms(delay, "delay")}
 
 
-def checked_text(text: object, name: str, size: int | None = REASON_MAX) -> str:
+def check_text(text: object, name: str, size: int | None = REASON_MAX) -> str:
     """Return `text` as valid Unicode of at most `size` characters. Raises InvalidArgument if it is not a string."""
     if not isinstance(text, str):
         raise InvalidArgument(f"{name} is {shown(text)}", "give a string")
@@ -73,7 +73,7 @@ def reject_args(reason: str | BaseException, error: BaseException | Mapping[str,
     """Return the request arguments for a reject. Raises InvalidArgument."""
     if isinstance(reason, BaseException):
         reason, error = ("", reason) if error is None else (reason_of(reason), error)
-    args: dict[str, Any] = {"reason": checked_text(reason, "reason")} if reason else {}
+    args: dict[str, Any] = {"reason": check_text(reason, "reason")} if reason else {}
     if error is not None:
         args["error"] = pack_error(error)
         args["error_text" if reason else "reason"] = reason_of(error)
@@ -82,7 +82,7 @@ def reject_args(reason: str | BaseException, error: BaseException | Mapping[str,
 
 def release_args(delay: Duration | None, interrupted: str) -> dict[str, Any]:
     """Return the request arguments for a release. Raises InvalidArgument."""
-    return _delay_args(delay) | ({"interrupted": checked_text(interrupted, "interrupted")} if interrupted else {})
+    return _delay_args(delay) | ({"interrupted": check_text(interrupted, "interrupted")} if interrupted else {})
 
 
 class AckSender:
@@ -105,7 +105,7 @@ class AckSender:
         self.refused: dict[Settlement, None] = {}
         # This is called with a message that is unsettled again, because the outputs of its completion were refused.
         self.on_refused: Callable[[tuple[Delivery, int], Settlement], None] | None = None
-        self._warn_ms = 0
+        self._next_warning_ms = 0
         at_exit.register()
 
     @property
@@ -115,7 +115,7 @@ class AckSender:
 
     def needs(self, delivery: Delivery) -> bool:
         """Return whether a lease must still be renewed although all its messages are settled."""
-        return delivery.held > 0
+        return delivery.held_count > 0
 
     def loss(self) -> str:
         """Return a warning about unconfirmed acks for when the program exits, or "" if there are none."""
@@ -147,7 +147,7 @@ class AckSender:
 
         if settled_count < end - first:
             failure = Settlement(op, delivery.lease, args)
-            failure.end(delivery.why_lost(first))
+            failure.end(delivery.make_lost_error(first))
             settlements.append(failure)
         return settlements
 
@@ -162,7 +162,7 @@ class AckSender:
         counts = [[queue, len(queue_bodies)] for queue, queue_bodies in outputs.items() if queue_bodies]
         settlement = Settlement("complete", delivery.lease, {"outputs": counts}, [])
         if not delivery.settle(index, index + 1):
-            settlement.end(delivery.why_lost(index))
+            settlement.end(delivery.make_lost_error(index))
             return settlement
 
         def on_reply(request: Request) -> None:
@@ -171,7 +171,7 @@ class AckSender:
                 delivery.consumer.keep(delivery)
                 if self.on_refused is not None:
                     self.on_refused((delivery, index), settlement)
-            self._answered(settlement, request.error)
+            self._on_reply(settlement, request.error)
 
         if self.connection.tracing is not None:
             self._trace(self.connection.tracing, [settlement], delivery, index, index + 1)
@@ -186,8 +186,8 @@ class AckSender:
         """Report a job's start, progress or log lines to the broker. The job stays leased."""
         delivery = message._delivery
         settlement = Settlement(op, delivery.lease, {})
-        if delivery.lost_why or message.cancelled:
-            settlement.end(delivery.why_lost(message._index))
+        if delivery.lost_reason or message.cancelled:
+            settlement.end(delivery.make_lost_error(message._index))
             return settlement
         request_args = {"lease": delivery.lease, "offset": message.offset, **args}
         self.connection.ask(self.REQUEST(op, request_args, then=lambda request: settlement.end(request.error)))
@@ -204,8 +204,8 @@ class AckSender:
         The settlement's error is LeaseLost if the lease has already ended.
         """
         settlement = Settlement("extend", delivery.lease, {})
-        if delivery.lost_why:
-            settlement.end(delivery.why_lost(0))
+        if delivery.lost_reason:
+            settlement.end(delivery.make_lost_error(0))
             return settlement
 
         def on_extended(request: Request) -> None:
@@ -214,7 +214,7 @@ class AckSender:
                     delivery.consumer.cancel(delivery, first, count)
             if request.error is None and request.body["lost"]:
                 delivery.consumer.lose(delivery)
-                settlement.end(delivery.why_lost(0))
+                settlement.end(delivery.make_lost_error(0))
             else:
                 settlement.end(request.error)
 
@@ -222,21 +222,21 @@ class AckSender:
         self.connection.ask(Request("extend", args, then=on_extended))
         return settlement
 
-    def send_open(self) -> None:
+    def send_gathered(self) -> None:
         """Send all collected acks and other settlements now."""
         if self._acks.gathered:
             for settlement in self._acks.take():
                 self._send(settlement)
 
     def _send_last(self) -> None:
-        self.send_open()
+        self.send_gathered()
 
     def push_if_due(self) -> None:
         """Send the collected acks and other settlements if no request is in flight, or if many have collected."""
-        if self._acks.due():
-            self.send_open()
+        if self._acks.is_due():
+            self.send_gathered()
 
-    def refusal(self) -> PenstockError | None:
+    def take_refusal(self) -> PenstockError | None:
         """Return an error for the settlements that the broker has refused since the last call, or None.
 
         Errors that a receipt has already raised are left out.
@@ -294,11 +294,11 @@ class AckSender:
                 settlement.op,
                 settlement.request_args(),
                 payload,
-                then=lambda request: self._answered(settlement, request.error),
+                then=lambda request: self._on_reply(settlement, request.error),
             )
         )
 
-    def _answered(self, settlement: Settlement, error: PenstockError | None) -> None:
+    def _on_reply(self, settlement: Settlement, error: PenstockError | None) -> None:
         if not isinstance(error, LeaseLost) or settlement.op == "release":
             self._end(settlement, error)
         elif settlement.parent is None:
@@ -324,7 +324,7 @@ class AckSender:
 
     def _split(self, settlement: Settlement) -> None:
         self._acks.requests_open += 1  # the two halves replace one request, so one more request is in flight
-        for half in settlement.halves():
+        for half in settlement.split_in_halves():
             self._send(half)
 
     def _end(self, settlement: Settlement, error: PenstockError | None) -> None:
@@ -337,8 +337,8 @@ class AckSender:
                 # The broker's hint mentions neither cancellation nor the retention of a topic.
                 error.hint = lost_hint(self._group)
             # The same inputs are refused again and again while the queue of their outputs is full or missing.
-            if "outputs" not in settlement.args or self.connection.now_ms() >= self._warn_ms:
-                self._warn_ms = self.connection.now_ms() + LOOK_MS
+            if "outputs" not in settlement.args or self.connection.now_ms() >= self._next_warning_ms:
+                self._next_warning_ms = self.connection.now_ms() + REFUSAL_GRACE_MS
                 log.warning("%s of %d messages of %r failed: %s", settlement.op, settlement.count, self._queue, error)
         elif error is None and settlement.op == "complete":
             self.completed += settlement.count

@@ -1,6 +1,6 @@
 """The asyncio versions of producers, consumers, watches, messages and receipts.
 
-Each class borrows its methods from the synchronous class: `awaited(Consumer.ack)` is the same method as a coroutine,
+Each class borrows its methods from the synchronous class: `make_async(Consumer.ack)` is the same method as a coroutine,
 with the same parameters and docstring. Only behavior that differs in an event loop has its own code.
 """
 
@@ -12,7 +12,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, 
 from typing import Any, Concatenate, ParamSpec
 
 from ...common.units import Duration
-from ..connection.async_methods import AsyncClosing, AsyncMethods, awaited, like, own
+from ..connection.async_methods import AsyncClosing, AsyncMethods, copy_docstring, copy_signature, make_async
 from ..connection.streams import AsyncReader
 from .base_consumer import BaseConsumer
 from .consumer import Consumer, Message
@@ -21,7 +21,7 @@ from .message import BaseMessage
 from .producer import BaseProducer, Producer
 from .receipt import AckReceipt, BaseAckReceipt, BaseReceipt, Receipt
 from .refusals import SENDER, find_sender
-from .tracked_sends import OF_TASK, SendTracker
+from .tracked_sends import TASK_ACTOR, SendTracker
 
 P = ParamSpec("P")
 
@@ -34,8 +34,8 @@ class AsyncReceipt(BaseReceipt):
 
     __slots__ = ()
 
-    wait = awaited(Receipt.wait)
-    result = awaited(Receipt.result)
+    wait = make_async(Receipt.wait)
+    result = make_async(Receipt.result)
 
     def __await__(self) -> Generator[Any, Any, int]:
         return self.wait().__await__()
@@ -49,14 +49,14 @@ class AsyncAckReceipt(BaseAckReceipt):
 
     __slots__ = ()
 
-    wait = awaited(AckReceipt.wait)
-    settled = awaited(AckReceipt.settled)
+    wait = make_async(AckReceipt.wait)
+    settled = make_async(AckReceipt.settled)
 
     def __await__(self) -> Generator[Any, Any, None]:
         return self.wait().__await__()
 
 
-def _with_room(
+def _with_backpressure(
     method: Callable[Concatenate[Any, P], Receipt],
 ) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, AsyncReceipt]]:
     """Turn a sending method of `Producer` into a coroutine that waits while too many batches are unanswered."""
@@ -70,15 +70,17 @@ def _with_room(
 
         receipt = method(self, *args, **kwargs)
         if self._batcher.is_crowded or (self._batcher.parked and not self._has_room()):
-            await self._run(self._room())
+            await self._run(self._await_room())
         elif self._batcher.open is None:  # A batch was just sent, so let the event loop write it to the socket.
-            self._connection.note_yield()
+            self._connection.record_yield()
             await asyncio.sleep(0)
         elif self._connection.request_turn():
             await asyncio.sleep(0)
         return receipt
 
-    async_method: Callable[Concatenate[Any, P], Coroutine[Any, Any, AsyncReceipt]] = own(method, call, AsyncReceipt)
+    async_method: Callable[Concatenate[Any, P], Coroutine[Any, Any, AsyncReceipt]] = copy_signature(
+        method, call, AsyncReceipt
+    )
     return async_method
 
 
@@ -94,14 +96,14 @@ class AsyncProducer(AsyncMethods, BaseProducer[AsyncReceipt], AsyncClosing):
 
     RECEIPT = AsyncReceipt
 
-    send = _with_room(Producer.send)
-    send_json = _with_room(Producer.send_json)
-    send_packed = awaited(Producer.send_packed, AsyncReceipt)
-    send_many = _with_room(Producer.send_many)
-    send_all = awaited(Producer.send_all)
-    can_send = awaited(Producer.can_send)
-    flush = awaited(Producer.flush)
-    close = awaited(Producer.close)
+    send = _with_backpressure(Producer.send)
+    send_json = _with_backpressure(Producer.send_json)
+    send_packed = make_async(Producer.send_packed, AsyncReceipt)
+    send_many = _with_backpressure(Producer.send_many)
+    send_all = make_async(Producer.send_all)
+    can_send = make_async(Producer.can_send)
+    flush = make_async(Producer.flush)
+    close = make_async(Producer.close)
 
     def _make_identify(self) -> Callable[[], int]:
         return self._connection.identify_task
@@ -124,15 +126,15 @@ class AsyncMessage(BaseMessage):
     def _consumer(self) -> Any:
         return self._delivery.consumer
 
-    ack = awaited(Message.ack, AsyncAckReceipt)
-    nack = awaited(Message.nack, AsyncAckReceipt)
-    reject = awaited(Message.reject, AsyncAckReceipt)
-    release = awaited(Message.release, AsyncAckReceipt)
-    complete = awaited(Message.complete, AsyncAckReceipt)
-    started = awaited(Message.started, AsyncAckReceipt)
-    progress = awaited(Message.progress, AsyncAckReceipt)
-    log = awaited(Message.log, AsyncAckReceipt)
-    extend = awaited(Message.extend, AsyncAckReceipt)
+    ack = make_async(Message.ack, AsyncAckReceipt)
+    nack = make_async(Message.nack, AsyncAckReceipt)
+    reject = make_async(Message.reject, AsyncAckReceipt)
+    release = make_async(Message.release, AsyncAckReceipt)
+    complete = make_async(Message.complete, AsyncAckReceipt)
+    started = make_async(Message.started, AsyncAckReceipt)
+    progress = make_async(Message.progress, AsyncAckReceipt)
+    log = make_async(Message.log, AsyncAckReceipt)
+    extend = make_async(Message.extend, AsyncAckReceipt)
 
 
 class AsyncConsumer(AsyncMethods, BaseConsumer[AsyncMessage, AsyncAckReceipt], AsyncClosing):
@@ -152,20 +154,20 @@ class AsyncConsumer(AsyncMethods, BaseConsumer[AsyncMessage, AsyncAckReceipt], A
     RECEIPT = AsyncAckReceipt
     on_cancelled: Callable[[AsyncMessage], None] | None
 
-    @like(Consumer.receive_many)
+    @copy_docstring(Consumer.receive_many)
     async def receive_many(self, limit: int, timeout: Duration | None = None) -> list[AsyncMessage]:
         if self._connection.request_turn():
             await asyncio.sleep(0)  # No message has been taken yet, so a cancellation loses none.
-        result: Any = Consumer.receive_many(self, limit, timeout)  # type: ignore[arg-type]  # as in `awaited`
+        result: Any = Consumer.receive_many(self, limit, timeout)  # type: ignore[arg-type]  # as in `make_async`
         messages: list[AsyncMessage] = result if type(result) is list else await result
         return messages
 
-    @like(Consumer.receive)
+    @copy_docstring(Consumer.receive)
     async def receive(self, timeout: Duration | None = None) -> AsyncMessage | None:
         messages = await self.receive_many(1, timeout)
         return messages[0] if messages else None
 
-    @like(Consumer.run)
+    @copy_docstring(Consumer.run)
     async def run(self, handler: Callable[[AsyncMessage], object]) -> None:
         from .handlers import Handling
 
@@ -175,38 +177,38 @@ class AsyncConsumer(AsyncMethods, BaseConsumer[AsyncMessage, AsyncAckReceipt], A
                 if inspect.isawaitable(value := handler(message)):
                     value = await value
             except BaseException as error:
-                if not handling.note_error(message, error):
+                if not handling.on_error(message, error):
                     raise
             else:
-                handling.note_return(message, value)
+                handling.on_return(message, value)
             if handling.pause_s:
                 await self._run(handling.pause())
 
-    size = awaited(Consumer.size)
+    size = make_async(Consumer.size)
 
     def __aiter__(self) -> AsyncIterator[AsyncMessage]:
         """Yield messages until `stop` is called. A timeout around `anext` does not end the iteration."""
         return _Messages(self)
 
     def _make_tracker(self) -> SendTracker:
-        return SendTracker(OF_TASK, self._connection.identify_task)
+        return SendTracker(TASK_ACTOR, self._connection.identify_task)
 
-    ack = awaited(Consumer.ack, AsyncAckReceipt)
-    ack_many = awaited(Consumer.ack_many, AsyncAckReceipt)
-    nack_many = awaited(Consumer.nack_many, AsyncAckReceipt)
-    fail_many = awaited(Consumer.fail_many, AsyncAckReceipt)
-    reject_many = awaited(Consumer.reject_many, AsyncAckReceipt)
-    release_many = awaited(Consumer.release_many, AsyncAckReceipt)
-    complete = awaited(Consumer.complete, AsyncAckReceipt)
-    complete_many = awaited(Consumer.complete_many, AsyncAckReceipt)
-    complete_packed_many = awaited(Consumer.complete_packed_many, AsyncAckReceipt)
-    started = awaited(Consumer.started, AsyncAckReceipt)
-    progress = awaited(Consumer.progress, AsyncAckReceipt)
-    log = awaited(Consumer.log, AsyncAckReceipt)
-    extend = awaited(Consumer.extend, AsyncAckReceipt)
-    settle_until = awaited(Consumer.settle_until)
-    flush = awaited(Consumer.flush)
-    close = awaited(Consumer.close)
+    ack = make_async(Consumer.ack, AsyncAckReceipt)
+    ack_many = make_async(Consumer.ack_many, AsyncAckReceipt)
+    nack_many = make_async(Consumer.nack_many, AsyncAckReceipt)
+    fail_many = make_async(Consumer.fail_many, AsyncAckReceipt)
+    reject_many = make_async(Consumer.reject_many, AsyncAckReceipt)
+    release_many = make_async(Consumer.release_many, AsyncAckReceipt)
+    complete = make_async(Consumer.complete, AsyncAckReceipt)
+    complete_many = make_async(Consumer.complete_many, AsyncAckReceipt)
+    complete_packed_many = make_async(Consumer.complete_packed_many, AsyncAckReceipt)
+    started = make_async(Consumer.started, AsyncAckReceipt)
+    progress = make_async(Consumer.progress, AsyncAckReceipt)
+    log = make_async(Consumer.log, AsyncAckReceipt)
+    extend = make_async(Consumer.extend, AsyncAckReceipt)
+    settle_until = make_async(Consumer.settle_until)
+    flush = make_async(Consumer.flush)
+    close = make_async(Consumer.close)
 
 
 class _Messages(AsyncGenerator[AsyncMessage, None]):

@@ -69,13 +69,13 @@ def finish() -> None:
     deadline_s = time.monotonic() + WAIT_S
     for sender in list(unfinished):
         if isinstance(sender.connection, Connection):
-            _finish(sender, sender.connection, deadline_s)
+            _flush_sender(sender, sender.connection, deadline_s)
         if loss := sender.loss():
             log.error("%s", loss)
     unfinished.clear()
 
 
-def _finish(sender: Sender, connection: Connection, deadline_s: float) -> None:
+def _flush_sender(sender: Sender, connection: Connection, deadline_s: float) -> None:
     try:
         with connection.lock:
             sender._send_last()

@@ -22,7 +22,7 @@ from ...protocol.job_needs import ROOM, Room
 from ..connection import operations
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import Deadline, Steps, Wait
-from ..types.checks import several
+from ..types.checks import check_list
 from ..types.guesses import HidingGuesses, correct_guesses
 from . import at_exit
 from .ack_batcher import Settlement
@@ -32,8 +32,8 @@ from .held_acks import HeldAcks, Hold
 from .leaving import unless_abandoned
 from .message import BaseMessage, runs_of
 from .prefetch import Prefetcher
-from .receipt import BaseAckReceipt, timed_out
-from .tracked_sends import OF_THREAD, Outputs, SendTracker, Trail
+from .receipt import BaseAckReceipt, make_timeout
+from .tracked_sends import THREAD_ACTOR, Outputs, SendTracker, Trail
 
 M = TypeVar("M", bound=BaseMessage)
 R = TypeVar("R", bound=BaseAckReceipt)
@@ -87,12 +87,12 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
         self._prefetcher = self._PREFETCHER(
             self, connection, self._ack_sender, self._source_args, lease_ms, prefetch, renew
         )
-        self._held = HeldAcks(self, self._prefetcher, self._ack_sender)
-        self._unsettled = UnsettledMessages(self._held, lease_ms)
+        self._held_acks = HeldAcks(self, self._prefetcher, self._ack_sender)
+        self._unsettled = UnsettledMessages(self._held_acks, lease_ms)
         self._outer_error: BaseException | None = None
 
     def _make_tracker(self) -> SendTracker:
-        return SendTracker(OF_THREAD, threading.get_ident)
+        return SendTracker(THREAD_ACTOR, threading.get_ident)
 
     def _protect(self) -> None:
         """Let acks wait for earlier sends, and look after unsettled messages. Pools and Celery have their own rules."""
@@ -102,7 +102,7 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
             tracker.consumers.add(self)
             self._prefetcher.tracker = tracker
             self._prefetcher.on_renewal = self._unsettled.review
-            self._ack_sender.on_refused = self._unsettled.note_refused
+            self._ack_sender.on_refused = self._unsettled.on_refused
 
     def _unprotect(self) -> None:
         self._prefetcher.tracker = self._prefetcher.on_renewal = None
@@ -130,7 +130,7 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
         The arguments have the same form as `queue` and `tasks` of `Client.consumer`. Raises `InvalidArgument` if they
         are invalid.
         """
-        names = [queues] if isinstance(queues, str) else several(queues, "queue", "names of queues")
+        names = [queues] if isinstance(queues, str) else check_list(queues, "queue", "names of queues")
         if not names or not all(isinstance(name, str) for name in names):
             raise InvalidArgument(f"queue is {shown(queues)}", "give the name of a queue, or a list of names")
         self._sources = {name: self._tasks_of(name, tasks) for name in names}
@@ -162,7 +162,7 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
             tasks = tasks[queue]
         if tasks is not None and not tasks:
             raise InvalidArgument("tasks is empty", "name the tasks that this consumer can run, or leave it out")
-        return None if tasks is None else [*several(tasks, "tasks", "names of tasks")]
+        return None if tasks is None else [*check_list(tasks, "tasks", "names of tasks")]
 
     def _source_args(self) -> dict[str, Any]:
         """Return the arguments of a pull request that select the queues, the tasks and the resource limits."""
@@ -221,11 +221,13 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
     def _receive_many(self, limit: int, timeout: Duration | None) -> Steps[list[M]]:
         deadline = Deadline(timeout)
         while True:
-            if self._held.count >= self._held.limit and not (yield from self._held.wait_for_room(deadline.left_s)):
-                self._check()
+            if self._held_acks.count >= self._held_acks.limit and not (
+                yield from self._held_acks.wait_for_room(deadline.remaining_s)
+            ):
+                self._check_open()
                 return []
             yield from self._prefetcher.wait(limit, deadline, lambda: self._stopped or self._closed)
-            self._check()
+            self._check_open()
             with self._lock:
                 messages = self._take(limit)
             # Another thread may have taken the messages first. In that case, wait again.
@@ -241,7 +243,7 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
         return messages[0] if messages else None
 
     def _size(self) -> Steps[int]:
-        self._check()
+        self._check_open()
         size = 0
         for queue in self._sources:
             info = yield from operations.describe_group(queue, self.group)
@@ -252,27 +254,31 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
         """Send the collected acks, and wait until `ready()`."""
         self._connection.check()
         with self._lock:
-            if self._held.count:
-                self._held.hasten(is_final=False)
-            self._ack_sender.send_open()
-        if self._held.count and timeout_s is None and not (yield Wait(ready, self._connection.retry_for_ms / 1000)):
+            if self._held_acks.count:
+                self._held_acks.hasten(is_final=False)
+            self._ack_sender.send_gathered()
+        if (
+            self._held_acks.count
+            and timeout_s is None
+            and not (yield Wait(ready, self._connection.retry_for_ms / 1000))
+        ):
             with self._lock:
-                self._held.hasten(is_final=True)
+                self._held_acks.hasten(is_final=True)
         is_ready: bool = yield Wait(ready, timeout_s)
         return is_ready
 
     def _flush(self, timeout: Duration | None) -> Steps[None]:
         timeout_s = Deadline(timeout).timeout_s
-        if not (yield from self._settle_until(lambda: self._held.is_answered, timeout_s)):
-            raise timed_out(f"the replies for {self._name()}", timeout_s)
+        if not (yield from self._settle_until(lambda: self._held_acks.is_answered, timeout_s)):
+            raise make_timeout(f"the replies for {self._name()}", timeout_s)
 
         with self._lock:
             prefetcher = self._prefetcher
             lost_error = prefetcher.lost_error
             prefetcher.lost_error = None
-            held_error = self._held.error
-            self._held.error = None
-            error = self._ack_sender.refusal() or lost_error or (None if self._closed else held_error)
+            held_error = self._held_acks.error
+            self._held_acks.error = None
+            error = self._ack_sender.take_refusal() or lost_error or (None if self._closed else held_error)
 
         if error is not None:
             raise error
@@ -285,17 +291,17 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
         try:
             yield from unless_abandoned(self._connection, self._settle_last(error))
         except Timeout:
-            at_exit.unfinished.discard(self._held)  # The error says what the exit handler would say.
+            at_exit.unfinished.discard(self._held_acks)  # The error says what the exit handler would say.
             raise
 
     def _settle_last(self, error: BaseException | None) -> Steps[None]:
         """Wait for the last acks. `error` is the exception that closes the consumer, if there is one."""
         if self._connection.dead is None:
             yield Wait(lambda: not self._prefetcher.pulling)
-        if self._connection.dead is None and self._held.count:
-            yield from self._held.finish(error)
+        if self._connection.dead is None and self._held_acks.count:
+            yield from self._held_acks.finish(error)
         if self._connection.dead is None and self._prefetcher.tracker is not None:
-            yield from self._settle_until(lambda: self._held.is_answered, None)
+            yield from self._settle_until(lambda: self._held_acks.is_answered, None)
             with self._lock:
                 self._unsettled.settle_refused(is_closing=True)
             yield from self._unsettled.fail(error)
@@ -321,16 +327,16 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
             return tracker.find_outputs(clock, (receiver,))
         return tracker.find_outputs(clock, (*dict.fromkeys(delivery.take_of(index)[2] for index in range(first, end)),))
 
-    def _note_release(self, delivery: Delivery, first: int, end: int) -> None:
+    def _record_release(self, delivery: Delivery, first: int, end: int) -> None:
         if (tracker := self._prefetcher.tracker) is not None and tracker.has_sends:
-            tracker.note_release(
+            tracker.record_release(
                 delivery.take_of(first)[1], {delivery.take_of(index)[2] for index in range(first, end)}
             )
 
     def _find_oldest(self, trail: Trail | None) -> int | None:
         return self._prefetcher.find_oldest(trail)
 
-    def _check_mine(self, delivery: Delivery) -> None:
+    def _check_owner(self, delivery: Delivery) -> None:
         if delivery.consumer is not self:
             raise InvalidArgument(
                 "this message was received by another consumer", "settle it with the consumer that received it"
@@ -348,7 +354,7 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
         for message in delivery.cancel(first, count):
             if self.on_cancelled is not None:
                 self.on_cancelled(message)
-        if delivery.left == 0:
+        if delivery.unsettled_count == 0:
             self._prefetcher.drop(delivery)
 
     def lose(self, delivery: Delivery) -> None:
@@ -372,8 +378,8 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
     def _settle(
         self, op: str, messages: Sequence[BaseMessage], args: Mapping[str, Any], bodies: Sequence[bytes] | None = None
     ) -> R:
-        self._check()
-        messages = several(messages, "messages", "messages")
+        self._check_open()
+        messages = check_list(messages, "messages", "messages")
         settlements: list[Settlement | Hold] = []
         ack_sender = self._ack_sender
         leases = self._prefetcher.open
@@ -382,16 +388,16 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
             body_index = 0
             for run in runs_of(messages):
                 delivery, first, end = run
-                self._check_mine(delivery)
+                self._check_owner(delivery)
                 count = end - first
                 results = None if bodies is None else bodies[body_index : body_index + count]
                 if op in ("ack", "complete") and (outputs := self._find_outputs(delivery, first, end)):
-                    settlements += self._held.add(run, outputs, results)
+                    settlements += self._held_acks.add(run, outputs, results)
                 else:
                     if op == "release":
-                        self._note_release(delivery, first, end)
+                        self._record_release(delivery, first, end)
                     settlements += ack_sender.settle(op, run, args, results)
-                if delivery.left == 0 and not delivery.lost_why and not ack_sender.needs(delivery):
+                if delivery.unsettled_count == 0 and not delivery.lost_reason and not ack_sender.needs(delivery):
                     leases.pop(delivery.lease, None)
                 body_index += count
             ack_sender.push_if_due()
@@ -399,12 +405,12 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
 
     def _report(self, message: BaseMessage, op: str, args: Mapping[str, Any]) -> R:
         """Report the start, progress or log lines of a job."""
-        self._check()
+        self._check_open()
         with self._lock:
-            self._check_mine(message._delivery)
+            self._check_owner(message._delivery)
             return self.RECEIPT(self, [self._ack_sender.report(message, op, args)])
 
-    def _check(self) -> None:
+    def _check_open(self) -> None:
         self._connection.check()
         if self._closed:
             raise Closed(

@@ -48,7 +48,6 @@ class Batch:
     __slots__ = (
         "answer",
         "bodies",
-        "born_ms",
         "done",
         "error",
         "error_seen",
@@ -61,6 +60,7 @@ class Batch:
         "max_messages",
         "number",
         "offset",
+        "opened_ms",
         "outcomes",
         "senders",
         "sent",
@@ -88,7 +88,7 @@ class Batch:
         self.max_messages = max_messages
         self.max_bytes = max_bytes
         self.full = False  # true if the batch must be sent before another message is added
-        self.born_ms = born_ms
+        self.opened_ms = born_ms
         self.sent = False
         self.number = 0  # the position among the batches that its producer has sent
         self.done = False
@@ -223,7 +223,7 @@ class Carrier(Protocol):
 class Share:
     """The messages that one actor has added to one batch: their indexes, and the clock at each of them."""
 
-    __slots__ = ("callers", "clocks", "flushed", "indexes", "is_of_receiver", "sender", "told", "tracked")
+    __slots__ = ("callers", "clocks", "flushed", "indexes", "is_of_receiver", "reported", "sender", "tracked")
 
     def __init__(self, tracked: TrackedBatch, is_of_receiver: bool, sender: int) -> None:
         self.tracked = tracked
@@ -233,7 +233,7 @@ class Share:
         self.indexes: list[int] = []
         self.callers: dict[int, Caller] = {}  # By index. Only asyncio tasks have shares in common.
         self.flushed: set[int] = set()  # The senders for whom a later `flush` says nothing about this batch.
-        self.told: set[tuple[int, str]] = set()  # The senders that have been given a refusal, and its code.
+        self.reported: set[tuple[int, str]] = set()  # The senders that have been given a refusal, and its code.
 
     def between(self, since: int, until: int) -> list[int]:
         return self.indexes[bisect_right(self.clocks, since) : bisect_right(self.clocks, until)]
@@ -251,31 +251,31 @@ class Share:
     @property
     def is_open(self) -> bool:
         """Whether the batch is unanswered, or a sender does not know of its refusal."""
-        return not self.tracked.batch.done or not all(refusal.is_told for refusal in self.find_refusals())
+        return not self.tracked.batch.done or not all(refusal.is_reported for refusal in self.find_refusals())
 
 
 class Refusal(NamedTuple):
     """The final refusal of the message at `message_index` in a batch."""
 
     share: Share
-    place: int
+    message_index: int
     error: PenstockError
     blames_input: bool
 
     @property
     def caller(self) -> Caller | None:
-        return self.share.callers.get(self.place)
+        return self.share.callers.get(self.message_index)
 
     @property
     def sender(self) -> int:
-        return self.share.find_sender(self.place)
+        return self.share.find_sender(self.message_index)
 
     @property
-    def is_told(self) -> bool:
-        return (self.sender, self.error.code) in self.share.told
+    def is_reported(self) -> bool:
+        return (self.sender, self.error.code) in self.share.reported
 
-    def mark_told(self) -> None:
-        self.share.told.add((self.sender, self.error.code))
+    def mark_reported(self) -> None:
+        self.share.reported.add((self.sender, self.error.code))
 
 
 class TrackedBatch:
@@ -301,11 +301,11 @@ class TrackedBatch:
         self.is_asked = False  # Whether somebody is waiting for the outcome, so that the next refusal is final.
 
     @property
-    def left(self) -> int:
+    def remaining(self) -> int:
         """The number of messages that have no outcome yet."""
         return len(self.batch.bodies) - self.cursor
 
-    def is_kept(self) -> bool:
+    def has_receipt(self) -> bool:
         """Return whether the application has a receipt for this batch, and so may still ask for the outcome."""
         while self.receipts and self.receipts[-1]() is None:
             self.receipts.pop()
@@ -332,7 +332,7 @@ class TrackedBatch:
             )
         return self.parts[bisect_right(self.parts, index, key=lambda part: part.end)] if index < self.cursor else None
 
-    def tell(self, index: int) -> int | PenstockError:
+    def report_outcome(self, index: int) -> int | PenstockError:
         """Return the offset or the refusal of a message in a finished batch, for the application."""
         part = self.find_part(index)
         assert part is not None
@@ -340,10 +340,10 @@ class TrackedBatch:
             return part.offset + index - part.first
         for share in self.shares:
             if index in share.indexes:
-                Refusal(share, index, part.error, part.blames_input).mark_told()
+                Refusal(share, index, part.error, part.blames_input).mark_reported()
         return part.error
 
-    def announce(self) -> None:
+    def notify_listeners(self) -> None:
         listeners = self.listeners
         self.listeners = []
         for listener in listeners:

@@ -33,31 +33,31 @@ class Batcher:
         self.last_stored = 0  # the highest `Batch.number` of an answered batch whose messages may be stored
         self._sent_count = 0
         self._linger_ms = linger_ms
-        self._max = batch_max
-        self._bytes = batch_bytes
+        self._max_messages = batch_max
+        self._max_bytes = batch_bytes
 
     def begin(self, shape: Shape | None = None, now_ms: int = 0) -> Batch:
         """Open a new batch."""
-        self.open = batch = Batch(shape, now_ms, self._max, self._bytes)
+        self.open = batch = Batch(shape, now_ms, self._max_messages, self._max_bytes)
         return batch
 
-    def due(self, now_ms: int) -> Batch | None:
+    def find_due(self, now_ms: int) -> Batch | None:
         """Return the open batch if it should be sent now, and None otherwise."""
         batch = self.open
         if batch is None:
             return None
         if batch.full:
             return batch
-        return batch if not self.in_flight and now_ms - batch.born_ms >= self._linger_ms else None
+        return batch if not self.in_flight and now_ms - batch.opened_ms >= self._linger_ms else None
 
     def due_ms(self) -> int | None:
         """Return the time at which the open batch's `linger` ends.
 
         Returns None if there is no open batch, or if another batch is in flight.
         """
-        return self.open.born_ms + self._linger_ms if self.open is not None and not self.in_flight else None
+        return self.open.opened_ms + self._linger_ms if self.open is not None and not self.in_flight else None
 
-    def sent(self, batch: Batch) -> None:
+    def mark_sent(self, batch: Batch) -> None:
         """Record that the batch has been sent."""
         if batch is self.open:
             self.open = None
@@ -69,19 +69,19 @@ class Batcher:
         self.in_flight[batch] = None
         self.in_flight_bytes += batch.size
         if not is_alone or self.in_flight_bytes >= IN_FLIGHT_BYTES:
-            self._count()
+            self._update_crowded()
 
     def park(self, batch: Batch) -> None:
         """Record that a backlog has taken over this batch."""
         self.parked.add(batch)
         self.in_flight_bytes -= batch.size
-        self._count()
+        self._update_crowded()
 
-    def _count(self) -> None:
+    def _update_crowded(self) -> None:
         active_count = len(self.in_flight) - len(self.parked)
         self.is_crowded = active_count >= IN_FLIGHT_MAX or self.in_flight_bytes >= IN_FLIGHT_BYTES
 
-    def answered(self, batch: Batch, offset: int, log_index: int, error: PenstockError | None) -> None:
+    def mark_answered(self, batch: Batch, offset: int, log_index: int, error: PenstockError | None) -> None:
         """Record the broker's reply, and free the batch's messages, since a receipt may keep the batch alive."""
         del self.in_flight[batch]
         if batch in self.parked:
@@ -89,7 +89,7 @@ class Batcher:
         else:
             self.in_flight_bytes -= batch.size
         if self.is_crowded:
-            self._count()
+            self._update_crowded()
 
         may_be_stored = offset >= 0 or not isinstance(error, NEVER_STORED)
         if may_be_stored and batch.number > self.last_stored:

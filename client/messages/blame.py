@@ -12,7 +12,7 @@ from ...protocol.refusal_texts import parse_fullness, parse_unreadable
 
 MISSING_MS: Final = 25_000  # How long an output that nobody watches waits for a missing queue or right.
 # Like most retryable errors, these errors are about the broker or the session.
-OF_BROKER: Final = (
+BROKER_ERRORS: Final = (
     errors.Unauthenticated, errors.LeaseLost, errors.SessionExpired, errors.InternalError, errors.Interrupted,
 )  # fmt: skip
 
@@ -20,7 +20,7 @@ OF_BROKER: Final = (
 def never_fits(error: errors.PenstockError) -> bool:
     """Return whether it is useless to repeat the same messages in one request."""
     if isinstance(error, errors.QueueFull) and (fullness := parse_fullness(error.message)):
-        return fullness.needed > fullness.most
+        return fullness.needed > fullness.limit
     return isinstance(error, errors.TooLarge | errors.InvalidArgument | errors.AlreadyExists)
 
 
@@ -37,7 +37,7 @@ def may_be_fault_of_message(error: BaseException, sources: Container[str], of_an
         case errors.NotFound() | errors.PermissionDenied():
             return parse_unreadable(error.message) not in sources
         case errors.PenstockError():
-            return never_fits(error) or not (error.retryable or isinstance(error, OF_BROKER))
+            return never_fits(error) or not (error.retryable or isinstance(error, BROKER_ERRORS))
         case BrokenPipeError():
             return not any(map(_has_lost_reader, (sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__)))
     return isinstance(error, Exception)

@@ -15,9 +15,9 @@ from ...common.units import Duration, duration_ms
 from ...protocol import values
 from ..connection.closing import Closing
 from ..connection.sync_methods import SyncMethods
-from ..types.checks import iterable, several
+from ..types.checks import check_iterable, check_list
 from ..types.guesses import explain_keywords
-from .ack_sender import checked_ms, checked_outputs, checked_text, nack_args, reject_args, release_args
+from .ack_sender import check_delay_ms, check_outputs, check_text, nack_args, reject_args, release_args
 from .base_consumer import BaseConsumer
 from .message import BaseMessage
 from .receipt import AckReceipt
@@ -164,9 +164,13 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
         """
         if timeout is not None:
             duration_ms(timeout, "timeout")
-        self._check()
+        self._check_open()
         with self._lock:
-            if self._prefetcher.buffered and not self._prefetcher.has_stubs and self._held.count < self._held.limit:
+            if (
+                self._prefetcher.buffered
+                and not self._prefetcher.has_stubs
+                and self._held_acks.count < self._held_acks.limit
+            ):
                 return self._take(1)[0]
         return self._run(self._receive(timeout))
 
@@ -179,9 +183,13 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
             raise InvalidArgument(f"limit is {limit!r}", "receive at least one message")
         if timeout is not None:
             duration_ms(timeout, "timeout")
-        self._check()
+        self._check_open()
         with self._lock:
-            if self._prefetcher.buffered and not self._prefetcher.has_stubs and self._held.count < self._held.limit:
+            if (
+                self._prefetcher.buffered
+                and not self._prefetcher.has_stubs
+                and self._held_acks.count < self._held_acks.limit
+            ):
                 return self._take(limit)
         return self._run(self._receive_many(limit, timeout))
 
@@ -215,10 +223,10 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
             try:
                 value = handler(message)
             except BaseException as error:
-                if not handling.note_error(message, error):
+                if not handling.on_error(message, error):
                     raise
             else:
-                handling.note_return(message, value)
+                handling.on_return(message, value)
             if handling.pause_s:
                 self._run(handling.pause())
 
@@ -294,17 +302,17 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
         """
         if not outputs:
             return self.complete_many([message], [result])
-        self._check()
+        self._check_open()
         packed = values.pack(result)
-        outputs = checked_outputs(outputs)
+        outputs = check_outputs(outputs)
 
         with self._lock:
             delivery = message._delivery
             index = message._index
-            self._check_mine(delivery)
+            self._check_owner(delivery)
             if pending_sends := self._find_outputs(delivery, index, index + 1):
                 receipt = self.RECEIPT(
-                    self, self._held.add((delivery, index, index + 1), pending_sends, [packed], outputs)
+                    self, self._held_acks.add((delivery, index, index + 1), pending_sends, [packed], outputs)
                 )
             else:
                 receipt = self.RECEIPT(self, [self._ack_sender.complete_with(delivery, index, packed, outputs)])
@@ -320,7 +328,7 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
 
         Returns a receipt. Raises `InvalidArgument` if `fraction` is out of range.
         """
-        text = checked_text(text, "text", 500)
+        text = check_text(text, "text", 500)
         if not isinstance(fraction, (int, float)) or isinstance(fraction, bool) or not 0 <= fraction <= 1:
             raise InvalidArgument(f"fraction is {fraction!r}", "give a number from 0 to 1")
         return self._report(message, "job_progress", {"progress": float(fraction), "text": text})
@@ -328,7 +336,7 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
     def log(self, message: BaseMessage, *lines: str) -> AckReceipt:
         """Add lines to a job's log, which keeps the latest 1,000 lines, up to 64 KiB. Returns a receipt."""
         return self._report(
-            message, "job_log", {"lines": [checked_text(line, "one of the lines", None) for line in lines]}
+            message, "job_log", {"lines": [check_text(line, "one of the lines", None) for line in lines]}
         )
 
     def complete_many(self, messages: Sequence[BaseMessage], results: Sequence[Any]) -> AckReceipt:
@@ -336,14 +344,16 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
 
         If a result cannot be sent, `InvalidArgument` or `TooLarge` is raised, and no job is acknowledged.
         """
-        result_iterable = results if type(results) is list else iterable(results, "results", "one for each message")
+        result_iterable = (
+            results if type(results) is list else check_iterable(results, "results", "one for each message")
+        )
         packed = [*map(values.pack, result_iterable)]
         return self.complete_packed_many(messages, packed)
 
     def complete_packed_many(self, messages: Sequence[BaseMessage], results: Sequence[bytes]) -> AckReceipt:
         """Do the same as `complete_many`, with results that are already encoded as msgpack."""
-        messages = several(messages, "messages", "messages")
-        results = several(results, "results", "one for each message")
+        messages = check_list(messages, "messages", "messages")
+        results = check_list(results, "results", "one for each message")
         if len(messages) != len(results):
             raise InvalidArgument(f"{len(results)} results for {len(messages)} messages", "give one for each")
         if (longest := max(map(len, results), default=0)) > self._connection.session.max_message:
@@ -355,8 +365,8 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
 
         This applies to all messages that were delivered together.
         """
-        self._check()
-        lease_ms = checked_ms(duration, "duration")
+        self._check_open()
+        lease_ms = check_delay_ms(duration, "duration")
         with self._lock:
             return self.RECEIPT(self, [self._ack_sender.extend(message._delivery, lease_ms)])
 

@@ -23,12 +23,12 @@ PAUSES_S: Final = 0.0, 0.25, 0.5, 1.0, 2.0, 3.0  # After one, two, ... different
 RETRY_SHARE: Final = 0.25  # A retry gets this share of the pause, so that a few bad messages do not stall a service.
 FAILED_MAX: Final = 10_000
 # These errors blame no message, and the next message may fare better.
-PASSING: Final = (
+TRANSIENT_ERRORS: Final = (
     errors.QueueFull, errors.StorageFull, errors.LimitReached, errors.LeaseLost, errors.SessionExpired,
     errors.Interrupted,
 )  # fmt: skip
-UNFINISHED: Final = CoroutineType, GeneratorType, AsyncGeneratorType, Future
-FOR_ASYNCIO: Final = "for `async def`, use connect_async() and `await consumer.run(handler)`"
+UNFINISHED_TYPES: Final = CoroutineType, GeneratorType, AsyncGeneratorType, Future
+ASYNCIO_HINT: Final = "for `async def`, use connect_async() and `await consumer.run(handler)`"
 
 log = logging.getLogger("penstock")
 
@@ -38,43 +38,45 @@ class Handling:
 
     def __init__(self, consumer: BaseConsumer[Any, Any], handler: Callable[[Any], object], is_async: bool) -> None:
         if inspect.iscoroutinefunction(handler) and not is_async:
-            raise InvalidArgument("the handler is a coroutine function", FOR_ASYNCIO)
+            raise InvalidArgument("the handler is a coroutine function", ASYNCIO_HINT)
         if not _takes_message(handler):
             raise InvalidArgument(f"handler is {shown(handler)}", "give a function such as `def handle(message):`")
         self.pause_s = 0.0
         self._consumer = consumer
-        self._failed: set[str] = set()
-        self._was_put_off = False  # Whether the previous message has raised `RetryLater`.
+        self._failed_ids: set[str] = set()
+        self._was_postponed = False  # Whether the previous message has raised `RetryLater`.
 
-    def note_return(self, message: BaseMessage, value: object) -> None:
+    def on_return(self, message: BaseMessage, value: object) -> None:
         """Ack a message, unless its handler has merely returned work that may never succeed."""
-        if value is not None and isinstance(value, UNFINISHED):
+        if value is not None and isinstance(value, UNFINISHED_TYPES):
             if inspect.iscoroutine(value):
                 value.close()
             self._settle("release", message)
             raise InvalidArgument(
                 f"the handler has returned {shown(value)} instead of finishing its work",
-                f"to handle several messages at once, call run() in several threads or tasks; {FOR_ASYNCIO}",
+                f"to handle several messages at once, call run() in several threads or tasks; {ASYNCIO_HINT}",
             )
 
-        self._failed.clear()
+        self._failed_ids.clear()
         self.pause_s = 0.0
-        self._was_put_off = False
+        self._was_postponed = False
         self._settle("ack", message)
 
-    def note_error(self, message: BaseMessage, error: BaseException) -> bool:
+    def on_error(self, message: BaseMessage, error: BaseException) -> bool:
         """Settle a message whose handler has raised, and return whether the loop goes on."""
         with self._consumer._lock:
-            self._consumer._held.decide(error)  # The program has not dealt with a refusal that ended its handler.
+            self._consumer._held_acks.settle_refused(
+                error
+            )  # The program has not dealt with a refusal that ended its handler.
         delay_ms = _find_delay_ms(error)
-        was_postponed = self._was_put_off
-        self._was_put_off = delay_ms is not None
+        was_postponed = self._was_postponed
+        self._was_postponed = delay_ms is not None
 
         if isinstance(error, Exception) and may_be_fault_of_message(error, self._consumer._sources):
-            pause_factor = RETRY_SHARE if message.id in self._failed else 1
-            if len(self._failed) < FAILED_MAX:
-                self._failed.add(message.id)
-            self.pause_s = pause_factor * PAUSES_S[min(len(self._failed), len(PAUSES_S)) - 1]
+            pause_factor = RETRY_SHARE if message.id in self._failed_ids else 1
+            if len(self._failed_ids) < FAILED_MAX:
+                self._failed_ids.add(message.id)
+            self.pause_s = pause_factor * PAUSES_S[min(len(self._failed_ids), len(PAUSES_S)) - 1]
             pause_text = f"; several messages have failed in a row, so the consumer pauses for {self.pause_s:.2g} s"
             name = f"{message.id} (attempt {message.attempt})"
             log.error(
@@ -84,7 +86,7 @@ class Handling:
             return True
 
         self._settle("release", message, delay_s=delay_ms / 1000 if delay_ms else None)
-        is_transient = _is_passing(error)
+        is_transient = _is_transient(error)
         # Several in a row suggest a rate limit, against which the loop must not try all its messages.
         if is_transient and (was_postponed or delay_ms is None):
             log.warning("the handler of message %s was stopped, which counts as no failure: %s", message.id, error)
@@ -113,10 +115,10 @@ def _find_delay_ms(error: BaseException) -> int | None:
     return getattr(error, "_delay_ms", None) if isinstance(error, errors.Interrupted) else None
 
 
-def _is_passing(error: BaseException) -> bool:
+def _is_transient(error: BaseException) -> bool:
     if isinstance(error, BaseExceptionGroup):
-        return all(map(_is_passing, error.exceptions))
-    return isinstance(error, PASSING) or (isinstance(error, PenstockError) and error._blames_input is False)
+        return all(map(_is_transient, error.exceptions))
+    return isinstance(error, TRANSIENT_ERRORS) or (isinstance(error, PenstockError) and error._blames_input is False)
 
 
 def _takes_message(handler: Callable[[Any], object]) -> bool:

@@ -21,11 +21,11 @@ from .batch import Refusal, TrackedBatch
 from .blame import may_be_fault_of_message
 from .delivery import Delivery
 from .prefetch import Prefetcher
-from .refusals import LOOK_MS
+from .refusals import REFUSAL_GRACE_MS
 from .tracked_sends import Outputs, Receiver
 
 HELD_MAX: Final = 10_000  # With this many held acks, a consumer hands over no further messages.
-UNWATCHED_MS: Final = 50  # This replaces `LOOK_MS` if the application has no receipt for a refused message.
+UNWATCHED_MS: Final = 50  # This replaces `REFUSAL_GRACE_MS` if the application has no receipt for a refused message.
 RELEASED: Final = "goes back to its queue without a failure, because what was sent for it was refused"
 FAILED: Final = "has failed, because what was sent for it cannot be stored"
 SUSPECTED: Final = "will be delivered again, to find out for which message an output was sent that cannot be stored"
@@ -39,7 +39,7 @@ class Hold:
     To a receipt, it represents the `settlements` that it will become. `atomic_outputs` has the `outputs` of `complete`.
     """
 
-    __slots__ = ("atomic", "delivery", "end", "first", "outputs", "results", "settlements")
+    __slots__ = ("atomic_outputs", "delivery", "end", "first", "outputs", "results", "settlements")
 
     def __init__(
         self, delivery: Delivery, first: int, end: int, outputs: Outputs, results: Sequence[bytes] | None
@@ -49,7 +49,7 @@ class Hold:
         self.end = end
         self.outputs = outputs
         self.results = results
-        self.atomic: Mapping[str, Sequence[bytes]] | None = None
+        self.atomic_outputs: Mapping[str, Sequence[bytes]] | None = None
         self.settlements: Sequence[Settlement] = ()
 
     @property
@@ -77,7 +77,7 @@ class HeldAcks:
         self._pending: dict[TrackedBatch, list[Hold]] = {}  # The calls that wait for a change of each batch.
         # Python sets `last_value` if the program is exiting with an exception.
         self._alarm = Alarm(
-            self.connection, lambda: self.decide(vars(sys).get("last_value") if self._is_exiting else None)
+            self.connection, lambda: self.settle_refused(vars(sys).get("last_value") if self._is_exiting else None)
         )
         self._is_exiting = False
         self.suspects: dict[Delivery, None] = {}  # These leases are ended once their other messages are settled.
@@ -95,31 +95,31 @@ class HeldAcks:
         settlements: list[Hold | Settlement] = []
         failed_count = end - first
         for start, stop in delivery.settle(first, end):
-            if not delivery.held:
+            if not delivery.held_count:
                 at_exit.unfinished.add(self)
                 self.connection.log_outages()
                 self.prefetcher.start_renewing()
             hold = Hold(delivery, start, stop, outputs, results and results[start - first : stop - first])
-            hold.atomic = atomic_outputs
+            hold.atomic_outputs = atomic_outputs
             self._holds[hold] = None
             self.count += stop - start
             failed_count -= stop - start
-            delivery.held += 1
+            delivery.held_count += 1
             settlements.append(hold)
-            if self._check(hold):
-                self.carry_out([hold])
+            if self._check_hold(hold):
+                self.send_holds([hold])
 
         if failed_count:
-            settlements.append(_make_failure(delivery, delivery.why_lost(first)))
+            settlements.append(_make_failure(delivery, delivery.make_lost_error(first)))
         return settlements
 
-    def _check(self, hold: Hold) -> bool:
+    def _check_hold(self, hold: Hold) -> bool:
         """Return whether a call may be sent. If not, arrange for it to be checked again."""
         outputs = hold.outputs
         if (pending := outputs.find_pending(self.consumer)) is not None:
             if pending not in self._pending:
                 self._pending[pending] = []
-                pending.listeners.append(self._wake)
+                pending.listeners.append(self._on_batch_changed)
             self._pending[pending].append(hold)
             return False
 
@@ -127,15 +127,15 @@ class HeldAcks:
             if share.tracked.parts:
                 refusal = next(outputs.find_refusals(), None)
                 if refusal is not None:
-                    self.put_aside(hold, refusal.share.tracked)
+                    self.defer_refused(hold, refusal.share.tracked)
                 return refusal is None
         return True
 
-    def _wake(self, tracked: TrackedBatch) -> None:
+    def _on_batch_changed(self, tracked: TrackedBatch) -> None:
         """Send the acks that no longer have to wait, now that the state of this batch has changed."""
         runs: list[list[Hold]] = []
         previous = None
-        for hold in filter(self._check, self._pending.pop(tracked)):
+        for hold in filter(self._check_hold, self._pending.pop(tracked)):
             if (
                 previous
                 and previous.delivery is hold.delivery
@@ -148,18 +148,18 @@ class HeldAcks:
             previous = hold
 
         for run in runs:
-            self.carry_out(run)
+            self.send_holds(run)
         self.sender.push_if_due()
 
-    def carry_out(self, run: list[Hold]) -> None:
+    def send_holds(self, run: list[Hold]) -> None:
         """Pass one completion, or the acks of consecutive messages, to the sender."""
         for member in run:
-            member.outputs.note_ack()
+            member.outputs.mark_bypassed()
 
         hold = run[0]
-        if hold.atomic is not None and hold.results:
+        if hold.atomic_outputs is not None and hold.results:
             hold.delivery.unsettle(hold.first)
-            settlements = [self.sender.complete_with(hold.delivery, hold.first, hold.results[0], hold.atomic)]
+            settlements = [self.sender.complete_with(hold.delivery, hold.first, hold.results[0], hold.atomic_outputs)]
         else:
             op = "ack" if hold.results is None else "complete"
             settlements = self.sender._gather(op, hold.delivery, hold.first, run[-1].end, {}, hold.results)
@@ -169,12 +169,12 @@ class HeldAcks:
         for hold in run:
             hold.settlements = settlements
             hold.results = None
-            hold.atomic = None
+            hold.atomic_outputs = None
             del self._holds[hold]
 
         delivery = run[0].delivery
-        delivery.held -= len(run)
-        if not delivery.held and not delivery.left:
+        delivery.held_count -= len(run)
+        if not delivery.held_count and not delivery.unsettled_count:
             self.prefetcher.drop(delivery)
 
         self.count -= run[-1].end - run[0].first
@@ -189,15 +189,15 @@ class HeldAcks:
         for tracked in dict.fromkeys(share.tracked for hold in self._holds for share in hold.outputs.shares):
             tracked.hasten(is_final)
 
-    def count_kept(self) -> int:
+    def count_with_receipts(self) -> int:
         """Return how many held messages have an output whose receipt the application keeps."""
-        holds = (hold for hold in self._holds if any(share.tracked.is_kept() for share in hold.outputs.shares))
+        holds = (hold for hold in self._holds if any(share.tracked.has_receipt() for share in hold.outputs.shares))
         return sum(hold.end - hold.first for hold in holds)
 
     def wait_for_room(self, timeout_s: float | None) -> Steps[bool]:
         """Wait until the consumer may hand over further messages, and return whether it may."""
         with self.connection.lock:
-            self.limit = HELD_MAX + self.count_kept()
+            self.limit = HELD_MAX + self.count_with_receipts()
             self.hasten(is_final=False)
 
         def has_room() -> bool:
@@ -212,23 +212,25 @@ class HeldAcks:
             self.hasten(is_final=True)
         yield Wait(lambda: len(self._holds) == len(self._refused))
         with self.connection.lock:
-            self.decide(crash)
+            self.settle_refused(crash)
 
     # -- final refusals --------------------------------------------------------------------------------------------
 
-    def put_aside(self, hold: Hold, refused: TrackedBatch) -> None:
+    def defer_refused(self, hold: Hold, refused: TrackedBatch) -> None:
         """Decide about an ack when the application has had the time to look at the refusal."""
         self._refused.append(hold)
-        self._alarm.set(LOOK_MS if refused.is_asked or refused.is_kept() else UNWATCHED_MS)
+        self._alarm.set(REFUSAL_GRACE_MS if refused.is_asked or refused.has_receipt() else UNWATCHED_MS)
 
-    def decide(self, crash: BaseException | None) -> None:
+    def settle_refused(self, crash: BaseException | None) -> None:
         """Settle the messages with refused outputs. An ack holds if the program saw the refusal and did not crash."""
         refused = self._refused
         self._refused = []
 
         def is_blamed(refusal: Refusal) -> bool:
             # Closing a producer at the end of many inputs merely cuts their wait short.
-            return refusal.blames_input or ((refusal.is_told or len(refused) == 1) and self._has_caused(refusal, crash))
+            return refusal.blames_input or (
+                (refusal.is_reported or len(refused) == 1) and self._has_caused(refusal, crash)
+            )
 
         candidate_counts = Counter[Refusal]()  # How many messages each refused output may belong to.
         if refused:
@@ -238,10 +240,10 @@ class HeldAcks:
         holds_by_reason = dict[str, list[Hold]]()
         for hold in refused:
             unreported = [
-                refusal for refusal in hold.outputs.find_refusals() if crash is not None or not refusal.is_told
+                refusal for refusal in hold.outputs.find_refusals() if crash is not None or not refusal.is_reported
             ]
             if not unreported:
-                self.carry_out([hold])
+                self.send_holds([hold])
                 continue
 
             cause = min(unreported, key=lambda refusal: (refusal not in candidate_counts, candidate_counts[refusal]))
@@ -249,7 +251,7 @@ class HeldAcks:
             self.error = cause.error
             if cause not in candidate_counts:
                 fate = RELEASED
-                if self.connection.stands and not delivery.lost_why:  # Otherwise the end of the lease returns them.
+                if self.connection.stands and not delivery.lost_reason:  # Otherwise the end of the lease returns them.
                     self.sender._gather("release", delivery, hold.first, hold.end, {}, None)
             elif candidate_counts[cause] == 1 and self._is_only_input(hold, cause):
                 fate = FAILED
@@ -261,7 +263,7 @@ class HeldAcks:
             self._remove([hold], [_make_failure(delivery, cause.error)])
             holds_by_reason.setdefault(f"{fate}: {cause.error}", []).append(hold)
 
-        self.sender.send_open()
+        self.sender.send_gathered()
         if not self.consumer.closed:
             self._end_suspected_leases()
 
@@ -273,9 +275,9 @@ class HeldAcks:
 
     def _end_suspected_leases(self) -> None:
         for delivery in [*self.suspects]:
-            if delivery.lost_why or not (delivery.held or delivery.left):
+            if delivery.lost_reason or not (delivery.held_count or delivery.unsettled_count):
                 del self.suspects[delivery]
-                self.sender.send_open()
+                self.sender.send_gathered()
                 self.sender.extend(delivery, 1)
         if self.suspects and not self.consumer.closed:
             self._suspects_alarm.set(UNWATCHED_MS)

@@ -23,21 +23,21 @@ from .backlog import Backlog
 from .batch import Append, Batch, TrackedBatch, join_batches
 from .blame import MISSING_MS, never_fits
 from .large_messages import NO_LIMIT, Oversize, find_oversize
-from .refusals import LOOK_MS, WARN_MS
+from .refusals import REFUSAL_GRACE_MS, WARN_INTERVAL_MS
 
 PAUSE_MIN_MS: Final = 5
 PAUSE_MAX_MS: Final = 1_000
 JOINED_BYTES: Final = 4 << 20
-BUSY: Final = 4  # With so many waiting batches, it pays to ask for the queue's limits.
+BUSY_BATCHES: Final = 4  # With so many waiting batches, it pays to ask for the queue's limits.
 LIMITS: Final = "max_messages", "max_bytes", "max_message"
 # The session has already waited for `retry_for`, or cannot go on at all.
 OUTAGES: Final = errors.Timeout, errors.NoQuorum, errors.NotPrimary, errors.Closed, errors.Unauthenticated
-WAITING: Final = "messages for %r were refused, so they and the acks after them wait: %s"
-CIRCULAR: Final = (
+WAITING_WARNING: Final = "messages for %r were refused, so they and the acks after them wait: %s"
+CIRCULAR_WARNING: Final = (
     "messages for %r wait in memory, and are lost if the program ends, because the acks of that queue go ahead to make "
     "room; at 16 MiB, the program stands still until you raise the queue's limit: %s"
 )
-LOST: Final = (
+LOST_WARNING: Final = (
     "%d messages for %r are lost: the queue is still full, and the messages that they were sent for are acknowledged; "
     "give a queue that feeds itself room for all its work, or no limit"
 )
@@ -69,22 +69,24 @@ class Lane:
         self._inputs = inputs
         self._append = append
         self._waiting: deque[TrackedBatch] = deque()
-        self._added = self._flying = 0
+        self._added_count = self._in_flight = 0
         self._last_stored = 0  # The highest number of a batch that has stored messages.
         self._oversizes: dict[TrackedBatch, Oversize] = {}  # Batches to split, unless a request in flight overtakes.
         self._body_limit = NO_LIMIT  # The queue's `max_message`, if a refusal has named it since the lane was idle.
-        self._is_barred = False  # Whether nothing may follow the requests in flight.
+        self._is_blocked = False  # Whether nothing may follow the requests in flight.
         self._is_unlimited: bool | None = None  # None until the broker has been asked.
         self._alarm = Alarm(connection, self._advance)
-        self._size = connection.session.max_batch
+        self._request_size = connection.session.max_batch
         self._may_grow = False
         self._pause_ms = PAUSE_MIN_MS
-        self._warn_ms = {WAITING: 0, CIRCULAR: 0}  # When each warning may be logged again.
-        self._missing_ms: int | None = None  # Since when the refusals have been of a kind that needs an administrator.
+        self._next_warning_ms = {WAITING_WARNING: 0, CIRCULAR_WARNING: 0}  # When each warning may be logged again.
+        self._missing_since_ms: int | None = (
+            None  # Since when the refusals have been of a kind that needs an administrator.
+        )
 
     @property
     def is_busy(self) -> bool:
-        return bool(self._flying or self._waiting)
+        return bool(self._in_flight or self._waiting)
 
     @property
     def is_heavy(self) -> bool:
@@ -95,13 +97,13 @@ class Lane:
         return self.is_repeating and self._is_refused
 
     def add(self, tracked: TrackedBatch) -> None:
-        tracked.number = self._added = self._added + 1
+        tracked.number = self._added_count = self._added_count + 1
         self._waiting.append(tracked)
         if self.is_repeating:
             self._backlog.add(tracked, self._connection.now_ms())
-        elif self._is_unlimited is None and len(self._waiting) >= BUSY:
+        elif self._is_unlimited is None and len(self._waiting) >= BUSY_BATCHES:
             self._is_unlimited = False
-            self._connection.ask(Request("describe", {"name": self.queue}, then=self._note_limits))
+            self._connection.ask(Request("describe", {"name": self.queue}, then=self._on_described))
         self._advance()
 
     def let_leave(self, deadline: Deadline) -> Steps[None]:
@@ -114,7 +116,7 @@ class Lane:
             if self._may_be_stuck or not self._waiting:
                 return
             last = self._waiting[-1]
-        yield Wait(lambda: self._may_be_stuck or last not in self._waiting, deadline.left_s)
+        yield Wait(lambda: self._may_be_stuck or last not in self._waiting, deadline.remaining_s)
         if isinstance(error := last.batch.error, OUTAGES):
             raise type(error)(error.message, "earlier messages were still waiting, so this request was not sent")
 
@@ -124,33 +126,33 @@ class Lane:
 
     # -- sending ---------------------------------------------------------------------------------------------------
 
-    def _note_limits(self, request: Request) -> None:
+    def _on_described(self, request: Request) -> None:
         self._is_unlimited = request.error is None and not any(map(request.body["options"].get, LIMITS))
 
     def _advance(self) -> None:
-        while self._waiting and not (self._is_barred or self._alarm.is_set):
+        while self._waiting and not (self._is_blocked or self._alarm.is_set):
             head = self._waiting[0]
             # During an outage, the session may expire, which refuses only the requests that have already left.
             may_pipeline = self._is_unlimited and self._connection.stands and len(head.batch.ids) < 2
-            self._is_barred = self.is_repeating or not may_pipeline
-            if self._is_barred and self._flying:
+            self._is_blocked = self.is_repeating or not may_pipeline
+            if self._is_blocked and self._in_flight:
                 return
 
             group = [self._waiting.popleft()]
             batch = head.batch
-            count = self._measure_part(head) if self.is_repeating and not head.is_atomic else head.left
+            count = self._measure_part(head) if self.is_repeating and not head.is_atomic else head.remaining
             is_whole = count == len(batch.bodies)
-            if self._is_barred and self._waiting and is_whole and (followers := self._take_followers(batch)):
+            if self._is_blocked and self._waiting and is_whole and (followers := self._take_followers(batch)):
                 group += followers
                 batch = join_batches([member.batch for member in group])
                 count = len(batch.bodies)
 
-            self._flying += 1
+            self._in_flight += 1
             self._append(batch, head.cursor, count, partial(self._handle_reply, group, count))
 
     def _measure_part(self, tracked: TrackedBatch) -> int:
         """Return the size of a batch's next part. A large message goes alone, since the limit may have been raised."""
-        count = min(self._size, tracked.left)
+        count = min(self._request_size, tracked.remaining)
         if self._body_limit == NO_LIMIT:
             return count
         bodies = tracked.batch.bodies
@@ -166,9 +168,9 @@ class Lane:
         size = first.size
 
         while options is not None and self._waiting and self._waiting[0].batch.find_shared_options() == options:
-            count = count + self._waiting[0].left
+            count = count + self._waiting[0].remaining
             size = size + self._waiting[0].batch.size
-            if count > min(self._size, session.max_batch) or size > min(JOINED_BYTES, session.max_message // 2):
+            if count > min(self._request_size, session.max_batch) or size > min(JOINED_BYTES, session.max_message // 2):
                 break
             followers.append(self._waiting.popleft())
         return followers
@@ -178,26 +180,26 @@ class Lane:
             self._accept(group, count, request)
         else:
             self._refuse(group, count, request.error)
-        if self._oversizes and self._flying == 1:
+        if self._oversizes and self._in_flight == 1:
             self._give_up_overtaken()
 
-        self._flying -= 1
-        if not self._flying:
-            self._is_barred = False
+        self._in_flight -= 1
+        if not self._in_flight:
+            self._is_blocked = False
             if not self._waiting:
                 self.is_repeating = self.is_full = self._is_refused = False
                 self._body_limit = NO_LIMIT
-                self._size = self._connection.session.max_batch
+                self._request_size = self._connection.session.max_batch
                 self._pause_ms = PAUSE_MIN_MS
-                self._missing_ms = None
+                self._missing_since_ms = None
 
         self._advance()
 
     def _accept(self, group: list[TrackedBatch], count: int, request: Request) -> None:
-        self._size = max(self._size, 2 * count if self._may_grow else count)
+        self._request_size = max(self._request_size, 2 * count if self._may_grow else count)
         self._may_grow = True
         self._pause_ms = PAUSE_MIN_MS
-        self._missing_ms = None
+        self._missing_since_ms = None
 
         head = group[0]
         offset = request.body["offset"]
@@ -206,19 +208,19 @@ class Lane:
         if count < len(head.batch.bodies):
             head.batch.answer = request.body
             head.add_part(count, offset)
-            self._go_on(head)
+            self._finish_part(head)
             return
 
         for tracked in group:
             tracked.batch.answer = {**request.body, "offset": offset}
-            offset += tracked.left
+            offset += tracked.remaining
             self._finish(tracked)
 
-    def _go_on(self, tracked: TrackedBatch) -> None:
+    def _finish_part(self, tracked: TrackedBatch) -> None:
         """Report the outcome of a part, and let the rest of its batch go next."""
-        if tracked.left:
+        if tracked.remaining:
             self._waiting.appendleft(tracked)
-            tracked.announce()
+            tracked.notify_listeners()
         else:
             self._finish(tracked)
 
@@ -226,7 +228,7 @@ class Lane:
         self._backlog.discard(tracked)
         tracked.sequels.clear()
         tracked.owner._finish(tracked)
-        tracked.announce()
+        tracked.notify_listeners()
 
     # -- refusals --------------------------------------------------------------------------------------------------
 
@@ -234,7 +236,7 @@ class Lane:
         head = group[0]
         is_hopeless = never_fits(error)
         fullness = parse_fullness(error.message) if isinstance(error, errors.QueueFull) else None
-        free_messages = fullness.most - fullness.held if fullness is not None and fullness.unit == MESSAGES else None
+        free_messages = fullness.limit - fullness.used if fullness is not None and fullness.unit == MESSAGES else None
         next_size = count // 2 if free_messages is None else free_messages
         self._may_grow = free_messages is not None
         is_id_taken = isinstance(error, errors.AlreadyExists)
@@ -245,11 +247,11 @@ class Lane:
             self._body_limit = oversize.limit
 
         if len(group) > 1 and (is_hopeless or fullness):
-            self._size = max(1, next_size)
+            self._request_size = max(1, next_size)
             self._put_back(group)
         elif count > 1 and oversize and not self._may_be_owed(head):
             self._oversizes[head] = oversize
-            self._size = next_size
+            self._request_size = next_size
             self.is_full = False
             self._repeat(group)
         elif not (self.is_repeating or isinstance(error, OUTAGES) or any(map(self._may_be_owed, group))):
@@ -260,15 +262,15 @@ class Lane:
         elif is_hopeless and (count == 1 or head.is_atomic):
             self.is_full = False
             head.add_part(count, -1, error, blames_input=True)
-            self._go_on(head)
+            self._finish_part(head)
         else:
             # A program that waits for a batch before its ack gets all or nothing, as it does without a consumer.
             is_whole = head.is_atomic or (fullness and head.is_asked and not (head.is_owed or self.is_repeating))
             self.is_full = fullness is not None
             self._repeat(group)
             if (is_hopeless or fullness) and count > 1 and next_size > 0 and not is_whole:
-                self._size = next_size
-            elif self._flying == 1:  # Otherwise further refusals are on their way.
+                self._request_size = next_size
+            elif self._in_flight == 1:  # Otherwise further refusals are on their way.
                 self._pause(error)
 
     def _give_up_overtaken(self) -> None:
@@ -299,11 +301,11 @@ class Lane:
     def _handle_taken_id(self, tracked: TrackedBatch, error: PenstockError) -> None:
         """Split a batch whose ack would otherwise drop the messages with new ids. Wait briefly for such an ack."""
         waited_ms = self._connection.now_ms() - tracked.parked_ms if self.is_repeating else 0
-        is_urgent = waited_ms >= LOOK_MS or any(batch.is_asked for batch in (tracked, *self._waiting))
-        is_watched = waited_ms >= PAUSE_MIN_MS and tracked.is_kept()  # At first, `send_many` may have the receipt.
+        is_urgent = waited_ms >= REFUSAL_GRACE_MS or any(batch.is_asked for batch in (tracked, *self._waiting))
+        is_watched = waited_ms >= PAUSE_MIN_MS and tracked.has_receipt()  # At first, `send_many` may have the receipt.
 
-        if tracked.is_owed and not tracked.is_kept():
-            tracked.is_atomic, self._size = False, tracked.left // 2
+        if tracked.is_owed and not tracked.has_receipt():
+            tracked.is_atomic, self._request_size = False, tracked.remaining // 2
             self._repeat([tracked])
         elif tracked.is_owed or not self._may_be_owed(tracked):
             self._give_up(tracked, error)
@@ -325,10 +327,10 @@ class Lane:
         for tracked in group if self.is_repeating else self._waiting:
             if tracked not in self._backlog.weights:
                 self._backlog.add(tracked, self._connection.now_ms())
-        self.is_repeating = self._is_barred = True
+        self.is_repeating = self._is_blocked = True
 
     def _give_up(self, tracked: TrackedBatch, error: PenstockError, blames_input: bool = False) -> None:
-        tracked.add_part(tracked.left, -1, error, blames_input)
+        tracked.add_part(tracked.remaining, -1, error, blames_input)
         self._finish(tracked)
 
     def _may_be_owed(self, tracked: TrackedBatch, oldest: int | None = None) -> bool:
@@ -354,31 +356,34 @@ class Lane:
         self._pause_ms = min(2 * self._pause_ms, PAUSE_MAX_MS)
         if self.is_full and self._inputs.reads(self.queue):
             for tracked in [*self._waiting]:
-                tracked.announce()
+                tracked.notify_listeners()
 
         is_at_risk = any(tracked_batch.is_bypassed for tracked_batch in self._waiting)
-        warning = CIRCULAR if is_at_risk else WAITING
-        if now_ms >= self._warn_ms[warning] and (is_at_risk or self._pause_ms == PAUSE_MAX_MS):
-            self._warn_ms[warning] = now_ms + WARN_MS
+        warning = CIRCULAR_WARNING if is_at_risk else WAITING_WARNING
+        if now_ms >= self._next_warning_ms[warning] and (is_at_risk or self._pause_ms == PAUSE_MAX_MS):
+            self._next_warning_ms[warning] = now_ms + WARN_INTERVAL_MS
             log.warning(warning, self.queue, error)
 
     def _give_up_final(self, error: PenstockError, now_ms: int) -> None:
         if error.retryable or isinstance(error, errors.SessionExpired):
-            self._missing_ms = None
-        elif self._missing_ms is None:
-            self._missing_ms = now_ms
+            self._missing_since_ms = None
+        elif self._missing_since_ms is None:
+            self._missing_since_ms = now_ms
 
         # A blocked `send` would keep the program from stopping.
         must_give_up = isinstance(error, OUTAGES) or (self._backlog.is_heavy and self._inputs.is_stopping)
         oldest = self._inputs.find_oldest()
         to_give_up = dict[TrackedBatch, bool]()
         for tracked in self._waiting:
-            is_late = self._missing_ms is not None and now_ms - max(self._missing_ms, tracked.parked_ms) >= MISSING_MS
+            is_late = (
+                self._missing_since_ms is not None
+                and now_ms - max(self._missing_since_ms, tracked.parked_ms) >= MISSING_MS
+            )
             if is_late or must_give_up or tracked.is_asked or not self._may_be_owed(tracked, oldest):
                 to_give_up[tracked] = is_late
 
         self._waiting = deque(batch for batch in self._waiting if batch not in to_give_up)
-        if lost_count := sum(batch.left for batch in to_give_up if batch.is_bypassed):
-            log.error(LOST, lost_count, self.queue)
+        if lost_count := sum(batch.remaining for batch in to_give_up if batch.is_bypassed):
+            log.error(LOST_WARNING, lost_count, self.queue)
         for tracked, is_late in to_give_up.items():
             self._give_up(tracked, error, blames_input=is_late)

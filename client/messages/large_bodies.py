@@ -10,7 +10,7 @@ from ...common.errors import InvalidArgument, NotFound, PermissionDenied
 from ...protocol.headers import FROM_PARENTS
 from ...protocol.large_values import inline_size
 from ..connection.steps import Steps
-from ..large.stubs import whole
+from ..large.stubs import read_inline
 from .message import BaseMessage
 
 log = logging.getLogger("penstock")
@@ -23,7 +23,7 @@ def with_whole_bodies(messages: M) -> Steps[M]:
     for message in messages:
         if message._delivery.has_stubs and inline_size(message.body) != len(message.body):
             try:
-                message.body = yield from whole(message.queue, message.offset, message.body)
+                message.body = yield from read_inline(message.queue, message.offset, message.body)
             except (NotFound, InvalidArgument, PermissionDenied) as error:  # The other messages must still arrive.
                 log.warning("message %s has only a reference to its body, which cannot be read: %s", message.id, error)
         if message._delivery.has_stubs and message.lease and FROM_PARENTS in message.all_headers:

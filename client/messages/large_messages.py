@@ -80,7 +80,7 @@ class Resender:
         self._waiting.append(batch)
         self.advance()
 
-    def note_refusal(self, batch: Batch, oversize: Oversize) -> None:
+    def on_refusal(self, batch: Batch, oversize: Oversize) -> None:
         self._limit = oversize.limit
         if batch is self._suspect:
             self._suspect = None
@@ -139,7 +139,7 @@ class Resender:
             offsets = {index: offset for offset, index in enumerate(indexes, request.body["offset"])}
             self._finish(batch, oversize, offsets, request.body)
         elif (new_oversize := find_oversize(self._owner.queue, batch, request.error)) is not None:
-            self.note_refusal(batch, new_oversize)
+            self.on_refusal(batch, new_oversize)
         else:
             self._finish(batch, oversize, dict.fromkeys(indexes, request.error), NOT_STORED)
 

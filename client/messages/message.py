@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from ...common.errors import InvalidArgument
 from ...protocol import values
-from ...protocol.headers import DUE, FROM_PARENTS, KEY, SCHEDULE, SCHEDULED, ZONE, client_header, of_users
+from ...protocol.headers import DUE, FROM_PARENTS, KEY, SCHEDULE, SCHEDULED, ZONE, client_header, select_user_headers
 from ..types.guesses import HidingGuesses, correct_guesses
 from ..types.headers import Header
 from .delivery import Delivery, Span
@@ -114,7 +114,7 @@ class BaseMessage(metaclass=HidingGuesses):
     @property
     def lost(self) -> bool:
         """Whether the lease has ended, as far as this client knows."""
-        return self._delivery.lost_why != ""
+        return self._delivery.lost_reason != ""
 
     @property
     def cancelled(self) -> bool:
@@ -139,7 +139,7 @@ class BaseMessage(metaclass=HidingGuesses):
     @property
     def headers(self) -> dict[str, Any]:
         """The headers that the producer sent."""
-        return of_users(self.all_headers)
+        return select_user_headers(self.all_headers)
 
     @property
     def key(self) -> str | None:
@@ -183,12 +183,12 @@ def runs_of(messages: Sequence[BaseMessage]) -> list[tuple[Delivery, int, int]]:
         first = message._index
         length = max(1, min(len(delivery.messages) - first, total - position))
         # Looking at the last message first keeps many short runs from taking quadratic time.
-        is_likely = _follows(message_list[position + length - 1], delivery, first + length - 1)
+        is_likely = _is_at(message_list[position + length - 1], delivery, first + length - 1)
         if length > 1 and not (
             is_likely and delivery.messages[first : first + length] == message_list[position : position + length]
         ):
             length = 1
-            while position + length < total and _follows(message_list[position + length], delivery, first + length):
+            while position + length < total and _is_at(message_list[position + length], delivery, first + length):
                 length += 1
 
         runs.append((delivery, first, first + length))
@@ -196,11 +196,11 @@ def runs_of(messages: Sequence[BaseMessage]) -> list[tuple[Delivery, int, int]]:
     return runs
 
 
-def _follows(message: BaseMessage, delivery: Delivery, index: int) -> bool:
+def _is_at(message: BaseMessage, delivery: Delivery, index: int) -> bool:
     return message._delivery is delivery and message._index == index
 
 
-def places_of(messages: Sequence[BaseMessage]) -> tuple[list[Span], list[Header] | None]:
+def spans_and_headers_of(messages: Sequence[BaseMessage]) -> tuple[list[Span], list[Header] | None]:
     """Return the messages' ranges of offsets, and a list of their headers. The list is None if none has headers."""
     spans: list[Span] = []
     headers: list[Header] = []

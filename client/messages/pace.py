@@ -9,8 +9,10 @@ from __future__ import annotations
 
 AHEAD_MS = 200  # prefetch enough messages for this much work, which is several times the duration of a pull
 AHEAD_MAX = 2_000  # the most messages to prefetch; one reply brings up to half of them
-LOOK_MS = 2 * AHEAD_MS  # the interval between checks for prefetched messages that are stuck behind a slow message
-HELD_UP = 5  # prefetched messages count as stuck if handling them would take this many times `LOOK_MS`
+STUCK_CHECK_MS = (
+    2 * AHEAD_MS
+)  # the interval between checks for prefetched messages that are stuck behind a slow message
+STUCK_FACTOR = 5  # prefetched messages count as stuck if handling them would take this many times `STUCK_CHECK_MS`
 
 
 class Pace:
@@ -18,39 +20,39 @@ class Pace:
 
     def __init__(self, now_ms: int) -> None:
         self.ahead = 0
-        self._seen_ms = now_ms  # when the estimate was last updated
-        self._counted = 0  # the number of handled messages counted so far
-        # A decaying sum of the application's working time. `_done` is the matching sum of handled messages.
+        self._updated_ms = now_ms  # when the estimate was last updated
+        self._handled_count = 0  # the number of handled messages counted so far
+        # A decaying sum of the application's working time. `_recent_handled` is the matching sum of handled messages.
         self._work_ms = 0.0
-        self._done = 0.0
+        self._recent_handled = 0.0
 
-    def follow(self, now_ms: int, received_count: int, in_hand: int) -> None:
+    def update(self, now_ms: int, received_count: int, in_hand: int) -> None:
         """Update the speed estimate.
 
         The application has received `received_count` messages, and still holds `in_hand` of them.
         """
-        self._work_ms += now_ms - self._seen_ms
-        self._seen_ms = now_ms
+        self._work_ms += now_ms - self._updated_ms
+        self._updated_ms = now_ms
         # At first, messages that are received but not yet acked do not count as handled, because threads may still be
         # working on them. After AHEAD_MS they count, because the application is probably holding them to ack them
         # together.
         is_warmed_up = self._work_ms > AHEAD_MS
         handled = received_count if is_warmed_up else received_count - in_hand
-        if handled > self._counted:
-            self._done += handled - self._counted
-            self._counted = handled
+        if handled > self._handled_count:
+            self._recent_handled += handled - self._handled_count
+            self._handled_count = handled
             limit = AHEAD_MAX if is_warmed_up else min(AHEAD_MAX, 2 * self.ahead + 1)
-            self.ahead = int(min(limit, AHEAD_MS * self._done / max(self._work_ms, 0.1)))
+            self.ahead = int(min(limit, AHEAD_MS * self._recent_handled / max(self._work_ms, 0.1)))
 
         if is_warmed_up:
             self._work_ms /= 2
-            self._done /= 2
+            self._recent_handled /= 2
 
-    def rested(self, now_ms: int) -> None:
+    def skip_idle_time(self, now_ms: int) -> None:
         """Leave the time since the last update out of the speed estimate, because the application was idle."""
-        self._seen_ms = now_ms
+        self._updated_ms = now_ms
 
-    def forget(self) -> None:
+    def reset(self) -> None:
         """Reset the speed estimate, because the queue ran empty or a message took unusually long."""
         self.ahead = 0
-        self._work_ms = self._done = 0.0
+        self._work_ms = self._recent_handled = 0.0

@@ -2,7 +2,7 @@
 
 Without prefetching, each `receive` would cost a round trip. `Prefetcher` keeps up to `prefetch` messages buffered or
 requested, and sends the next pull request when half are used up. The broker holds ("parks") a pull that finds no
-message, and answers when a message arrives or after `PARK_MS`.
+message, and answers when a message arrives or after `LONG_POLL_MS`.
 
 If `prefetch` is None, `Pace` adapts the number to the application's speed, and only one pull is open at a time. While
 the queue is empty, a pull asks only for what `receive` is waiting for, since the next messages may be slow. Buffered
@@ -30,12 +30,12 @@ from ..session.request import Request
 from .ack_sender import AckSender
 from .delivery import Delivery, DeliveryOwner
 from .message import BaseMessage
-from .pace import AHEAD_MS, HELD_UP, LOOK_MS, Pace
+from .pace import AHEAD_MS, STUCK_CHECK_MS, STUCK_FACTOR, Pace
 from .tracked_sends import SendTracker, Trail
 
 PARK_MS = 20_000  # how long the broker may hold a pull that finds no message
 PAUSE_MS = 200  # the pause before the next pull if the broker answered immediately with no messages
-ANSWER_S = 1.0  # how long to wait for the answer to a pull that was asked to end early
+LAST_REPLY_TIMEOUT_S = 1.0  # how long to wait for the answer to a pull that was asked to end early
 NEVER_MS = 2**62
 
 log = logging.getLogger("penstock")
@@ -87,22 +87,22 @@ class Prefetcher:
         self._lease_ms = lease_ms
         self._prefetch = prefetch
         self._pace = Pace(connection.now_ms()) if prefetch is None else None
-        self._wanted = 0  # how many messages the waiting `receive` calls want (only with prefetch=None)
+        self._demand = 0  # how many messages the waiting `receive` calls want (only with prefetch=None)
         # How many messages the application has received: so far, and as of the last check for stuck messages.
-        self._taken = self._taken_before = 0
+        self._taken_count = self._taken_at_check = 0
         self._renew = renew
         self._buffer: deque[Delivery] = deque()
         self._requested = 0  # the number of messages that the unanswered pull requests may bring
         self._pulls: set[Pull] = set()  # the unanswered pull requests
         # The next times at which `tick` renews leases, pulls again, and checks for stuck prefetched messages.
-        self._renew_ms = self._pull_ms = self._look_ms = NEVER_MS
+        self._renew_ms = self._pull_ms = self._stuck_check_ms = NEVER_MS
         self._announced_ms = 0  # when the broker last announced a large delivery
         self._receivers = 0  # the number of waiting `receive` calls (prefetch=0 only)
         # The receives whose leases have ended. Their sends keep their order until the receiver asks for more.
         self._lost_takes: list[tuple[int, Trail]] = []
         self._closed = False
         connection.timers.append(self)
-        connection.on_session_lost.append(self._session_lost)
+        connection.on_session_lost.append(self._on_session_lost)
 
     # -- for the consumer ------------------------------------------------------------------------------------------
 
@@ -112,7 +112,7 @@ class Prefetcher:
             self.error = None  # the error is from an earlier wait, and a new pull may succeed
         if self.tracker is not None:
             with self._connection.lock:
-                self.asked_at = self.tracker.note_receive().asked_at
+                self.asked_at = self.tracker.record_receive().asked_at
 
         def ready() -> bool:
             return bool(self.buffered) or self.error is not None or stopped()
@@ -122,7 +122,7 @@ class Prefetcher:
         elif self._prefetch:
             with self._connection.lock:
                 self.pull_if_low()
-            yield Wait(ready, deadline.left_s)
+            yield Wait(ready, deadline.remaining_s)
         else:
             yield from self._pull_until(ready, limit, deadline)
 
@@ -134,20 +134,20 @@ class Prefetcher:
     def _wait_at_pace(self, pace: Pace, ready: Callable[[], bool], limit: int, deadline: Deadline) -> Steps[None]:
         connection = self._connection
         with connection.lock:
-            self._wanted += limit
+            self._demand += limit
             self.pull_if_low()
             is_idle = not self._in_hand
         try:
-            yield Wait(ready, deadline.left_s)
+            yield Wait(ready, deadline.remaining_s)
         finally:
             with connection.lock:
-                # Reduce `_wanted` before `_last_answer` runs, or the reply that it waits for would trigger another
+                # Reduce `_demand` before `_await_last_reply` runs, or the reply that it waits for would trigger another
                 # pull.
-                self._wanted -= limit
+                self._demand -= limit
                 if is_idle:
-                    pace.rested(connection.now_ms())
-        if not self._wanted and not ready():
-            yield from self._last_answer(ready)
+                    pace.skip_idle_time(connection.now_ms())
+        if not self._demand and not ready():
+            yield from self._await_last_reply(ready)
 
     def _pull_until(self, ready: Callable[[], bool], limit: int, deadline: Deadline) -> Steps[None]:
         """Send pull requests until `ready()`, for a consumer with prefetch=0.
@@ -174,16 +174,16 @@ class Prefetcher:
                 if deadline.over:
                     break
             if self._receivers == 1 and not ready():
-                yield from self._last_answer(ready)
+                yield from self._await_last_reply(ready)
         finally:
             self._receivers -= 1
             if not self._receivers:
                 self._end_pulls()  # end the pulls even after Ctrl-C, or they would lease messages that nobody receives
 
-    def _last_answer(self, ready: Callable[[], bool]) -> Steps[None]:
+    def _await_last_reply(self, ready: Callable[[], bool]) -> Steps[None]:
         """After a timeout, end the open pulls and wait briefly, since a reply with messages may be on its way."""
         self._end_pulls()
-        yield Wait(lambda: ready() or not self.pulling, ANSWER_S)
+        yield Wait(lambda: ready() or not self.pulling, LAST_REPLY_TIMEOUT_S)
         if self.awaits_arrivals and self._is_arriving():
             yield Wait(lambda: ready() or not self._is_arriving())
 
@@ -196,22 +196,22 @@ class Prefetcher:
         messages: list[BaseMessage] = []
         buffer = self._buffer
         total = limit if limit < self.buffered else self.buffered
-        trail = None if self.tracker is None else self.tracker.note_receive()
+        trail = None if self.tracker is None else self.tracker.record_receive()
 
         while limit and buffer:
             delivery = buffer[0]
-            first = delivery.taken
+            first = delivery.taken_count
             chunk = delivery.messages[first : first + limit]
             if trail is not None:
                 delivery.takes.append((first, trail.asked_at, trail, total))
-            delivery.taken += len(chunk)
+            delivery.taken_count += len(chunk)
             limit -= len(chunk)
             messages = messages + chunk if messages else chunk
-            if delivery.taken == len(delivery.messages):
+            if delivery.taken_count == len(delivery.messages):
                 buffer.popleft()
 
         self.buffered -= len(messages)
-        self._taken += len(messages)
+        self._taken_count += len(messages)
         return messages
 
     def pull_if_low(self) -> None:
@@ -224,26 +224,29 @@ class Prefetcher:
             # both replies were then lost, the repeated first pull would bring later messages than the second pull.
             if self._pulls:
                 return
-            pace.follow(self._connection.now_ms(), self._taken, self._in_hand)
+            pace.update(self._connection.now_ms(), self._taken_count, self._in_hand)
             if not self._is_low():
                 return
 
-        credit = self._most_ahead - self.buffered - self._requested
+        credit = self._target_count - self.buffered - self._requested
         if credit:
             self._pull(credit, PARK_MS if pace is None or not pace.ahead else AHEAD_MS)
 
     def _is_low(self) -> bool:
-        return self.buffered + self._requested <= self._most_ahead // 2
+        return self.buffered + self._requested <= self._target_count // 2
 
     @property
-    def _most_ahead(self) -> int:
+    def _target_count(self) -> int:
         """How many messages should be buffered or requested."""
-        return (self._prefetch or 0) if self._pace is None else self._wanted + self._pace.ahead
+        return (self._prefetch or 0) if self._pace is None else self._demand + self._pace.ahead
 
     @property
     def _in_hand(self) -> int:
         """The number of messages that the application has received but not settled."""
-        return sum(max(0, delivery.taken + delivery.left - len(delivery.settled)) for delivery in self.open.values())
+        return sum(
+            max(0, delivery.taken_count + delivery.unsettled_count - len(delivery.settled))
+            for delivery in self.open.values()
+        )
 
     def find_oldest(self, trail: Trail | None) -> int | None:
         """Return the tracker's clock at the oldest receive, by this trail or any, whose message is still in hand."""
@@ -254,7 +257,7 @@ class Prefetcher:
         ]
         for delivery in self.open.values():
             index = -1
-            while delivery.takes and (index := delivery.settled.find(0, index + 1, delivery.taken)) >= 0:
+            while delivery.takes and (index := delivery.settled.find(0, index + 1, delivery.taken_count)) >= 0:
                 _, clock, receiver, _ = delivery.take_of(index)
                 if trail in (None, receiver):
                     clocks.append(clock)
@@ -262,21 +265,24 @@ class Prefetcher:
         return min(clocks, default=None)
 
     def close(self) -> None:
-        """Stop prefetching, and release the buffered messages. Messages that arrive later are released by `_pulled`."""
-        self._closed = True
-        self._give_back()
-        self._connection.timers.remove(self)
-        self._connection.on_session_lost.remove(self._session_lost)
+        """Stop prefetching, and release the buffered messages.
 
-    def _give_back(self) -> None:
+        Messages that arrive later are released by `_on_pulled`.
+        """
+        self._closed = True
+        self._release_buffered()
+        self._connection.timers.remove(self)
+        self._connection.on_session_lost.remove(self._on_session_lost)
+
+    def _release_buffered(self) -> None:
         """Release the buffered messages."""
         self._end_pulls()  # end the pulls first, or the broker would deliver the released messages to them
         for delivery in self._buffer:
             end = len(delivery.messages)
-            ranges = delivery.offsets(delivery.taken, end)
-            delivery.settle(delivery.taken, end)
+            ranges = delivery.offsets(delivery.taken_count, end)
+            delivery.settle(delivery.taken_count, end)
             self._ack_sender.release(delivery.lease, ranges)
-            if delivery.left == 0 and not delivery.held:
+            if delivery.unsettled_count == 0 and not delivery.held_count:
                 self.open.pop(delivery.lease, None)
         self._buffer.clear()
         self.buffered = 0
@@ -295,7 +301,7 @@ class Prefetcher:
 
     def _pull(self, credit: int, wait_ms: int) -> None:
         # Send acks first: they may unblock deliveries, and the broker handles both requests together.
-        self._ack_sender.send_open()
+        self._ack_sender.send_gathered()
         credit = min(credit, self._connection.session.max_batch)
         if self.open and self.tracker is not None:
             # If this machine dies, the pull must end before the leases do, or their messages would fail here twice.
@@ -304,7 +310,7 @@ class Prefetcher:
         self._requested += credit
         sent_ms = self._connection.now_ms()
         args = {**self._sources(), "lease_ms": self._lease_ms, "messages": credit, "wait_ms": wait_ms}
-        pull = Pull("pull", args, wait_ms=wait_ms, then=lambda request: self._pulled(request, credit, sent_ms))
+        pull = Pull("pull", args, wait_ms=wait_ms, then=lambda request: self._on_pulled(request, credit, sent_ms))
         pull.lease = None
         pull.on_lease = self._expect_large
         self._pulls.add(pull)
@@ -315,7 +321,7 @@ class Prefetcher:
         if self._renew and not self._closed:
             self.start_renewing()
 
-    def _pulled(self, request: Request, credit: int, sent_ms: int) -> None:
+    def _on_pulled(self, request: Request, credit: int, sent_ms: int) -> None:
         self._pulls.discard(request)
         self._requested -= credit
         if request.error is not None:
@@ -325,7 +331,7 @@ class Prefetcher:
         elif request.body["lease"] is None:
             now_ms = self._connection.now_ms()
             if self._pace is not None:
-                self._pace.forget()
+                self._pace.reset()
             if request.args["wait_ms"] == 0 or now_ms - sent_ms >= min(request.wait_ms // 2, PAUSE_MS):
                 self.pull_if_low()  # this branch also covers pulls that the consumer itself ended early
             else:
@@ -334,26 +340,30 @@ class Prefetcher:
             # No `receive` waits any more. If the messages were kept, their lease would be renewed forever.
             self._ack_sender.release(request.body["lease"], [(span[0], span[1]) for span in request.body["ranges"]])
         else:
-            self._received(Delivery(self._consumer, request.body, request.data or b""))
+            self._add_delivery(Delivery(self._consumer, request.body, request.data or b""))
 
     def _keep_for_next(self, pull: Request) -> bool:
         """If these messages were slow to arrive, set the time when they are given back, and return True."""
         now_ms = self._connection.now_ms()
-        if not isinstance(pull, Pull) or pull.lease is None or now_ms - self._announced_ms < ANSWER_S * 1000:
+        if (
+            not isinstance(pull, Pull)
+            or pull.lease is None
+            or now_ms - self._announced_ms < LAST_REPLY_TIMEOUT_S * 1000
+        ):
             return False
-        self._look_ms = self._set_due(now_ms + self._lease_ms // 3)
+        self._stuck_check_ms = self._set_due(now_ms + self._lease_ms // 3)
         return True
 
-    def _received(self, delivery: Delivery) -> None:
+    def _add_delivery(self, delivery: Delivery) -> None:
         self.open[delivery.lease] = delivery
         self._buffer.append(delivery)
         self.has_stubs |= delivery.has_stubs
         self.buffered += len(delivery.messages)
         if self._renew:
             self.start_renewing()
-        if self._pace is not None and self._look_ms == NEVER_MS:
-            self._taken_before = self._taken
-            self._look_ms = self._set_due(self._connection.now_ms() + LOOK_MS)
+        if self._pace is not None and self._stuck_check_ms == NEVER_MS:
+            self._taken_at_check = self._taken_count
+            self._stuck_check_ms = self._set_due(self._connection.now_ms() + STUCK_CHECK_MS)
         self.pull_if_low()
 
     # -- leases ----------------------------------------------------------------------------------------------------
@@ -366,8 +376,8 @@ class Prefetcher:
 
     def tick(self, now_ms: int) -> None:
         """Run the timers: renew leases, pull again after a pause, and release prefetched messages that are stuck."""
-        if now_ms >= self._look_ms:
-            self._look(now_ms)
+        if now_ms >= self._stuck_check_ms:
+            self._release_if_stuck(now_ms)
         if now_ms >= self._pull_ms:
             self._pull_ms = NEVER_MS
             self.pull_if_low()
@@ -375,39 +385,39 @@ class Prefetcher:
             self._renew_ms = NEVER_MS
             if self.on_renewal is not None:
                 self.on_renewal(now_ms)
-            leases = [lease for lease, delivery in self.open.items() if self._renew or delivery.held]
+            leases = [lease for lease, delivery in self.open.items() if self._renew or delivery.held_count]
             leases += [pull.lease for pull in self._pulls if self._renew and pull.lease is not None]
             if leases:
                 self._renew_ms = now_ms + max(1, self._lease_ms // 3)
                 args = {"leases": leases, "lease_ms": self._lease_ms}
-                self._connection.ask(Request("extend", args, then=self._renewed))
-        self.due_ms = min(self._pull_ms, self._renew_ms, self._look_ms)
+                self._connection.ask(Request("extend", args, then=self._on_renewed))
+        self.due_ms = min(self._pull_ms, self._renew_ms, self._stuck_check_ms)
 
-    def _look(self, now_ms: int) -> None:
+    def _release_if_stuck(self, now_ms: int) -> None:
         """Give the buffered messages back if the application will not get to them soon."""
         # Never release messages while a `receive` is waiting for them. No pull is in progress, so it would wait
         # forever.
-        is_stuck = not self._wanted and self.buffered > HELD_UP * (self._taken - self._taken_before)
+        is_stuck = not self._demand and self.buffered > STUCK_FACTOR * (self._taken_count - self._taken_at_check)
         if self._pace is not None and is_stuck:
-            self._pace.forget()
-            self._give_back()
+            self._pace.reset()
+            self._release_buffered()
         elif self._prefetch == 0 and not self._receivers:
-            self._give_back()
-        self._taken_before = self._taken
-        self._look_ms = now_ms + LOOK_MS if self.buffered else NEVER_MS
+            self._release_buffered()
+        self._taken_at_check = self._taken_count
+        self._stuck_check_ms = now_ms + STUCK_CHECK_MS if self.buffered else NEVER_MS
 
     def lose(self, delivery: Delivery, reason: str) -> None:
         """Handle an ended lease: drop its buffered messages, and count its unsettled received messages as lost."""
         if self.open.pop(delivery.lease, None) is None:
             return
-        delivery.lost_why = reason
-        lost_count = delivery.settled.count(0, 0, delivery.taken)
+        delivery.lost_reason = reason
+        lost_count = delivery.settled.count(0, 0, delivery.taken_count)
         if delivery in self._buffer:  # a late renewal reply can arrive after `close` has emptied the buffer
-            self.buffered -= len(delivery.settled) - delivery.taken
+            self.buffered -= len(delivery.settled) - delivery.taken_count
             self._buffer.remove(delivery)
 
         if lost_count:
-            error = delivery.why_lost(0)
+            error = delivery.make_lost_error(0)
             self.lost += lost_count
             takes = [*self._lost_takes, *(take[1:3] for take in delivery.takes)]
             self._lost_takes = [(clock, trail) for clock, trail in takes if trail.asked_at == clock and trail.actor()]
@@ -420,10 +430,10 @@ class Prefetcher:
 
         It can still be in the buffer if its jobs were cancelled.
         """
-        if not delivery.held:
+        if not delivery.held_count:
             self.open.pop(delivery.lease, None)
         if delivery in self._buffer:
-            self.buffered -= len(delivery.settled) - delivery.taken
+            self.buffered -= len(delivery.settled) - delivery.taken_count
             self._buffer.remove(delivery)
 
     def _set_due(self, at_ms: int) -> int:
@@ -432,7 +442,7 @@ class Prefetcher:
             self._connection.hurry(at_ms)
         return at_ms
 
-    def _renewed(self, request: Request) -> None:
+    def _on_renewed(self, request: Request) -> None:
         if request.error is not None and not isinstance(request.error, Closed):
             log.warning("the leases of %r could not be renewed: %s", self._consumer.queue, request.error)
         for lease, first, count in request.body.get("cancelled", ()):
@@ -442,6 +452,6 @@ class Prefetcher:
             if (delivery := self.open.get(lease)) is not None:
                 self.lose(delivery, "its lease has ended")
 
-    def _session_lost(self) -> None:
+    def _on_session_lost(self) -> None:
         for delivery in list(self.open.values()):
             self.lose(delivery, "the session of this client has ended, and all its leases with it")

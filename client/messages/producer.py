@@ -29,9 +29,9 @@ from ..large.stubs import with_stubs
 from ..session.request import Request
 from ..types.checks import as_bytes, read_bodies
 from ..types.guesses import HidingGuesses, correct_guesses
-from ..types.headers import Header, Headers, many_headers, one_header, with_own, with_own_each
+from ..types.headers import Header, Headers, build_header, build_headers, with_parent_ids, with_parent_ids_each
 from ..types.message_options import (
-    OF_SEND_ALL,
+    SEND_ALL_OPTIONS,
     BatchOptions,
     Properties,
     SendOptions,
@@ -43,10 +43,10 @@ from ..types.queues import has_room
 from . import at_exit
 from .batch import BATCH_BYTES, BATCH_MAX, MESSAGE_OVERHEAD, NOT_STORED, Batch, Carrier, TrackedBatch
 from .batcher import Batcher
-from .in_order import PART_MAX, InOrder, Sent, args_of, parts
+from .in_order import PART_MAX, InOrder, Sent, args_of, split_bodies
 from .leaving import unless_abandoned
-from .receipt import BaseReceipt, Receipt, timed_out
-from .refusals import LOOK_MS, REFUSED_MAX, SENDER, WARN_MS, Refusals, find_sender
+from .receipt import BaseReceipt, Receipt, make_timeout
+from .refusals import REFUSAL_GRACE_MS, REFUSED_MAX, SENDER, WARN_INTERVAL_MS, Refusals, find_sender
 from .tracked_sends import SendTracker, find_tracker
 
 if TYPE_CHECKING:
@@ -55,7 +55,7 @@ if TYPE_CHECKING:
 R = TypeVar("R", bound=BaseReceipt)
 
 NEVER_MS = 2**62
-CLOSE = "close the producer before exiting to get errors as exceptions"
+CLOSE_HINT = "close the producer before exiting to get errors as exceptions"
 NO_ARGS: Mapping[str, Any] = {}
 _JSON_HEADER: dict[str, Any] = {"content-type": "application/json"}  # Messages share it, so it must never be changed.
 
@@ -144,7 +144,7 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
         self._resender: Resender | None = None  # The first message that is too large for the queue creates it.
         self._identify = self._make_identify()
         self._waits_later = False  # true for the producer of an executor, which reads all its receipts
-        self._warn_ms = 0
+        self._next_warning_ms = 0
         at_exit.register()
 
     @cached_property
@@ -196,12 +196,15 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
 
     def loss(self) -> str:
         """Return a warning about unanswered or refused messages, or `""`. For internal use when the program exits."""
-        if count := self._unanswered():
-            return f"{count} messages for {self.queue!r} may be lost: the program exited before their replies; {CLOSE}"
+        if count := self._count_unanswered():
+            return (
+                f"{count} messages for {self.queue!r} may be lost: the program exited before their replies; "
+                f"{CLOSE_HINT}"
+            )
         error, _ = self._refused.take_error(is_closing=True)
-        return "" if error is None else f"messages for {self.queue!r} were refused: {error}; {CLOSE}"
+        return "" if error is None else f"messages for {self.queue!r} were refused: {error}; {CLOSE_HINT}"
 
-    def _unanswered(self) -> int:
+    def _count_unanswered(self) -> int:
         with self._lock:
             count = sum(len(batch.bodies) for batch in self._batcher.in_flight)
             return count + (len(self._batcher.open.bodies) if self._batcher.open is not None else 0)
@@ -217,7 +220,7 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
             batch.headers = headers
             batch.is_checked = True
             receipt = self._send_batch(batch)
-            yield from self._room()
+            yield from self._await_room()
             return receipt
 
         return with_stubs(self._connection, self.queue, bodies, send) if "jobs" in args else send(bodies)
@@ -237,18 +240,18 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
             raise InvalidArgument(
                 "id is given for several messages", "pass once= instead, or send each message with its own id"
             )
-        args = pack_batch({name: value for name, value in options.items() if name != "id"}, 1, OF_SEND_ALL)
-        header = with_own(one_header(headers, key), args)
+        args = pack_batch({name: value for name, value in options.items() if name != "id"}, 1, SEND_ALL_OPTIONS)
+        header = with_parent_ids(build_header(headers, key), args)
 
         sender = InOrder(self, once, timeout)
         try:
-            for part in parts(map(as_bytes, bodies), min(PART_MAX, self.max_batch)):
+            for part in split_bodies(map(as_bytes, bodies), min(PART_MAX, self.max_batch)):
                 yield from sender.send(part, None if header is None else [header] * len(part), args)
         except PenstockError as error:
-            raise sender.stopped(error) from None
+            raise sender.annotate_error(error) from None
         return sender.sent
 
-    def _room(self) -> Steps[None]:
+    def _await_room(self) -> Steps[None]:
         if self._batcher.is_crowded or self._batcher.parked:
             yield Wait(self._has_room)
 
@@ -273,13 +276,13 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
             self._send_last()
             batches = list(self._batcher.in_flight)
         if not (yield Wait(lambda: all(batch.done for batch in batches), timeout_s)):
-            raise timed_out(f"the replies for {self._name()}", timeout_s)
+            raise make_timeout(f"the replies for {self._name()}", timeout_s)
 
         with self._lock:
             error, refused = self._refused.take_error(is_closing)
             if error is not None:
                 if (tracker := find_tracker(self._connection)) is not None:
-                    tracker.note_raised(self, error, refused, is_closing)
+                    tracker.record_raised(self, error, refused, is_closing)
                 raise error
 
     def _close(self) -> Steps[None]:
@@ -295,7 +298,7 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
                 self._stop_timer()
 
     def _can_send(self, messages: int) -> Steps[bool]:
-        unanswered = self._unanswered()
+        unanswered = self._count_unanswered()
         reply = yield Request("describe", {"name": self.queue})
         return has_room(reply.body, unanswered + messages)
 
@@ -307,7 +310,7 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
         with self._lock:
             batch = self._batcher.open
             if batch is None or batch.shape is not shape or size > BATCH_BYTES or batch.span is not None:
-                batch = self._batch_for(shape, size)
+                batch = self._find_batch(shape, size)
             index = batch.add(body, size, header)
             if shape is not None and shape.clock:
                 batch.times.append(time_ms)
@@ -322,9 +325,9 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
 
             tracker: SendTracker | None = self._connection.tracker
             if tracker is not None and not self._waits_later:
-                tracker.note_send(batch.tracked or TrackedBatch(batch, self, self._lane), index, receipt)
+                tracker.record_send(batch.tracked or TrackedBatch(batch, self, self._lane), index, receipt)
             if batch.full or index == 0 or self._linger_ms:
-                self._added(index)
+                self._on_message_added(index)
             return receipt
 
     def _send_alone(self, body: bytes, header: Header, properties: Properties, once: str | None) -> R:
@@ -339,7 +342,7 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
         batch.headers = None if header is None else [header]
         return self._send_batch(batch)
 
-    def _batch_for(self, shape: Shape | None, size: int) -> Batch:
+    def _find_batch(self, shape: Shape | None, size: int) -> Batch:
         """Return the open batch if this message fits it, and otherwise start a new batch. The lock must be held."""
         batcher = self._batcher
         is_large = size > BATCH_BYTES
@@ -359,7 +362,7 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
         batch.span = None if self._tracing is None else self._tracing.send(self.queue)
         return batch
 
-    def _added(self, index: int) -> None:
+    def _on_message_added(self, index: int) -> None:
         """Send the open batch if it is due, after a message was added to it at `index`. The lock must be held."""
         batcher = self._batcher
         batch = self._batcher.open
@@ -379,7 +382,7 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
     def _send_batch(self, batch: Batch) -> R:
         batch.size = sum(map(len, batch.bodies)) + MESSAGE_OVERHEAD * len(batch.bodies)
         if self._dead is not None or self._connection.dead is not None:
-            raise self._why_dead()
+            raise self._closed_error()
         self._check_size(batch.size - MESSAGE_OVERHEAD * len(batch.bodies), len(batch.bodies))
 
         with self._lock:
@@ -393,7 +396,7 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
                 batch.senders = [find_sender(self._identify())]
                 if tracker is not None:
                     batch.bodies = [*batch.bodies]  # The caller may reuse its list while the batch waits.
-                    tracker.note_send(TrackedBatch(batch, self, self._lane), 0, receipt)
+                    tracker.record_send(TrackedBatch(batch, self, self._lane), 0, receipt)
             elif tracker is not None and "jobs" not in batch.properties() and self._lane.is_busy:
                 TrackedBatch(batch, self, self._lane)  # `send_all` must not overtake earlier sends.
 
@@ -427,7 +430,7 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
                 self._send(self._batcher.open)
 
     def _send_if_due(self) -> None:
-        batch = self._batcher.due(self._connection.now_ms() if self._linger_ms else 0)
+        batch = self._batcher.find_due(self._connection.now_ms() if self._linger_ms else 0)
         if batch is not None:
             self._send(batch)
         elif self._linger_ms and (due_ms := self._batcher.due_ms()) is not None:
@@ -438,13 +441,13 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
 
     def _end_linger(self, batch: Batch) -> None:
         if self._linger_ms:
-            batch.born_ms -= self._linger_ms
+            batch.opened_ms -= self._linger_ms
             self._send_if_due()
 
     def _send(self, batch: Batch) -> None:
         """Send a batch. If there is a resender, it decides when, and then calls this method a second time."""
         if not batch.sent:
-            self._batcher.sent(batch)
+            self._batcher.mark_sent(batch)
             if self._resender is not None:
                 self._resender.add(batch)
                 return
@@ -453,9 +456,9 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
             batch.tracked.lane.add(batch.tracked)
         else:
             count = len(batch.bodies)
-            _append(self._connection, self.queue, batch, 0, count, partial(self._answered, batch, count))
+            _append(self._connection, self.queue, batch, 0, count, partial(self._on_reply, batch, count))
 
-    def _answered(self, batch: Batch, count: int, request: Request) -> None:
+    def _on_reply(self, batch: Batch, count: int, request: Request) -> None:
         if request.error is None:
             self._end(batch, request.body, None, count)
         elif isinstance(request.error, TooLarge) and not self._waits_later:
@@ -473,7 +476,7 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
 
         if self._resender is None:
             self._resender = Resender(self, partial(_append, self._connection, self.queue))
-        self._resender.note_refusal(batch, oversize)
+        self._resender.on_refusal(batch, oversize)
 
     def _park(self, batch: Batch) -> None:
         self._batcher.park(batch)
@@ -487,14 +490,14 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
         if "deleted" in body and "jobs" not in batch.properties():  # A submission has a warning of its own.
             warn_of_stale_key(batch.properties()["once"], self.queue)
         batch.terms = self._connection.session.terms.count
-        self._batcher.answered(batch, body["offset"], body["index"], error)
+        self._batcher.mark_answered(batch, body["offset"], body["index"], error)
         batch.answer = body
         if batch.span is not None:
             batch.span.end(error)
 
         if error is not None:
             self._refused.add(batch, refused_count, is_logged=not (batch.is_checked or self._waits_later))
-            self._log_alarm.set(max(LOOK_MS, self._warn_ms - self._connection.now_ms()))
+            self._log_alarm.set(max(REFUSAL_GRACE_MS, self._next_warning_ms - self._connection.now_ms()))
         else:  # Break the cycles of references, so that the memory is freed at once.
             batch.senders = []
             if (tracked := batch.tracked) is not None and not tracked.parts:
@@ -510,13 +513,13 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
 
     def _log_refusals(self) -> None:
         if warning := self._refused.describe_new(self.queue):
-            self._warn_ms = self._connection.now_ms() + WARN_MS
+            self._next_warning_ms = self._connection.now_ms() + WARN_INTERVAL_MS
             log.warning("%s", warning)
         # A dropped producer stays alive so that closing the client raises its refusal, but they must not pile up.
         if self.is_answered and (not self._refused.batches or len(at_exit.unfinished) > REFUSED_MAX):
             at_exit.unfinished.discard(self)
 
-    def _why_dead(self) -> PenstockError:
+    def _closed_error(self) -> PenstockError:
         return self._dead or self._connection.dead or Closed("the producer is closed")
 
     def _check_size(self, size: int, count: int) -> None:
@@ -584,7 +587,7 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
         """
         if type(body) is not bytes:
             body = as_bytes(body)
-        header = None if headers is None and key is None else one_header(headers, key)
+        header = None if headers is None and key is None else build_header(headers, key)
         properties = None
         once = None
         if options:
@@ -594,10 +597,10 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
                 properties = Properties(Shape({}), 0, None)
 
         if self._dead is not None or self._connection.dead is not None:
-            raise self._why_dead()
+            raise self._closed_error()
         shape = None
         if properties is not None:
-            header = with_own(header, properties.shape.args)
+            header = with_parent_ids(header, properties.shape.args)
             if properties.id is not None or once is not None:
                 return self._send_alone(body, header, properties, once)
             shape = properties.shape
@@ -629,13 +632,13 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
                 "use dataclasses, models, dictionaries, lists, strings, finite numbers, booleans and None",
             ) from None
         if options:
-            return Producer.send(self, body, _JSON_HEADER | (one_header(headers, None) or {}), key, **options)
+            return Producer.send(self, body, _JSON_HEADER | (build_header(headers, None) or {}), key, **options)
 
         header = _JSON_HEADER
         if headers is not None or key is not None:
-            header = header | (one_header(headers, key) or {})
+            header = header | (build_header(headers, key) or {})
         if self._dead is not None or self._connection.dead is not None:
-            raise self._why_dead()
+            raise self._closed_error()
         return self._gather(body, header, None)
 
     def send_many(
@@ -666,10 +669,10 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
         if not batch.bodies:
             raise InvalidArgument("an empty batch cannot be sent", "give at least one body")
         if headers is not None or key is not None:
-            batch.headers = many_headers(headers, len(batch.bodies), key)
+            batch.headers = build_headers(headers, len(batch.bodies), key)
         if options and (args := pack_batch(options, len(batch.bodies))):
             batch.shape = Shape(args)
-            batch.headers = with_own_each(batch.headers, args, len(batch.bodies))
+            batch.headers = with_parent_ids_each(batch.headers, args, len(batch.bodies))
         return self._send_batch(batch)
 
     def send_all(

@@ -11,7 +11,7 @@ from ..connection.steps import Deadline, Steps, Wait
 from .ack_batcher import Settlement
 from .batch import Batch
 from .held_acks import Hold
-from .refusals import note_seen
+from .refusals import mark_error_seen
 
 
 class BatchSender(Protocol):
@@ -49,7 +49,7 @@ class BaseReceipt:
     @property
     def offset(self) -> int | None:
         """The offset of the message once it is durable, and `None` before that or after a refusal."""
-        return outcome if self._batch.done and isinstance(outcome := self._read(), int) else None
+        return outcome if self._batch.done and isinstance(outcome := self._read_outcome(), int) else None
 
     @property
     def log_index(self) -> int:
@@ -65,25 +65,25 @@ class BaseReceipt:
             elif not self._batch.sent:
                 self._producer.send_open()
             if not (yield Wait(self.done, timeout_s)):
-                raise timed_out("the receipt of a message", timeout_s)
+                raise make_timeout("the receipt of a message", timeout_s)
         batch = self._batch
-        return batch.offset + self._index if batch.error is None and batch.tracked is None else self._answer()
+        return batch.offset + self._index if batch.error is None and batch.tracked is None else self._offset_or_raise()
 
-    def _answer(self) -> int:
+    def _offset_or_raise(self) -> int:
         batch = self._batch
         if batch.error is None and batch.tracked is None:
             return batch.offset + self._index
-        if isinstance(outcome := self._read(), int):
+        if isinstance(outcome := self._read_outcome(), int):
             return outcome
         with self._producer._lock:
-            note_seen(batch, self._index)
+            mark_error_seen(batch, self._index)
         raise outcome
 
-    def _read(self) -> int | PenstockError:
+    def _read_outcome(self) -> int | PenstockError:
         batch = self._batch
         tracked = batch.tracked
         if tracked is not None and tracked.parts:
-            return tracked.tell(self._index)
+            return tracked.report_outcome(self._index)
         if batch.outcomes:
             return batch.outcomes[self._index]
         return batch.error or batch.offset + self._index
@@ -106,7 +106,7 @@ class Receipt(BaseReceipt):
                 `TooLarge`, `StorageFull`, `SessionExpired` or `Closed`.
         """
         if self._batch.done:
-            return self._answer()
+            return self._offset_or_raise()
         offset: int = self._producer._run(self._wait(timeout))
         return offset
 
@@ -132,7 +132,7 @@ class BaseAckReceipt:
         if not self.done():
             timeout_s = Deadline(timeout).timeout_s
             if not (yield from self._consumer._settle_until(self.done, timeout_s)):
-                raise timed_out("the acknowledgement", timeout_s)
+                raise make_timeout("the acknowledgement", timeout_s)
 
         error: PenstockError | None = None
         for entry in self._settlements:
@@ -168,6 +168,6 @@ class AckReceipt(BaseAckReceipt):
         return self.wait(timeout)
 
 
-def timed_out(subject: str, timeout_s: float | None) -> Timeout:
+def make_timeout(subject: str, timeout_s: float | None) -> Timeout:
     """Return the Timeout error that says that `subject` did not arrive in time."""
     return Timeout(f"{subject} did not come within {timeout_s:g} s", "wait longer, or check whether the broker runs")

@@ -10,9 +10,9 @@ from ...common.errors import AlreadyExists, PenstockError
 from .batch import Batch, Sender
 
 REFUSED_MAX = 100  # the maximum number of refused batches to remember
-LOOK_MS = 1_000  # the time that the application has to look at a refusal
-WARN_MS = 60_000  # the time between two warnings about the same trouble
-TAKEN_ID: Final = (
+REFUSAL_GRACE_MS = 1_000  # the time that the application has to look at a refusal
+WARN_INTERVAL_MS = 60_000  # the time between two warnings about the same trouble
+TAKEN_ID_HINT: Final = (
     "the batch's other messages are not stored either, and an ack of their input stands all the same: wait for the "
     "receipt before the ack, or do not keep the receipt, or send each message with send()"
 )
@@ -27,7 +27,7 @@ def find_sender(ident: int) -> Sender:
     return sender
 
 
-def note_seen(batch: Batch, index: int) -> None:
+def mark_error_seen(batch: Batch, index: int) -> None:
     """Note that the receipt of the message at `index` has raised the refusal of a batch."""
     batch.error_seen = True
     (batch.senders[0] if len(batch.senders) == 1 else SENDER.get()).refused.pop(batch, None)
@@ -39,10 +39,10 @@ def note_seen(batch: Batch, index: int) -> None:
                 sender.refused.pop(batch, None)
 
 
-def _explain(refused: Iterable[Batch]) -> list[str]:
+def _list_hints(refused: Iterable[Batch]) -> list[str]:
     """Return the advice for a service if a taken id has refused a whole `send_many`."""
     tracked_batches = (batch.tracked for batch in refused if isinstance(batch.error, AlreadyExists) and batch.size > 1)
-    return [TAKEN_ID] * any(tracked is not None and tracked.is_atomic for tracked in tracked_batches)
+    return [TAKEN_ID_HINT] * any(tracked is not None and tracked.is_atomic for tracked in tracked_batches)
 
 
 class Refusals:
@@ -53,25 +53,25 @@ class Refusals:
 
     def __init__(self) -> None:
         self.batches: list[Batch] = []
-        self._more = 0
+        self._overflow_count = 0
         self._unlogged: list[Batch] = []
-        self._more_unlogged = 0
+        self._unlogged_overflow_count = 0
 
     def add(self, batch: Batch, count: int, is_logged: bool = False) -> None:
         """Record that `count` messages of a batch were refused. With `is_logged`, `describe_new` includes them."""
         batch.size = count
-        self._note_for_senders(batch)
+        self._record_for_senders(batch)
         self.batches = [earlier for earlier in self.batches if not earlier.error_seen]
         if len(self.batches) < REFUSED_MAX:
             self.batches.append(batch)
         else:
-            self._more += count
+            self._overflow_count += count
         if is_logged:
             self._unlogged = [*(earlier for earlier in self._unlogged if not earlier.error_seen), batch]
             if len(self._unlogged) > REFUSED_MAX:
-                self._more_unlogged += self._unlogged.pop(0).size
+                self._unlogged_overflow_count += self._unlogged.pop(0).size
 
-    def _note_for_senders(self, batch: Batch) -> None:
+    def _record_for_senders(self, batch: Batch) -> None:
         shares = () if batch.tracked is None else batch.tracked.shares
         errors = {refusal.sender: refusal.error for share in shares for refusal in share.find_refusals()}
         batch.senders = [*dict.fromkeys(batch.senders)]
@@ -86,11 +86,11 @@ class Refusals:
         self.batches = [batch for batch in self.batches if not batch.error_seen]
         unseen = [batch for batch in self._unlogged if not batch.error_seen]
         self._unlogged = []
-        count = self._more_unlogged + sum(batch.size for batch in unseen)
-        self._more_unlogged = 0
+        count = self._unlogged_overflow_count + sum(batch.size for batch in unseen)
+        self._unlogged_overflow_count = 0
         if not unseen:
             return ""
-        return "; ".join([f"{count} messages for {queue!r} were refused: {unseen[-1].error}", *_explain(unseen)])
+        return "; ".join([f"{count} messages for {queue!r} were refused: {unseen[-1].error}", *_list_hints(unseen)])
 
     def take_error(self, is_closing: bool) -> tuple[PenstockError | None, list[Batch]]:
         """Return the error for `flush` or `close` with the batches that it stands for, and forget them.
@@ -107,10 +107,10 @@ class Refusals:
                 if not is_closing:
                     refused.setdefault(batch, error)
 
-        count = self._more + sum(batch.size for batch in refused)
-        self._more = 0
+        count = self._overflow_count + sum(batch.size for batch in refused)
+        self._overflow_count = 0
         self._unlogged = []
-        self._more_unlogged = 0
+        self._unlogged_overflow_count = 0
         for batch in refused:
             batch.error_seen = True
 
@@ -119,7 +119,7 @@ class Refusals:
         hints = [first_error.hint] if first_error.hint else []
         if count > 1:
             hints.append(f"{count} messages were refused since the last flush")
-        hints += _explain(refused)
+        hints += _list_hints(refused)
         summary = type(first_error)(first_error.message, "; ".join(hints))
         summary.retryable = first_error.retryable
         return summary, [*refused]

@@ -10,24 +10,24 @@ from datetime import datetime
 from typing import Any, TypeAlias
 
 from ...common.errors import Closed, InvalidArgument
-from ...common.units import Duration, duration_ms, moment_ms, plain
+from ...common.units import Duration, duration_ms, moment_ms, normalize_text
 from ...protocol.incarnations import INCARNATION
 from ...protocol.limits import OFFSET_MAX
 from ..connection.base_connection import BaseConnection, Consistency
 from ..connection.queue_ref import QueueRef
 from ..connection.steps import Steps, Wait
 from ..session.request import Request
-from ..types.moments import place_in
+from ..types.moments import parse_position
 from .delivery import Delivery, DeliveryOwner
 
 Start: TypeAlias = int | float | datetime | str
 Stop: TypeAlias = int | float | datetime | str
 
-PAGE = 5_000  # the maximum number of messages in one reply
+PAGE_SIZE = 5_000  # the maximum number of messages in one reply
 PARK_MS = 20_000  # how long the broker may hold a request that finds no message
 NEVER_MS = 2**62
 ENDS = ("earliest", "latest")
-PLACES = (
+POSITION_HINT = (
     'give "earliest", "latest", an offset (an int), or a time: a datetime, "15m" for 15 minutes ago, '
     '"2030-01-31T10:00", or seconds since 1970 as a float'
 )
@@ -38,42 +38,42 @@ def pack_start(start: Start) -> dict[str, Any]:
 
     An int is an offset, and a float is seconds since 1970. A datetime without a time zone is local time.
     """
-    if isinstance(start, str) and (end := plain(start).lower()) in ENDS:
+    if isinstance(start, str) and (end := normalize_text(start).lower()) in ENDS:
         return {"start": end}
-    offset, at_ms = _place(start, "start")
+    offset, at_ms = _parse_position(start, "start")
     return {"start": "time", "at": at_ms} if offset is None else {"start": "offset", "at": offset}
 
 
-def _place(value: Stop, name: str) -> tuple[int | None, int]:
+def _parse_position(value: Stop, name: str) -> tuple[int | None, int]:
     """Return (offset, 0) for an offset, or (None, ms since 1970) for a time."""
     if isinstance(value, str):
         try:
-            value = place_in(value, name)
+            value = parse_position(value, name)
         except InvalidArgument as error:
-            raise InvalidArgument(error.message, PLACES) from None
+            raise InvalidArgument(error.message, POSITION_HINT) from None
     if isinstance(value, int) and not isinstance(value, bool) and 0 <= value < OFFSET_MAX:
         return value, 0
     if isinstance(value, (float, datetime)):
         return None, moment_ms(value, name)
-    raise InvalidArgument(f"{name} is {value!r}", PLACES)
+    raise InvalidArgument(f"{name} is {value!r}", POSITION_HINT)
 
 
 class Replay:
-    """A cursor that reads a topic page by page. `over` is true once there is nothing more to read.
+    """A cursor that reads a topic page by page. `is_over` is true once there is nothing more to read.
 
     `stop` is an exclusive offset or time. `wait` is how long to wait at the end of the topic for another message, or
     None for forever. Without either, the replay stops where the topic ended when it started.
     """
 
     def __init__(self, reader: DeliveryOwner, start: Start, stop: Stop | None, wait: Duration | None) -> None:
-        self.over = False
+        self.is_over = False
         self._reader = reader  # a closed consumer, so that the messages cannot be settled
-        self._where = pack_start(start)
+        self._position_args = pack_start(start)
         self._topic = QueueRef(reader.queue)
-        self._stop, self._stop_ms = (None, 0) if stop is None else _place(stop, "stop")
+        self._stop, self._stop_ms = (None, 0) if stop is None else _parse_position(stop, "stop")
         self._wait_ms = NEVER_MS if wait is None else duration_ms(wait, "wait")
-        self._left_ms = self._wait_ms  # how much longer the replay waits for the next message
-        self._ends = stop is None and not self._wait_ms
+        self._remaining_wait_ms = self._wait_ms  # how much longer the replay waits for the next message
+        self._stops_at_end = stop is None and not self._wait_ms
         self._latest: Request | None = None  # the request for the position of "latest"
         self._may_lag = False  # whether the node that is read may not have reached that position
         self.start_consistency: Consistency = "primary"  # the consistency with which to run `begin`
@@ -85,10 +85,12 @@ class Replay:
 
     def ask_for_start(self, connection: BaseConnection, consistency: Consistency) -> None:
         """Ask where "latest" is, without waiting. Only the primary can answer ahead of the client's later sends."""
-        if self._where["start"] != "latest":
+        if self._position_args["start"] != "latest":
             return
         self._may_lag = consistency == "local"
-        self._latest = Request("read", {"topic": self._topic.name, "messages": 1, **self._where, **self._topic.args})
+        self._latest = Request(
+            "read", {"topic": self._topic.name, "messages": 1, **self._position_args, **self._topic.args}
+        )
         with suppress(Closed):  # `begin` raises this error again.
             if self._may_lag and not connection.stands:  # A local replay also works without a primary.
                 connection = connection.local()
@@ -102,43 +104,43 @@ class Replay:
             yield Wait(lambda: request.done)
             if request.error is not None:
                 raise request.error
-            self._where = {"start": "offset", "at": request.body["next"]}
+            self._position_args = {"start": "offset", "at": request.body["next"]}
             self._topic.incarnation = request.body.get(INCARNATION)
 
-    def more(self) -> Steps[list[Any]]:
+    def read_page(self) -> Steps[list[Any]]:
         """Return the next messages, or [] if none arrived in time or the replay is over."""
-        return self._topic.tie(self._more())
+        return self._topic.tie(self._read_page())
 
-    def _more(self) -> Steps[list[Any]]:
+    def _read_page(self) -> Steps[list[Any]]:
         if self._may_lag:  # A node refuses an offset beyond the end of its copy.
             reply = yield Request("read", {"topic": self._topic.name, "messages": 1, "start": "latest"})
             self._may_lag = False
-            self.over = reply.body["end"] <= self._where["at"]
+            self.is_over = reply.body["end"] <= self._position_args["at"]
             return []
 
-        count = PAGE
-        if self._stop is not None and self._where["start"] == "offset":
-            count = min(PAGE, self._stop - self._where["at"])
+        count = PAGE_SIZE
+        if self._stop is not None and self._position_args["start"] == "offset":
+            count = min(PAGE_SIZE, self._stop - self._position_args["at"])
             if count <= 0:
-                self.over = True
+                self.is_over = True
                 return []
 
-        wait_ms = min(PARK_MS, self._left_ms)
-        args = {"topic": self._reader.queue, "messages": count, "wait_ms": wait_ms, **self._where}
+        wait_ms = min(PARK_MS, self._remaining_wait_ms)
+        args = {"topic": self._reader.queue, "messages": count, "wait_ms": wait_ms, **self._position_args}
         reply = yield Request("read", args, wait_ms=wait_ms)
         body = reply.body
 
-        self._where = {"start": "offset", "at": body["next"]}
-        if self._ends:
-            self._ends = False
+        self._position_args = {"start": "offset", "at": body["next"]}
+        if self._stops_at_end:
+            self._stops_at_end = False
             self._stop = body["end"]
 
         if not body["ranges"]:
-            self._left_ms -= wait_ms
-            self.over = self._left_ms <= 0
+            self._remaining_wait_ms -= wait_ms
+            self.is_over = self._remaining_wait_ms <= 0
             return []
-        self._left_ms = self._wait_ms
-        self.over = not self._wait_ms and body["next"] >= body["end"]
+        self._remaining_wait_ms = self._wait_ms
+        self.is_over = not self._wait_ms and body["next"] >= body["end"]
         return self._before_stop(Delivery(self._reader, body, reply.data or b""))
 
     def _before_stop(self, delivery: Delivery) -> list[Any]:
@@ -146,9 +148,9 @@ class Replay:
         messages = delivery.messages
         for range_index, offset_range in enumerate(delivery.ranges):
             if self._stop_ms and offset_range[3] >= self._stop_ms:
-                self.over = True
+                self.is_over = True
                 return messages[: delivery.starts[range_index]]
             if self._stop is not None and offset_range[0] + offset_range[1] > self._stop:
-                self.over = True
+                self.is_over = True
                 return messages[: delivery.starts[range_index] + max(0, self._stop - offset_range[0])]
         return messages

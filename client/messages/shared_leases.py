@@ -28,7 +28,7 @@ from ...protocol import values, wire
 from ...protocol.limits import OFFSET_MAX
 from ..connection.steps import AllOf, Deadline, Steps, Wait
 from ..session.request import Request
-from ..types.checks import several
+from ..types.checks import check_list
 from .ack_batcher import AckBatcher, Settlement
 from .ack_sender import nack_args, reject_args
 from .delivery import Delivery
@@ -36,10 +36,10 @@ from .large_bodies import with_whole_bodies
 from .message import BaseMessage
 
 PARK_MS = 20_000  # how long the broker may hold a pull before it is sent again
-EARLY_S = 0.2  # the pause before the next pull if the broker answered early with no messages
+EARLY_REPLY_PAUSE_S = 0.2  # the pause before the next pull if the broker answered early with no messages
 NOTHING: Mapping[str, Any] = {}
 # after these errors, it is unknown whether the broker has carried out the request
-UNKNOWN = (Closed, NoQuorum, SessionExpired, Timeout)
+UNKNOWN_OUTCOME_ERRORS = (Closed, NoQuorum, SessionExpired, Timeout)
 _TOKEN: Final = re.compile(r"([A-Za-z0-9._-]{1,200})/(\d{1,19})@(\d{1,19})")
 
 
@@ -84,11 +84,11 @@ def lease_messages(
     owner = SimpleNamespace(MESSAGE=LeasedMessage, queue=queue, _keeps_stubs=False)
     args: dict[str, Any] = {"queue": queue, "group": group, "messages": limit, "shared": True}
     args["lease_ms"] = duration_ms(lease, "lease")
-    args |= {} if tasks is None else {"tasks": several(tasks, "tasks", "names of tasks")}
+    args |= {} if tasks is None else {"tasks": check_list(tasks, "tasks", "names of tasks")}
 
     while True:
         wait_ms = deadline.wait_ms(PARK_MS)
-        request = Request("pull", {**args, "wait_ms": wait_ms}, wait_ms=wait_ms, orphaned=_given_back)
+        request = Request("pull", {**args, "wait_ms": wait_ms}, wait_ms=wait_ms, orphaned=_release_orphaned)
         yield request
         if request.body["lease"] is not None:
             return (yield from with_whole_bodies(Delivery(owner, request.body, request.data or b"").messages))
@@ -96,10 +96,10 @@ def lease_messages(
             return []
         # The broker answered early without messages, as it does when rights change. Pause, to avoid a busy loop.
         if deadline.wait_ms(wait_ms) > wait_ms // 2:
-            yield Wait(lambda: False, EARLY_S)
+            yield Wait(lambda: False, EARLY_REPLY_PAUSE_S)
 
 
-def _given_back(request: Request) -> list[Request]:
+def _release_orphaned(request: Request) -> list[Request]:
     """Return the request that releases the messages of a pull whose caller was cancelled before the reply came."""
     lease = request.body["lease"]
     return [] if lease is None else [Request("release", {"lease": lease})]
@@ -108,7 +108,7 @@ def _given_back(request: Request) -> list[Request]:
 # -- settling ----------------------------------------------------------------------------------------------------------
 
 
-class Orders:
+class SettlementPlan:
     """The acks, nacks and other operations of one `Client.settle` call. All are validated before any is sent."""
 
     def __init__(self, max_message: int) -> None:
@@ -118,7 +118,7 @@ class Orders:
 
     def add(self, op: str, tokens: Iterable[str], args: Mapping[str, Any]) -> None:
         """Plan the operation `op`, such as "ack", for these lease tokens. Raises InvalidArgument."""
-        for token in several(tokens, op, "lease tokens"):
+        for token in check_list(tokens, op, "lease tokens"):
             self._add(op, token, args)
 
     def complete(self, results: Mapping[str, Any]) -> None:
@@ -138,7 +138,7 @@ class Orders:
         self._tokens[leased] = token
         self._batcher.add(op, leased.lease, args, [(leased.offset, 1)], None if result is None else [result])
 
-    def carry_out(self) -> Steps[dict[str, PenstockError]]:
+    def execute(self) -> Steps[dict[str, PenstockError]]:
         """Send the planned operations, and return the refused lease tokens with their errors.
 
         If some messages are no longer leased, the broker refuses the whole request and names them. The request is then
@@ -148,7 +148,7 @@ class Orders:
         unknown_error: PenstockError | None = None
         while self._batcher.gathered:
             settlements = self._batcher.take()
-            requests = [_request(settlement) for settlement in settlements]
+            requests = [_build_request(settlement) for settlement in settlements]
             try:
                 yield AllOf(requests)
             except PenstockError:  # each request keeps its own error, which is examined below
@@ -156,16 +156,16 @@ class Orders:
                     raise
 
             for settlement, request in zip(settlements, requests, strict=True):
-                if isinstance(request.error, UNKNOWN):
+                if isinstance(request.error, UNKNOWN_OUTCOME_ERRORS):
                     unknown_error = unknown_error or request.error
                 elif request.error is not None:
-                    refused |= self._refused(settlement, request.error)
+                    refused |= self._handle_refusal(settlement, request.error)
 
         if unknown_error is not None:
             raise unknown_error
         return refused
 
-    def _refused(self, settlement: Settlement, error: PenstockError) -> dict[str, PenstockError]:
+    def _handle_refusal(self, settlement: Settlement, error: PenstockError) -> dict[str, PenstockError]:
         """Return {lease token: error} for the messages that a refusal concerns, and plan to send the rest again."""
         lost_ranges = error.ranges if isinstance(error, LeaseLost) else ()
         refused: dict[str, PenstockError] = {}
@@ -182,7 +182,7 @@ class Orders:
         return refused
 
 
-def _request(settlement: Settlement) -> Request:
+def _build_request(settlement: Settlement) -> Request:
     args = settlement.request_args()
     if settlement.op == "extend":
         args["leases"] = [args.pop("lease")]
@@ -201,19 +201,19 @@ def settle(
     lease: Duration,
 ) -> Steps[dict[str, PenstockError]]:
     """Ack, nack or otherwise settle messages by their lease tokens. This implements `Client.settle`."""
-    plan = Orders(max_message)
+    plan = SettlementPlan(max_message)
     plan.add("ack", ack, {})
     plan.add("release", release, {})
     plan.add("extend", extend, {"lease_ms": duration_ms(lease, "lease")})
     plan.complete(complete)
-    for token, error in _errors(nack, "nack"):
+    for token, error in _pair_with_errors(nack, "nack"):
         plan.add("nack", [token], nack_args(delay, error))
-    for token, error in _errors(reject, "reject"):
+    for token, error in _pair_with_errors(reject, "reject"):
         plan.add("reject", [token], reject_args("", error))
-    return plan.carry_out()
+    return plan.execute()
 
 
-def _errors(tokens: Iterable[str] | Mapping[str, Any], op: str) -> Iterable[tuple[str, Any]]:
+def _pair_with_errors(tokens: Iterable[str] | Mapping[str, Any], op: str) -> Iterable[tuple[str, Any]]:
     if isinstance(tokens, Mapping):
         return tokens.items()
-    return [(token, None) for token in several(tokens, op, "lease tokens, or a dictionary from them to errors")]
+    return [(token, None) for token in check_list(tokens, op, "lease tokens, or a dictionary from them to errors")]

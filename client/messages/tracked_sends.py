@@ -47,8 +47,8 @@ class Actor:
         self.receives = False
 
 
-OF_THREAD: Final = ContextVar[Actor | None]("penstock_thread", default=None)
-OF_TASK: Final = ContextVar[Actor | None]("penstock_task", default=None)
+THREAD_ACTOR: Final = ContextVar[Actor | None]("penstock_thread", default=None)
+TASK_ACTOR: Final = ContextVar[Actor | None]("penstock_task", default=None)
 # The trail's id and the clock of the latest receive in this task, or in the task that started it.
 _ORIGIN: Final = ContextVar[object]("penstock_origin", default=None)
 
@@ -69,7 +69,7 @@ class Outputs:
     `caller` is the task that acks. If it was started for this receive, `origin` is its origin.
     """
 
-    __slots__ = ("_passed", "caller", "origin", "shares", "since", "until")
+    __slots__ = ("_bypassed", "caller", "origin", "shares", "since", "until")
 
     def __init__(self, shares: list[Share], since: int, until: int) -> None:
         self.shares = shares
@@ -77,7 +77,7 @@ class Outputs:
         self.until = until
         self.caller: Caller | None = None
         self.origin: object = None
-        self._passed: tuple[TrackedBatch, ...] = ()  # The unanswered batches that the ack does not wait for.
+        self._bypassed: tuple[TrackedBatch, ...] = ()  # The unanswered batches that the ack does not wait for.
 
     def find_pending(self, receiver: Receiver) -> TrackedBatch | None:
         """Return a batch that the ack of this consumer still has to wait for, or None."""
@@ -89,12 +89,12 @@ class Outputs:
             if not (tracked.lane.is_full and tracked.lane.queue in receiver.queues):
                 return tracked
             bypassed.append(tracked)  # The ack goes ahead, because only acks can make room.
-        self._passed = tuple(bypassed)
+        self._bypassed = tuple(bypassed)
         return None
 
-    def note_ack(self) -> None:
+    def mark_bypassed(self) -> None:
         """Note that the ack is being sent, so that only this process has the batches that it has not waited for."""
-        for tracked in self._passed:
+        for tracked in self._bypassed:
             tracked.is_bypassed = True
 
     def find_refusals(self) -> Iterator[Refusal]:
@@ -120,7 +120,7 @@ class SendTracker:
         self.lanes: WeakValueDictionary[str, Carrier] = WeakValueDictionary()
         self._variable = variable
         self._identify = identify
-        self._has_tasks = variable is OF_TASK
+        self._has_tasks = variable is TASK_ACTOR
         self._trails: WeakKeyDictionary[Actor, Trail] = WeakKeyDictionary()
         self._actor = Actor(0)  # The latest actor and its trail, which saves most lookups.
         self._trail = Trail(self._actor)
@@ -141,7 +141,7 @@ class SendTracker:
     def reads(self, queue: str) -> bool:
         return any(queue in consumer.queues for consumer in self.consumers)
 
-    def note_receive(self) -> Trail:
+    def record_receive(self) -> Trail:
         """Note that the calling thread or task asks for messages, and return its trail."""
         actor = self._variable.get()
         if actor is None or actor.ident != self._identify():
@@ -160,7 +160,7 @@ class SendTracker:
             self._variable.set(actor := Actor(self._identify()))
         return self._trail if actor is self._actor else self._switch(actor)
 
-    def note_send(self, tracked: TrackedBatch, index: int, receipt: object) -> None:
+    def record_send(self, tracked: TrackedBatch, index: int, receipt: object) -> None:
         trail = self.find_trail()
         batch = tracked.batch
         share = trail.shares.pop(batch, None) or self._add_share(trail, tracked)
@@ -198,7 +198,7 @@ class SendTracker:
                 outputs.origin = origin
         return outputs
 
-    def note_release(self, since: int, receivers: set[Trail]) -> None:
+    def record_release(self, since: int, receivers: set[Trail]) -> None:
         """Link the unanswered outputs of a released message, so that a refusal leaves no gap among them."""
         for trail in {self.find_trail(), *receivers}:
             shares = takewhile(lambda share: share.clocks[-1] > since, reversed(trail.shares.values()))
@@ -209,7 +209,9 @@ class SendTracker:
                     sequel.hasten(is_final=False)  # The outputs of the next input must not join this batch.
                 next_by_lane[tracked.lane] = tracked
 
-    def note_raised(self, owner: BatchOwner, error: PenstockError, batches: Sequence[Batch], is_closing: bool) -> None:
+    def record_raised(
+        self, owner: BatchOwner, error: PenstockError, batches: Sequence[Batch], is_closing: bool
+    ) -> None:
         """Note that `flush` or `close` gives the caller an error for these batches.
 
         A receiver learns of the refusals of all its tasks, and a task only of its own. The error of `close` comes too
@@ -218,7 +220,7 @@ class SendTracker:
         trail = self.find_trail()
         sender = SENDER.get().number
         is_own_trail = self._actor.ident == self._identify()
-        if not any(self._may_be_for_hand(batch, trail) for batch in batches):
+        if not any(self._may_be_for_message_in_hand(batch, trail) for batch in batches):
             error._blames_input = False
 
         for batch, share in [*trail.shares.items()]:
@@ -228,10 +230,10 @@ class SendTracker:
                 del trail.shares[batch]
                 continue
             senders = {refusal.sender for refusal in share.find_refusals()} if is_own_trail else {sender}
-            share.told |= {(sender_number, error.code) for sender_number in senders - share.flushed}
+            share.reported |= {(sender_number, error.code) for sender_number in senders - share.flushed}
             share.flushed |= senders
 
-    def _may_be_for_hand(self, batch: Batch, trail: Trail) -> bool:
+    def _may_be_for_message_in_hand(self, batch: Batch, trail: Trail) -> bool:
         """Return whether a batch's refused messages may have been sent for a message that the caller has in hand."""
         is_receiver = self._actor.receives
         since = self.find_oldest(trail if is_receiver else None)
@@ -288,7 +290,7 @@ def _make_owed(share: Share) -> None:
     tracked.spare = None
     if not tracked.batch.sent:
         tracked.owner._end_linger(tracked.batch)  # The next input may depend on this ack.
-    elif spare is not None and not tracked.is_kept():
+    elif spare is not None and not tracked.has_receipt():
         share.tracked = retry = TrackedBatch(spare, tracked.owner, tracked.lane)
         retry.shares = [share]
         retry.is_owed = True

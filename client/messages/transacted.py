@@ -33,13 +33,13 @@ class TransactedMessages:
         delivery = message._delivery
         index = message._index
         consumer: Any = delivery.consumer
-        consumer._check()
+        consumer._check_open()
         if consumer._connection is not self._connection:
             raise InvalidArgument(f"{message.id} was received by another client", "use a transaction of that client")
         if (delivery, index) in self._messages:
             raise InvalidArgument(f"{message.id} is settled twice", "a transaction settles a message once")
-        if delivery.lost_why or delivery.settled[index]:
-            raise delivery.why_lost(index)
+        if delivery.lost_reason or delivery.settled[index]:
+            raise delivery.make_lost_error(index)
 
         self._messages[delivery, index] = None
         return delivery.lease, (message.offset, 1)
@@ -65,10 +65,10 @@ class TransactedMessages:
             if (yield Wait(lambda: outputs.find_pending(consumer) is None, timeout_s)):
                 break
         for refusal in outputs.find_refusals():
-            if not refusal.is_told:
-                refusal.mark_told()
+            if not refusal.is_reported:
+                refusal.mark_reported()
                 raise refusal.error
-        outputs.note_ack()
+        outputs.mark_bypassed()
 
     def settle(self) -> None:
         """Mark the messages as settled just before the transaction is sent.
@@ -81,14 +81,14 @@ class TransactedMessages:
                 if not delivery.settle(index, index + 1):
                     for earlier, earlier_index in settled:
                         earlier.unsettle(earlier_index)
-                    raise delivery.why_lost(index)
+                    raise delivery.make_lost_error(index)
                 settled.append((delivery, index))
 
     def finish(self) -> None:
         """Stop renewing the leases whose messages are now all settled."""
         with self._connection.lock:
             for delivery in self._deliveries:
-                if delivery.left == 0:
+                if delivery.unsettled_count == 0:
                     delivery.consumer.drop(delivery)
 
     def undo(self, error: PenstockError) -> Steps[None]:
@@ -100,7 +100,7 @@ class TransactedMessages:
             yield Wait(lambda: all(renewal.done for renewal in renewals))
         with self._connection.lock:
             for delivery, index in self._messages:
-                if not delivery.lost_why and not delivery.is_cancelled(index):
+                if not delivery.lost_reason and not delivery.is_cancelled(index):
                     delivery.unsettle(index)
                     delivery.consumer.keep(delivery)
 

@@ -14,12 +14,12 @@ from .ack_sender import nack_args
 from .blame import MISSING_MS, may_be_fault_of_message, never_fits
 from .delivery import Delivery
 from .held_acks import UNWATCHED_MS, HeldAcks
-from .refusals import LOOK_MS, WARN_MS
+from .refusals import REFUSAL_GRACE_MS, WARN_INTERVAL_MS
 
 EXPIRY_CHECKS = 20
 EXPIRY_S = 0.05
 
-Place = tuple[Delivery, int]
+MessageRef = tuple[Delivery, int]
 
 log = logging.getLogger("penstock")
 
@@ -28,27 +28,27 @@ class UnsettledMessages:
     """Settles messages after an exception or a refused `complete`, and warns about messages that hold a consumer up."""
 
     def __init__(self, held_acks: HeldAcks, lease_ms: int) -> None:
-        self.receipts: WeakValueDictionary[Place, object] = WeakValueDictionary()  # Of `complete` with outputs.
-        self._held = held_acks
+        self.receipts: WeakValueDictionary[MessageRef, object] = WeakValueDictionary()  # Of `complete` with outputs.
+        self._held_acks = held_acks
         self._prefetcher = held_acks.prefetcher
         self._sender = held_acks.sender
         self._connection = held_acks.connection
-        self._patience_ms = self._lease_ms = lease_ms
-        self._refused: dict[Place, tuple[Settlement, int]] = {}  # The refused completions, and their times.
+        self._warn_after_ms = self._lease_ms = lease_ms
+        self._refused: dict[MessageRef, tuple[Settlement, int]] = {}  # The refused completions, and their times.
         self._missing_ms: dict[str, tuple[int, int]] = {}  # The first and the latest time of each such error.
         self._alarm = Alarm(held_acks.connection, self.settle_refused)
-        self._passed_ms: dict[Place, int] = {}  # Since when each message has been passed over.
-        self._warned: set[Place] = set()
-        self._taken = self._stall_warn_ms = 0
+        self._passed_ms: dict[MessageRef, int] = {}  # Since when each message has been passed over.
+        self._warned: set[MessageRef] = set()
+        self._taken_at_review = self._stall_warn_ms = 0
 
-    def is_in_hand(self, message_ref: Place) -> bool:
+    def is_in_hand(self, message_ref: MessageRef) -> bool:
         """Return whether it is up to the application to settle a message."""
         delivery, index = message_ref
         return not delivery.settled[index] and (
             message_ref not in self._refused or self._refused[message_ref][0].error_seen
         )
 
-    def note_refused(self, message_ref: Place, completion: Settlement) -> None:
+    def on_refused(self, message_ref: MessageRef, completion: Settlement) -> None:
         self._refused[message_ref] = completion, self._connection.now_ms()
         self._alarm.set(UNWATCHED_MS)
 
@@ -62,10 +62,10 @@ class UnsettledMessages:
             delivery, index = message_ref
             if completion.error is not None and not (completion.error_seen or delivery.settled[index]):
                 is_watched = message_ref in self.receipts or completion not in self._sender.refused
-                pause_ms = UNWATCHED_MS if never_fits(completion.error) else LOOK_MS
+                pause_ms = UNWATCHED_MS if never_fits(completion.error) else REFUSAL_GRACE_MS
                 remaining_ms = refused_ms + (self._lease_ms if is_watched else pause_ms) - now_ms
                 if remaining_ms > 0 and not is_closing:
-                    self._alarm.set(min(max(remaining_ms, UNWATCHED_MS), LOOK_MS))
+                    self._alarm.set(min(max(remaining_ms, UNWATCHED_MS), REFUSAL_GRACE_MS))
                     continue
 
                 if self._is_permanent(completion.error, now_ms):
@@ -74,7 +74,7 @@ class UnsettledMessages:
                     self._sender.settle("release", (delivery, index, index + 1), {}, None)
                     if not is_closing:  # The message will be tried again, so `flush` has no loss to report.
                         self._sender.refused.pop(completion, None)
-                if not delivery.left:
+                if not delivery.unsettled_count:
                     self._prefetcher.drop(delivery)
             del self._refused[message_ref]
         self._sender.push_if_due()
@@ -96,18 +96,20 @@ class UnsettledMessages:
         """
         connection = self._connection
         sender = self._sender
-        sources = self._held.consumer.queues
+        sources = self._held_acks.consumer.queues
         with connection.lock:
             candidates = (
-                self._find() if error is not None and may_be_fault_of_message(error, sources, of_any=True) else []
+                self._find_unsettled()
+                if error is not None and may_be_fault_of_message(error, sources, of_any=True)
+                else []
             )
-            if error is not None and len(candidates) == 1 and not self._held.suspects:
+            if error is not None and len(candidates) == 1 and not self._held_acks.suspects:
                 delivery, index = candidates.pop()
                 if may_be_fault_of_message(error, sources):
                     sender.settle("nack", (delivery, index, index + 1), nack_args(None, error), None)
-            sender.send_open()
+            sender.send_gathered()
             leases = sorted(
-                {delivery.lease for delivery, _ in candidates} | {suspect.lease for suspect in self._held.suspects}
+                {delivery.lease for delivery, _ in candidates} | {suspect.lease for suspect in self._held_acks.suspects}
             )
 
         if len(candidates) > 1 and connection.stands:
@@ -115,7 +117,7 @@ class UnsettledMessages:
                 "any of %d messages of %r may have caused the exception: they are delivered again, and one at a time "
                 "if it recurs, so that only the culprit fails",
                 len(candidates),
-                self._held.consumer.queue,
+                self._held_acks.consumer.queue,
             )
 
         if leases and connection.stands:
@@ -130,16 +132,16 @@ class UnsettledMessages:
         if self._prefetcher._renew:
             self._warn_if_passed_over(now_ms)
 
-    def _find(self) -> list[Place]:
-        deliveries = (delivery for delivery in self._prefetcher.open.values() if delivery.left)
+    def _find_unsettled(self) -> list[MessageRef]:
+        deliveries = (delivery for delivery in self._prefetcher.open.values() if delivery.unsettled_count)
         return [
             (delivery, index)
             for delivery in deliveries
-            for index in range(delivery.taken)
+            for index in range(delivery.taken_count)
             if not delivery.settled[index]
         ]
 
-    def _is_passed_over(self, message_ref: Place) -> bool:
+    def _is_passed_over(self, message_ref: MessageRef) -> bool:
         """Return whether the message's receiver has asked for further messages, or has ended while others ask."""
         _, clock, trail, _ = message_ref[0].take_of(message_ref[1])
         return (trail.asked_at if trail.actor() else self._prefetcher.asked_at) > clock
@@ -148,17 +150,17 @@ class UnsettledMessages:
         previous_ms = self._passed_ms
         self._passed_ms = {
             message_ref: previous_ms.get(message_ref, now_ms)
-            for message_ref in filter(self._is_passed_over, self._find())
+            for message_ref in filter(self._is_passed_over, self._find_unsettled())
         }
         for delivery, index in self._warned - self._passed_ms.keys():
             self._warned.remove((delivery, index))
             if delivery.settled[index]:  # This program really works that long on a message, as a thread pool may.
-                self._patience_ms = max(self._patience_ms, 2 * (now_ms - previous_ms[delivery, index]))
+                self._warn_after_ms = max(self._warn_after_ms, 2 * (now_ms - previous_ms[delivery, index]))
 
         overdue = [
             message_ref
             for message_ref, ms in self._passed_ms.items()
-            if now_ms - ms >= self._patience_ms and message_ref not in self._warned
+            if now_ms - ms >= self._warn_after_ms and message_ref not in self._warned
         ]
         if overdue:
             self._warned.update(overdue)
@@ -173,16 +175,16 @@ class UnsettledMessages:
             )
 
     def _warn_if_stalled(self, now_ms: int) -> None:
-        is_stalled = self._taken == self._prefetcher._taken
-        self._taken = self._prefetcher._taken
+        is_stalled = self._taken_at_review == self._prefetcher._taken_count
+        self._taken_at_review = self._prefetcher._taken_count
         if not (is_stalled and self._prefetcher.pulling and now_ms >= self._stall_warn_ms):
             return
-        if self._held.count_kept():
-            self._stall_warn_ms = now_ms + WARN_MS
+        if self._held_acks.count_with_receipts():
+            self._stall_warn_ms = now_ms + WARN_INTERVAL_MS
             log.warning(
                 "the consumer of %r gets no messages while %d acks wait for sends whose receipts the program keeps: "
                 "their messages stay leased, and count towards the limits max_leased and leased_max; wait for the "
                 "receipts or flush the producer more often",
-                self._held.consumer.queue,
-                self._held.count,
+                self._held_acks.consumer.queue,
+                self._held_acks.count,
             )

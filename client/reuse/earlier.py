@@ -12,17 +12,17 @@ from ..connection.operations import forget_jobs
 from ..connection.steps import Steps
 from ..jobs.spec import Reuse
 from ..types.job_ids import spans_of
-from .stored import StoredResults, Wanted
+from .stored import ReusableCall, StoredResults
 
 
-def find_earlier(stored: StoredResults, calls: Sequence[Wanted], reuse: Reuse) -> Steps[None]:
+def find_earlier(stored: StoredResults, calls: Sequence[ReusableCall], reuse: Reuse) -> Steps[None]:
     """Give the calls that have no job the job of 0.4.0 for the same call, if there is one.
 
     Such a job serves only one of the calls that it cannot tell apart. If the calls are forced to run, its result is
     deleted, or it would return as soon as a call gets another id.
     """
     calls = [call for call in calls if call.earlier and (reuse.is_forced or call.state == Stored.NOTHING)]
-    old_calls = [Wanted(call.earlier, call.batch, call.index) for call in calls]
+    old_calls = [ReusableCall(call.earlier, call.batch, call.index) for call in calls]
     yield from stored.find(old_calls, reuse._replace(is_forced=False))
     if reuse.is_forced:
         with suppress(PermissionDenied):  # The new results still take precedence.

@@ -41,7 +41,7 @@ def check_version(version: object, has_reuse: bool) -> None:
         )
 
 
-def keeping(ages_ms: Sequence[int | None]) -> dict[str, Any]:
+def retention_options(ages_ms: Sequence[int | None]) -> dict[str, Any]:
     """Return the options with which a new queue keeps results and fingerprints for as long as they may be reused."""
     retention_ms = max((age_ms for age_ms in ages_ms if age_ms is not None and age_ms < ANY_AGE_MS), default=0)
     return {"result_ttl": retention_ms / 1000, "unique": retention_ms / 1000} if retention_ms > _DEFAULT_MS else {}

@@ -18,12 +18,12 @@ log = logging.getLogger("penstock.reuse")
 if log.level == logging.NOTSET:
     log.setLevel(logging.INFO)
 
-EXPLAIN: Final = "PENSTOCK_EXPLAIN_REUSE"
+EXPLAIN_VARIABLE: Final = "PENSTOCK_EXPLAIN_REUSE"
 NAMED_MAX: Final = 3  # the most changed parts that the summary names
 FORCED: Final = "forced"
 CHANGED: Final = "changed: "  # The start of the state of a call whose input has changed. The input follows.
 UNFIT: Final = "the unfinished job of an equal call has other needs or limits, a lower priority or a later start"
-_WHY: Final = {
+_REASONS: Final = {
     Stored.NOTHING: "no result is stored for these arguments and this code",
     Stored.FAILED: "the earlier job did not succeed",
     Stored.GONE: "the earlier result is no longer kept",
@@ -35,7 +35,7 @@ _WHY: Final = {
 }
 
 
-def tell(message: str) -> None:
+def log_or_print(message: str) -> None:
     """Log a message, or print it if the program has not set up logging. Python would show only warnings then."""
     if log.hasHandlers():
         log.info("%s", message)
@@ -57,14 +57,14 @@ class Tally:
 
     def add(self, states: Iterable[str]) -> None:
         """Count the next calls. Each state is a `Stored` value, FORCED, or the reason for a missing fingerprint."""
-        if os.environ.get(EXPLAIN, "0") in ("", "0"):
+        if os.environ.get(EXPLAIN_VARIABLE, "0") in ("", "0"):
             self._states.update(states)
             return
         for state in states:
             if state not in (Stored.DONE, Stored.UNFINISHED):
                 changes_text = f"; changed since the last run: {', '.join(self.changed)}" if self.changed else ""
-                reason = _WHY.get(state, state) + (changes_text if state == Stored.NOTHING else "")
-                tell(f"{self.name}: call {self._states.total()} is not reused: {reason}")
+                reason = _REASONS.get(state, state) + (changes_text if state == Stored.NOTHING else "")
+                log_or_print(f"{self.name}: call {self._states.total()} is not reused: {reason}")
             self._states[state] += 1
 
     @property
@@ -73,9 +73,9 @@ class Tally:
 
     def report(self) -> None:
         """Tell the user the counts, such as "197 reused, 3 to run"."""
-        self.tell(self.counts(False), self.reasons())
+        self.print_summary(self.format_counts(False), self.list_reasons())
 
-    def counts(self, has_ended: bool) -> str:
+    def format_counts(self, has_ended: bool) -> str:
         states = self._states
         reused = states[Stored.DONE]
         joined = states[Stored.UNFINISHED]
@@ -95,34 +95,34 @@ class Tally:
             text += f", {joined:,} joined with an equal call"
         return text
 
-    def reasons(self) -> list[str]:
+    def list_reasons(self) -> list[str]:
         states = self._states
         reasons = []
         if inputs := [state.removeprefix(CHANGED) for state in states if state.startswith(CHANGED)]:
             reasons.append(f"{CHANGED}{', '.join(inputs[:NAMED_MAX])}{' and more' if len(inputs) > NAMED_MAX else ''}")
         if states[Stored.OTHER_CODE]:
-            reasons.append(_WHY[Stored.OTHER_CODE])
+            reasons.append(_REASONS[Stored.OTHER_CODE])
         elif states[Stored.NOTHING] and self.changed:
             suffix = " and more" if len(self.changed) > NAMED_MAX else ""
             reasons.append(f"changed since the last run: {', '.join(self.changed[:NAMED_MAX])}{suffix}")
 
-        if self.reused and (files := self._named(APPENDED)):
+        if self.reused and (files := self._format_unwatched(APPENDED)):
             reasons.append(f"reused calls do not append to {files} again")
-        if code := self._named(UNWATCHED):
+        if code := self._format_unwatched(UNWATCHED):
             reasons.append(f"Penstock cannot see all inputs of {code}: if you have changed one, pass reuse=False")
-        if code := self._named(HIDING):
+        if code := self._format_unwatched(HIDING):
             reasons.append(f"Penstock cannot see all files read by {code}: pass them as arguments, or declare files=")
         if self.dropped:
             reasons.append(f"a checkpoint was dropped, because this has changed: {min(self.dropped)}")
         return reasons
 
-    def tell(self, counts: str, reasons: Iterable[str]) -> None:
+    def print_summary(self, counts: str, reasons: Iterable[str]) -> None:
         if self._states:
-            tell(text := f"{self.name}: {counts}" + "".join(f" ({reason})" for reason in reasons))
+            log_or_print(text := f"{self.name}: {counts}" + "".join(f" ({reason})" for reason in reasons))
             if self.unwatched and log.level <= logging.INFO and (log.hasHandlers() or log.disabled):
                 print_if_hidden(log, logging.INFO, text)
 
-    def _named(self, prefix: str) -> str:
+    def _format_unwatched(self, prefix: str) -> str:
         marks = (name for name in self.unwatched if name.startswith(HIDING) == (prefix == HIDING))
         names = sorted(name.removeprefix(prefix) for name in marks if name.startswith(prefix))
         return " and ".join(names if len(names) <= NAMED_MAX else [names[0], "others"])
@@ -133,10 +133,10 @@ class Total(Tally):
 
     def __init__(self, name: str) -> None:
         super().__init__(name)
-        self._told: set[str] = set()
-        self._printed = 0  # the number of calls that the lines so far have counted
+        self._reported_reasons: set[str] = set()
+        self._printed_count = 0  # the number of calls that the lines so far have counted
 
-    def for_map(self) -> Tally:
+    def make_map_tally(self) -> Tally:
         tally = Tally(self.name)
         tally.ended = self.ended
         return tally
@@ -144,15 +144,15 @@ class Total(Tally):
     def report_map(self, tally: Tally) -> None:
         self._states.update(tally._states)
         self.continued += tally.continued
-        if not self._told.issuperset(reasons := tally.reasons()) or not self._printed:
-            self._told.update(reasons)
-            self._printed += tally._states.total()
+        if not self._reported_reasons.issuperset(reasons := tally.list_reasons()) or not self._printed_count:
+            self._reported_reasons.update(reasons)
+            self._printed_count += tally._states.total()
             tally.report()
 
     def report(self) -> None:
         """Print the total, unless earlier lines have counted all calls, and these have succeeded."""
         states = self._states
         settled = self.reused + states[Stored.UNFINISHED] + self.ended[JobStatus.DONE]
-        if min(self._printed, settled) < states.total():
-            reasons = [reason for reason in self.reasons() if reason not in self._told]
-            self.tell(self.counts(True) + " in total" * bool(self._printed), reasons)
+        if min(self._printed_count, settled) < states.total():
+            reasons = [reason for reason in self.list_reasons() if reason not in self._reported_reasons]
+            self.print_summary(self.format_counts(True) + " in total" * bool(self._printed_count), reasons)

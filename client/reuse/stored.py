@@ -22,7 +22,7 @@ from ...protocol import values, wire
 from ...protocol.bundles import NO_USER, Reference
 from ...protocol.headers import NEEDS, OWN_TENANT, TIME_LIMIT
 from ...protocol.job_needs import NOTHING
-from ...protocol.reuse import FOUND_MAX, INPUTS, OTHER_CODE, Stored
+from ...protocol.reuse import INPUTS, LOOKUPS_MAX, OTHER_CODE, Stored
 from ..code import rows
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import AllOf, Steps
@@ -37,10 +37,10 @@ from .reports import CHANGED, FORCED, UNFIT
 
 log = logging.getLogger("penstock")
 
-_NO_TABLE: Final = (NotFound, PermissionDenied, LimitReached, TooLarge, InvalidArgument)
+_TABLE_ERRORS: Final = (NotFound, PermissionDenied, LimitReached, TooLarge, InvalidArgument)
 OPTIONS: Final = "the headers, key or ranks"
 VERSION: Final = "the version"
-ONE_RANK: Final = (
+ONE_RANK_WARNING: Final = (
     "results of {} from a pool of Penstock 0.6.0 or older are reused. It recorded only the files that a job's own rank "
     "read. If a file has changed that another rank reads, upgrade the pool and pass reuse=False once"
 )
@@ -52,7 +52,7 @@ Terms = tuple[Sequence[int | None], int, float]
 
 
 @dataclass(slots=True)
-class Wanted:
+class ReusableCall:
     """A call that may have a job already. It has the same options as the job at `index` in `batch`.
 
     `StoredResults.find` and `StoredResults.add` fill in the fields from `state` on.
@@ -67,7 +67,7 @@ class Wanted:
     has_record: bool = False  # whether the earlier job has a record of its inputs
     has_all_ranks: bool = False  # whether that record is known to have the inputs of all ranks of an MPI batch
     earlier: str = ""  # the id that Penstock 0.4.0 gave the call
-    first: Wanted | None = None  # an equal call in the same request, whose job this call joins
+    first: ReusableCall | None = None  # an equal call in the same request, whose job this call joins
     outdated: int | None = None  # the offset of an earlier job whose inputs have changed
     outputs: Sequence[str] = ()  # the files that this earlier job has written
     dropped: str = ""  # the changed input because of which saved values cannot be used
@@ -86,9 +86,9 @@ class Wanted:
         return (*terms[0],) == limits and terms[1] >= priority and terms[2] <= wait_ms + SKEW_MS
 
 
-def missing(calls: Sequence[Wanted]) -> list[int]:
+def find_missing(calls: Sequence[ReusableCall]) -> list[int]:
     """Return the indexes of the calls that need a new job. Equal calls share a job, unless they are forced to run."""
-    firsts: dict[str, Wanted] = {}
+    firsts: dict[str, ReusableCall] = {}
     for call in calls:
         if call.offset is None and (first := firsts.setdefault(call.id, call)) is not call:
             if call.state != FORCED and call.may_join(first.terms()):
@@ -117,7 +117,7 @@ class StoredResults:
         self.reported: set[str] = set()  # the tasks of which the user has been told that some inputs are not checked
         self._connection = connection
         self._user = ""
-        self._checked: set[int] = set()  # the values of `reuse` that were compared with the queue's options
+        self._checked_ages: set[int] = set()  # the values of `reuse` that were compared with the queue's options
         self._changes: dict[tuple[str, bytes], list[str]] = {}
         self._doubts: set[str] = set()
         self.viewpoint = Viewpoint()  # The caller must set this before it calls `find`.
@@ -130,15 +130,15 @@ class StoredResults:
             user = (yield Request("whoami", {})).body["user"]
             check_revision(self._connection, "reuse results")
             self._user = user or NO_USER
-        if reuse_ms not in self._checked:
+        if reuse_ms not in self._checked_ages:
             yield from self._compare_options(reuse_ms)
-            self._checked.add(reuse_ms)
+            self._checked_ages.add(reuse_ms)
 
         digest = digest_of_parts(parts)
         if (changed := self._changes.get((name, digest))) is None:
             if len(self._changes) >= CACHED_MAX:
                 self._changes.clear()
-            changed = yield from self._exchange(name, parts)
+            changed = yield from self._compare_with_last_run(name, parts)
             if any(earlier == name for earlier, _ in self._changes):  # This run has used other options before.
                 changed = [part for part in changed if part != OPTIONS and not part.endswith("of the partial")]
             self._changes[name, digest] = changed
@@ -152,10 +152,10 @@ class StoredResults:
         """Warn once that calls of the function `name` cannot be reused."""
         self._warn_once(f"{name} runs again, because {doubt}")
 
-    def check_inputs(self, calls: Sequence[Wanted], records: Sequence[bytes]) -> None:
+    def check_inputs(self, calls: Sequence[ReusableCall], records: Sequence[bytes]) -> None:
         """Check the packed records of the calls' stored results. A call whose input has changed loses its result."""
         check = InputCheck(self.viewpoint, self._warn_once, self.writers)
-        for call, (changed, outputs) in zip(calls, check.verdicts(records), strict=True):
+        for call, (changed, outputs) in zip(calls, check.check_records(records), strict=True):
             call.has_record = True
             if changed:
                 call.outdated = call.offset
@@ -163,21 +163,21 @@ class StoredResults:
                 call.state = CHANGED + changed
                 call.outputs = outputs
 
-    def check_setup(self, calls: Sequence[Wanted]) -> None:
+    def check_setup(self, calls: Sequence[ReusableCall]) -> None:
         """Warn about results and checkpoints without a record, because a run with a `setup` always leaves one."""
         if self.viewpoint.setup and any(
             (call.state == Stored.DONE or call.has_saved) and not call.has_record for call in calls
         ):
             self._warn_once(setup_warning(self.viewpoint.name, False))
 
-    def _check_saved_inputs(self, earlier_jobs: Sequence[tuple[Wanted, int]]) -> Steps[None]:
+    def _check_saved_inputs(self, earlier_jobs: Sequence[tuple[ReusableCall, int]]) -> Steps[None]:
         """Check the records that the calls' earlier jobs, whose offsets are given, have saved."""
-        records = yield from self._saved_values(INPUTS, [offset for _, offset in earlier_jobs])
+        records = yield from self._fetch_saved_values(INPUTS, [offset for _, offset in earlier_jobs])
         marked = [offset for call, offset in earlier_jobs if call.state == Stored.OTHER_CODE]
-        marks = yield from self._saved_values(OTHER_CODE, marked)
+        marks = yield from self._fetch_saved_values(OTHER_CODE, marked)
         check = InputCheck(self.viewpoint, self._warn_once, {})
 
-        done = list[Wanted]()
+        done = list[ReusableCall]()
         for call, offset in earlier_jobs:
             call.has_record = offset in records
             call.has_all_ranks = self.viewpoint.is_mpi_batch and call.has_record and _has_all_ranks(records[offset])
@@ -185,13 +185,13 @@ class StoredResults:
                 call.state = Stored.DONE
                 call.offset = offset
             if offset in records and call.has_saved:
-                call.dropped = check.against_checkpoint(records[offset])
+                call.dropped = check.check_checkpoint(records[offset])
                 call.has_saved = not call.dropped
             elif offset in records and call.state == Stored.DONE:
                 done.append(call)
         self.check_inputs(done, [records[call.offset] for call in done])
 
-    def _saved_values(self, name: str, offsets: Sequence[int]) -> Steps[dict[int, Any]]:
+    def _fetch_saved_values(self, name: str, offsets: Sequence[int]) -> Steps[dict[int, Any]]:
         requests = {
             offset: Request("job_saved", {"queue": self.queue, "offset": offset, "name": name}) for offset in offsets
         }
@@ -208,19 +208,21 @@ class StoredResults:
             self._doubts.add(text)
             warn(text)
 
-    def find(self, calls: Sequence[Wanted], reuse: Reuse) -> Steps[None]:
+    def find(self, calls: Sequence[ReusableCall], reuse: Reuse) -> Steps[None]:
         """Look up the reusable job of each call.
 
         A job that a call may not join keeps its id. The call then takes a spare id, which later calls try too.
         """
-        for first in range(0, 0 if reuse.is_forced else len(calls), FOUND_MAX):
-            chunk = calls[first : first + FOUND_MAX]
+        for first in range(0, 0 if reuse.is_forced else len(calls), LOOKUPS_MAX):
+            chunk = calls[first : first + LOOKUPS_MAX]
             args = {"queue": self.queue, "ids": [call.id for call in chunk], "reuse_ms": reuse.age_ms}
             body = (yield Request("job_find", args)).body
 
             saved = {*body.get("saved", ())}
             terms = {row[0]: row[1:] for row in body.get("terms", ())}
-            rows = [row for row in zip(chunk, body["offsets"], body["stored"], strict=True) if _is_news(*row[:2])]
+            rows = [
+                row for row in zip(chunk, body["offsets"], body["stored"], strict=True) if _is_not_outdated(*row[:2])
+            ]
             for call, offset, state in rows:
                 call.state = UNFIT if offset in terms and not call.may_join(terms[offset]) else state
                 call.offset = offset if call.state in (Stored.DONE, Stored.UNFINISHED) else None
@@ -235,11 +237,11 @@ class StoredResults:
             if self.viewpoint.is_mpi_batch and any(
                 call.state == Stored.DONE and not call.has_all_ranks for call in chunk
             ):
-                self._warn_once(ONE_RANK.format(self.viewpoint.name))
+                self._warn_once(ONE_RANK_WARNING.format(self.viewpoint.name))
             accept_reused(self.queue, (call.offset for call in chunk if call.state == Stored.DONE))
 
             blocked = [call for call in chunk if call.state in (UNFIT, Stored.FAILED)]
-            spares = [Wanted(job_id(b"", call.id.encode()), call.batch, call.index) for call in blocked]
+            spares = [ReusableCall(job_id(b"", call.id.encode()), call.batch, call.index) for call in blocked]
             yield from self.find(spares, reuse)
             for call, spare in zip(blocked, spares, strict=True):
                 if call.state == UNFIT or spare.offset is not None:
@@ -247,7 +249,9 @@ class StoredResults:
                     call.offset = spare.offset
                     call.state = spare.state or UNFIT
 
-    def add(self, producer: BaseProducer[Any], batch: Batch, calls: Sequence[Wanted], reuse: Reuse) -> Steps[None]:
+    def add(
+        self, producer: BaseProducer[Any], batch: Batch, calls: Sequence[ReusableCall], reuse: Reuse
+    ) -> Steps[None]:
         """Submit the jobs of calls with distinct ids, and set the calls' offsets.
 
         One unfinished job with the same id makes the broker refuse the whole batch, which is then halved. A job whose
@@ -284,7 +288,7 @@ class StoredResults:
                 reuse_text, name, self.queue, duration_text(retention_ms), self.queue, reuse_text, reuse_text,
             )  # fmt: skip
 
-    def _exchange(self, name: str, parts: Parts) -> Steps[list[str]]:
+    def _compare_with_last_run(self, name: str, parts: Parts) -> Steps[list[str]]:
         """Store the digests of a function's parts for the next run, and return the parts that differ from the last."""
         table = Reference(self.queue, "", "", "", "").table
         key = f"{self._user}/reuse/{sha256(name.encode(errors='replace')).hexdigest()[:32]}"
@@ -293,7 +297,7 @@ class StoredResults:
             previous = yield from rows.get(self._connection, table, key)
             if previous != current:
                 yield from rows.put(self._connection, table, key, current, rows.KEPT_S)
-        except _NO_TABLE as error:  # The comparison only explains, so reuse works without it.
+        except _TABLE_ERRORS as error:  # The comparison only explains, so reuse works without it.
             log.debug("the fingerprint of %s cannot be compared with that of the last run: %s", name, error)
             return []
 
@@ -312,7 +316,7 @@ def _has_all_ranks(record: bytes) -> bool:
     return any(name == ALL_RANKS for _, name, _ in Record.unpack(record).inputs)
 
 
-def _is_news(call: Wanted, offset: int | None) -> bool:
+def _is_not_outdated(call: ReusableCall, offset: int | None) -> bool:
     return offset is None or offset != call.outdated
 
 

@@ -11,7 +11,7 @@ import os
 from collections.abc import Callable
 from typing import Any, Final
 
-from ...capture.fingerprint import Digests, Fingerprint, Scope, loaded_sources
+from ...capture.fingerprint import Digests, Fingerprint, Scope, read_loaded_sources
 from ...capture.inputs.checks import Viewpoint
 from ...capture.objects.digests import Doubt
 from ...protocol import values
@@ -19,7 +19,7 @@ from ...protocol.headers import FROM_PARENTS, LABELS, POSITIONAL, RECORDED, REUS
 from ...protocol.reuse import DECLARES_FILES, VERSIONED
 from ..connection.queue_ref import QueueRef
 from ..connection.steps import Steps
-from ..jobs.inputs import origins
+from ..jobs.inputs import identify_parents
 from ..jobs.keeping import keep_together
 from ..jobs.spec import JobSpec
 from ..jobs.submit import OnSkip, PackedJobs, batches_of, submit_many
@@ -27,20 +27,20 @@ from ..messages.producer import BaseProducer
 from ..types.job_ids import Span, spans_of
 from .earlier import find_earlier
 from .reports import Tally
-from .stored import VERSION, StoredResults, Wanted, ids_of, job_id, missing, part_of, with_options
+from .stored import VERSION, ReusableCall, StoredResults, find_missing, ids_of, job_id, part_of, with_options
 
 # With one of these options, a job's result depends on other jobs, or the caller has chosen how to find equal jobs.
-_EXCLUDING: Final = ("after", "afters", "id", "ids", "once")
+_EXCLUDING_OPTIONS: Final = ("after", "afters", "id", "ids", "once")
 
 
 def fingerprint_of(task: Any) -> Fingerprint:
     """Return the fingerprint of a task in this process. Raises Doubt."""
     if task._version is not None:
-        return Fingerprint(task._version, Scope(loaded_sources, is_versioned=True), VERSION)
-    return Fingerprint(task.function, Scope(loaded_sources, task.__module__))
+        return Fingerprint(task._version, Scope(read_loaded_sources, is_versioned=True), VERSION)
+    return Fingerprint(task.function, Scope(read_loaded_sources, task.__module__))
 
 
-def check_of(fingerprint: Fingerprint) -> str:
+def reuse_header_of(fingerprint: Fingerprint) -> str:
     """Return the value of the header REUSE for the jobs of a function."""
     return fingerprint.digest[:8].hex()
 
@@ -53,19 +53,19 @@ def record_key(prefix: bytes, version: str | None, declares_files: bool = False)
 def identify(
     stored: StoredResults, spec: JobSpec, bodies: PackedJobs, tally: Tally
 ) -> Steps[tuple[JobSpec, list[tuple[str, str]], str]]:
-    """Return the spec for jobs with these arguments, their `ids_of` and, after a warning, why they have no ids."""
+    """Return the spec for jobs with these arguments, their `parse_ids` and, after a warning, why they have no ids."""
     name = str(spec)
     options = spec.options
     assert spec.reuse is not None
     try:
-        for option in _EXCLUDING:
+        for option in _EXCLUDING_OPTIONS:
             if options.get(option) is not None and not ("after" in option and spec.headers.get(FROM_PARENTS)):
                 raise Doubt(f"its job has the option {option}")
         if any(needs and needs.get("ranks") for needs in options.get("needs") or ()):
             raise Doubt("its jobs have different numbers of ranks")
         fingerprint = fingerprint_of(spec.source)
         fingerprint.function = spec.source.function  # A versioned fingerprint holds only the version.
-        digests = [_digest(fingerprint, spec, body) for body in bodies]
+        digests = [_digest_call(fingerprint, spec, body) for body in bodies]
     except Doubt as doubt:
         stored.warn(name, doubt)
         return spec, [], str(doubt)
@@ -75,10 +75,10 @@ def identify(
     prefix, tally.changed = yield from stored.prepare(name, parts, spec.reuse.age_ms)
     earlier_prefix = b"" if spec.inputs else stored.earlier_prefix(parts)
 
-    headers = {REUSE: check_of(fingerprint), RECORDED: record_key(prefix, spec.source._version)}
+    headers = {REUSE: reuse_header_of(fingerprint), RECORDED: record_key(prefix, spec.source._version)}
     is_mpi_batch = bool(spec.source.batch and spec.source.collective)
     stored.viewpoint = Viewpoint(name, os.getcwd(), unwatched=tally.unwatched.add, is_mpi_batch=is_mpi_batch)
-    prefix += yield from origins(spec.queue, spec.inputs)
+    prefix += yield from identify_parents(spec.queue, spec.inputs)
     return spec.with_headers(headers), [ids_of(prefix, earlier_prefix, digest) for digest in digests], ""
 
 
@@ -97,7 +97,7 @@ def submit_reusing(
         ref = QueueRef(producer.queue)
         for batch in batches_of(producer, spec, packed):
             batch_ids = ids[len(offsets) : len(offsets) + len(batch.bodies)]
-            calls = [Wanted(id, batch, index, earlier=earlier) for index, (id, earlier) in enumerate(batch_ids)]
+            calls = [ReusableCall(id, batch, index, earlier=earlier) for index, (id, earlier) in enumerate(batch_ids)]
             for call, header in zip(calls, batch.headers or (), strict=True):
                 if header and LABELS in header:  # A job keeps its labels, so other labels need another job.
                     call.id, call.earlier = (
@@ -108,7 +108,7 @@ def submit_reusing(
             if ref.incarnation is None:
                 yield from ref.ask()
             yield from find_earlier(stored, calls, spec.reuse)
-            if new_indexes := missing(calls):
+            if new_indexes := find_missing(calls):
                 yield from stored.add(
                     producer, part_of(batch, new_indexes), [calls[index] for index in new_indexes], spec.reuse
                 )
@@ -125,10 +125,10 @@ def submit_reusing(
     return submitted
 
 
-def _digest(fingerprint: Fingerprint, spec: JobSpec, body: bytes) -> Digests:
+def _digest_call(fingerprint: Fingerprint, spec: JobSpec, body: bytes) -> Digests:
     """Return the digests of a call. It includes the number of positional arguments if a wrapper may depend on it."""
     arguments = values.unpack(body)
-    form = _conversion(spec, body)
+    form = _conversion_key(spec, body)
     parameters = spec.source._parameters
     if parameters is not None and parameters.sees_form:
         count = len(parameters.split(arguments, spec.headers.get(POSITIONAL))[0])
@@ -136,7 +136,7 @@ def _digest(fingerprint: Fingerprint, spec: JobSpec, body: bytes) -> Digests:
     return fingerprint.of_arguments(form, arguments)
 
 
-def _conversion(spec: JobSpec, body: bytes) -> tuple[Any, ...]:
+def _conversion_key(spec: JobSpec, body: bytes) -> tuple[Any, ...]:
     """Return what distinguishes calls with equal plain arguments. Only the body shows a model's unset fields."""
     is_typed = TYPED in spec.headers
     return (True, body) if is_typed and values.has_marked_keys(body) else (is_typed,)

@@ -12,7 +12,7 @@ from typing import Any
 from ...common.errors import InvalidArgument, PenstockError
 from ...common.units import duration_text
 
-OF_TIME = "_ms"
+MS_SUFFIX = "_ms"
 
 
 def with_python_names(error: PenstockError, args: Mapping[str, Any]) -> PenstockError:
@@ -25,14 +25,14 @@ def with_python_names(error: PenstockError, args: Mapping[str, Any]) -> Penstock
     message = error.message
     hint = error.hint
     for name in (*args, *(args.get("options") or ())):
-        if name.endswith(OF_TIME):
+        if name.endswith(MS_SUFFIX):
             if re.search(rf"\b{name} is ", message):
-                message = _durations(message)
-                hint = _durations(hint)
-            message, hint = (re.sub(rf"\b{name}\b", name.removesuffix(OF_TIME), text) for text in (message, hint))
+                message = _format_durations(message)
+                hint = _format_durations(hint)
+            message, hint = (re.sub(rf"\b{name}\b", name.removesuffix(MS_SUFFIX), text) for text in (message, hint))
     return InvalidArgument(message, re.sub(r"\bnil\b", "None", hint))
 
 
-def _durations(text: str) -> str:
+def _format_durations(text: str) -> str:
     """Replace each number of milliseconds in `text` with a readable duration."""
     return re.sub(r"\b\d+\b", lambda number: duration_text(int(number[0])), text).replace("an integer", "a duration")

@@ -24,7 +24,7 @@ CLUSTER_SILENCE_MS = 750
 SILENCES_MAX = 3  # CLUSTER_SILENCE_MS is doubled at most this many times
 
 
-class Next(Enum):
+class SilenceAction(Enum):
     """What to do about a silent node."""
 
     WAIT = "wait"
@@ -60,33 +60,33 @@ class FailureDetector:
             return min(LONE_CONNECT_MAX_MS, max(CONNECT_MS, outage_ms))
         return min(CONNECT_MS, max(CLUSTER_CONNECT_MS, outage_ms // 4))
 
-    def received(self, now_ms: int) -> None:
+    def on_received(self, now_ms: int) -> None:
         """Record that a message has arrived from the node."""
         self._received_ms = now_ms
         self._probed_ms = None
 
-    def note_movement(self, since_ms: int) -> None:
+    def on_data_moved(self, since_ms: int) -> None:
         """Record that data has crossed the connection after `since_ms`, so that replies may be waiting behind it."""
         if since_ms > self._received_ms:
-            self.received(since_ms)
+            self.on_received(since_ms)
 
-    def answered(self, now_ms: int) -> None:
+    def on_answered(self, now_ms: int) -> None:
         """Record that a request has succeeded. This also resets the silence timeout to its initial value."""
         self._received_ms = now_ms
         self._probed_ms = None
         self._silences = 0
 
-    def judge(self, expected_ms: int, now_ms: int, grace_ms: int = 0) -> Next:
+    def judge(self, expected_ms: int, now_ms: int, grace_ms: int = 0) -> SilenceAction:
         """Decide whether to keep waiting, ping the node, or disconnect. A reply has been due since `expected_ms`.
 
         The reply to the ping may take `grace_ms` longer than usual, because it waits behind large messages.
         """
         if now_ms - max(expected_ms, self._received_ms) <= self.silence_ms:
-            return Next.WAIT
+            return SilenceAction.WAIT
         if self._probed_ms is None:
             self._probed_ms = now_ms
-            return Next.PROBE
+            return SilenceAction.PROBE
         if now_ms - self._probed_ms <= self.silence_ms + grace_ms:
-            return Next.WAIT
+            return SilenceAction.WAIT
         self._silences += 1
-        return Next.LEAVE
+        return SilenceAction.LEAVE

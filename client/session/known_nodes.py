@@ -22,7 +22,7 @@ class KnownNodes:
     """
 
     def __init__(self, endpoints: Sequence[str], address: Address | None, machine: str = "") -> None:
-        self._given = {*endpoints}
+        self._explicit_endpoints = {*endpoints}
         self._machine = machine
         self.keys = {} if address is None else {endpoint: address.nodes[endpoint] for endpoint in endpoints}
         self.members_index = 0 if address is None else address.members_index
@@ -43,7 +43,7 @@ class KnownNodes:
     def is_elsewhere(self, error: NotPrimary) -> bool:
         """Return whether the error redirects to a loopback address that belongs to another machine."""
         endpoint = error.endpoint or ""
-        if self.keys or endpoint in self._given or not endpoint.startswith("tcp://"):
+        if self.keys or endpoint in self._explicit_endpoints or not endpoint.startswith("tcp://"):
             return False
         return "" != error.machine != self._machine != "" and not parse(endpoint).is_reachable
 

@@ -18,8 +18,12 @@ BYTES_MAX: Final = 256 << 10
 JOBS_MAX: Final = 1_000
 SMALL_BYTES: Final = 512  # The broker always keeps the arguments of a cancelled job up to this size.
 SIZE_STEP: Final = 256
-WORTHWHILE: Final = 8  # Fewer jobs are sent singly if further requests would have to wait for their merged request.
-APART_MS: Final = 100  # The jobs of a request time out together, so they must have been submitted within this time.
+WORTHWHILE_JOBS: Final = (
+    8  # Fewer jobs are sent singly if further requests would have to wait for their merged request.
+)
+DEADLINE_SPREAD_MS: Final = (
+    100  # The jobs of a request time out together, so they must have been submitted within this time.
+)
 
 
 class Submission(PatientRequest):
@@ -57,7 +61,7 @@ class Merged(Request):
             self.args != ({**job.args, "ids": self.args.get("ids")} if "ids" in job.args else job.args)
             or job.sort != self.members[0].sort
             or size > BYTES_MAX or size > max_message or count >= JOBS_MAX or count >= max_batch
-            or not 0 <= (job.deadline_ms or 0) - (self.deadline_ms or 0) <= APART_MS
+            or not 0 <= (job.deadline_ms or 0) - (self.deadline_ms or 0) <= DEADLINE_SPREAD_MS
         ):  # fmt: skip
             return False
         self.members.append(job)

@@ -9,8 +9,8 @@ from ...common.errors import PenstockError
 from ...protocol.operations import COUNTED
 
 # After these errors, nothing was done and the sequence number is unused, so the request can be retried on any node.
-ELSEWHERE = frozenset({"NotPrimary", "NoQuorum", "Closed"})
-TEMPORARY = ELSEWHERE | {"StorageFull", "LimitReached", "Timeout"}  # errors after which `hello` is retried
+RETRY_ELSEWHERE = frozenset({"NotPrimary", "NoQuorum", "Closed"})
+TEMPORARY = RETRY_ELSEWHERE | {"StorageFull", "LimitReached", "Timeout"}  # errors after which `hello` is retried
 
 
 class Request:
@@ -66,7 +66,7 @@ class Request:
         self.link = 0  # the number of the connection on which the request was first sent
         self.asked_ms = 0
         self.sent_ms = 0
-        # when a node first refused the request with one of the errors in `ELSEWHERE`
+        # when a node first refused the request with one of the errors in `RETRY_ELSEWHERE`
         self.refused_ms: int | None = None
 
     def announce(self, notice: Mapping[str, Any]) -> None:

@@ -37,22 +37,22 @@ from ...common.errors import (
 )
 from ...protocol import wire
 from ...protocol.incarnations import INCARNATIONS, INCARNATIONS_REVISION
-from ...protocol.large_values import VALUES_REVISION, WITH_STUBS
-from ...protocol.refusal_texts import GAP, describe_unknown
+from ...protocol.large_values import OPS_WITH_STUBS, VALUES_REVISION
+from ...protocol.refusal_texts import SEQUENCE_GAP_HINT, describe_unknown
 from ...protocol.users.addresses import Address
 from .error_messages import with_python_names
-from .failure_detector import SILENCE_MS, FailureDetector, Next
+from .failure_detector import SILENCE_MS, FailureDetector, SilenceAction
 from .known_nodes import KnownNodes
-from .merging import WORTHWHILE, Merged, Submission
+from .merging import WORTHWHILE_JOBS, Merged, Submission
 from .node_selection import NodeSelection
-from .request import ELSEWHERE, TEMPORARY, KeptRequest, Request
+from .request import RETRY_ELSEWHERE, TEMPORARY, KeptRequest, Request
 from .terms import Terms
 from .transfers import Transfers
 from .window import Window
 
 DROPPED_MS = 3 * SILENCE_MS  # a reply that is overdue by this long counts as lost, even if other replies still arrive
 IDLE_CHECK_MS = 60_000
-LEARN_MS = 10_000  # how often to refresh the list of nodes and, during an upgrade, the protocol revision
+REFRESH_MS = 10_000  # how often to refresh the list of nodes and, during an upgrade, the protocol revision
 NEVER_MS = 2**62
 OUTAGE_MS = 2_000
 END_WAIT_REVISION = 5  # the first protocol revision with the request `end_wait`
@@ -109,7 +109,7 @@ class Session:
         self.read_only = bool(hello.get("read_only"))
         self.known_nodes = KnownNodes(endpoints, address, machine)
 
-        self._learn_ms = NEVER_MS  # when to refresh the list of nodes
+        self._refresh_ms = NEVER_MS  # when to refresh the list of nodes
         # the authentication error from each endpoint since the last successful `hello`
         self._rejections: dict[str, Unauthenticated] = {}
         self._node_selection = NodeSelection(endpoints, random)
@@ -128,9 +128,9 @@ class Session:
         self._sent_ms = now_ms
         self._failure_detector = FailureDetector(self._node_selection.lone, now_ms)
         self.check_ms = self._failure_detector.check_ms  # how often `tick` has to run while a reply is expected
-        self._why = "nobody has answered yet"
+        self._failure_reason = "nobody has answered yet"
         # The reason why a reachable node has not served this client since the connection was lost.
-        self._unserved: NoQuorum | LimitReached | None = None
+        self._service_error: NoQuorum | LimitReached | None = None
         # The nodes that answered their last attempt in this outage, each with the primary that it named, if any.
         self._answering: dict[str | None, str | None] = {}
 
@@ -160,11 +160,11 @@ class Session:
             if merged is None or not merged.add(request, self.max_batch, self.max_message):
                 self.held[queue] = Merged(request)
                 if merged is not None:
-                    self._start_jobs(merged, WORTHWHILE, now_ms)
+                    self._start_jobs(merged, WORTHWHILE_JOBS, now_ms)
             return
 
         if self.held:
-            self._release(now_ms, WORTHWHILE)  # No other request may overtake the jobs.
+            self._start_held_jobs(now_ms, WORTHWHILE_JOBS)  # No other request may overtake the jobs.
         self._start(request, now_ms)
 
     def send_held(self, now_ms: int) -> None:
@@ -173,7 +173,7 @@ class Session:
             for queue in [name for name in self.held if name not in self._window.merged]:
                 self._start(self.held.pop(queue).seal(), now_ms)
 
-    def _release(self, now_ms: int, min_jobs: int = 0) -> None:
+    def _start_held_jobs(self, now_ms: int, min_jobs: int = 0) -> None:
         while self.held:
             self._start_jobs(self.held.pop(next(iter(self.held))), min_jobs, now_ms)
 
@@ -185,7 +185,7 @@ class Session:
     def _start(self, request: Request, now_ms: int) -> None:
         if request.deadline_ms is not None:
             self._window.timed.add(request)
-        if self.state is READY and self._window.open_for(request):
+        if self.state is READY and self._window.can_send(request):
             self._send(request, now_ms)
         else:
             self._window.wait(request)
@@ -216,15 +216,15 @@ class Session:
 
     def note_movement(self, since_ms: int, now_ms: int) -> None:
         """Record that data has crossed the connection in bulk at some time after `since_ms`."""
-        self._failure_detector.note_movement(since_ms)
-        self._transfers.note_movement(since_ms, now_ms)
+        self._failure_detector.on_data_moved(since_ms)
+        self._transfers.on_data_moved(since_ms, now_ms)
 
     def disconnected(self, now_ms: int, why: str) -> None:
         """Handle a connection that was lost or could not be made."""
         if self.state not in (State.DISCONNECTED, State.CLOSED):
-            self._why = why
+            self._failure_reason = why
             self._answering.pop(self.endpoint, None)
-            self._note_break(now_ms)
+            self._record_break(now_ms)
             self._drop(now_ms)
 
     def rejected(self, error: Unauthenticated | LimitReached, now_ms: int) -> None:
@@ -236,7 +236,7 @@ class Session:
         if self.state in (State.DISCONNECTED, State.CLOSED):
             return
         if isinstance(error, LimitReached):
-            self._unserved = error
+            self._service_error = error
             if not self.epoch and not error.retryable:
                 self._fail_all(error)
             self.disconnected(now_ms, str(error))
@@ -244,7 +244,7 @@ class Session:
 
         self._rejections[self.endpoint or ""] = error
         self._answering[self.endpoint] = None
-        self._why = str(error)
+        self._failure_reason = str(error)
         if self._rejections.keys() >= {*self._node_selection.endpoints}:
             self._fail_all(error)
         self._drop(now_ms)
@@ -254,24 +254,24 @@ class Session:
         sequence, status, body, payload = wire.parse_reply(frames)
         request = self.outstanding.get(sequence)
         if status == wire.PROGRESS:
-            self._note_progress(request, body, now_ms)
+            self._on_progress(request, body, now_ms)
             return
 
         if request is None:
-            self._failure_detector.received(now_ms)
+            self._failure_detector.on_received(now_ms)
             if sequence == 0 and self.state is State.GREETING:
-                self._hello_answered(status, body, now_ms)
+                self._on_hello_reply(status, body, now_ms)
             elif status == "ok" and "now_ms" in body:  # a reply to a ping; release 0.1.0 sends no revision
                 self.revision = int(body.get("revision", self.revision))
-                self._learn(body, now_ms)
+                self._update_nodes(body, now_ms)
             return  # the message answers no outstanding request: it is a reply to `hello` or a ping, or a duplicate
 
         self._transfers.answered_ms = now_ms
-        self._transfers.answered_asked_ms = request.asked_ms
+        self._transfers.answered_requested_ms = request.asked_ms
         if status == "ok":
-            self._failure_detector.answered(now_ms)
-            if self._node_selection.failing_ms is not None:
-                self._node_selection.served()
+            self._failure_detector.on_answered(now_ms)
+            if self._node_selection.outage_start_ms is not None:
+                self._node_selection.on_served()
             self._window.settle(request)
             if not request.done:
                 request.body = body
@@ -279,8 +279,8 @@ class Session:
                 request.done = True
                 self.finished += request.distribute() if type(request) is Merged else (request,)
         else:
-            self._failure_detector.received(now_ms)
-            self._refused(request, with_python_names(from_body(status, body), request.args), now_ms)
+            self._failure_detector.on_received(now_ms)
+            self._on_refused(request, with_python_names(from_body(status, body), request.args), now_ms)
 
         if self._window.waiting or self._window.waiting_to_park:
             self._send_waiting(now_ms)
@@ -290,18 +290,18 @@ class Session:
         if self.state is State.CLOSED:
             return
 
-        self._release(now_ms)  # From now on, the timeouts below apply to these jobs.
-        self._end_timed(now_ms)
+        self._start_held_jobs(now_ms)  # From now on, the timeouts below apply to these jobs.
+        self._fail_overdue(now_ms)
         if self.state is State.READY:
             self._tick_ready(now_ms)
             return
 
-        self._end_unserved(now_ms)
+        self._fail_unserved(now_ms)
         if self.state is State.DISCONNECTED:
             if now_ms >= self._retry_ms:
                 self._connect(now_ms)
         elif now_ms >= self._deadline_ms:
-            self._why = f"{self.endpoint} did not accept the connection in time"
+            self._failure_reason = f"{self.endpoint} did not accept the connection in time"
             self._answering.pop(self.endpoint, None)
             self._drop(now_ms, silent=True)
 
@@ -309,8 +309,8 @@ class Session:
         """End the session, and fail all unanswered requests with `error`."""
         self.state = State.CLOSED
         self._disconnect()
-        self._release(self._sent_ms)
-        for request in self._window.unanswered():
+        self._start_held_jobs(self._sent_ms)
+        for request in self._window.list_unanswered():
             self._finish(request, error)
         self._window.clear()
 
@@ -320,7 +320,7 @@ class Session:
         match self.state:
             case State.READY:
                 interval_ms = self.check_ms if self.outstanding else IDLE_CHECK_MS
-                return min(deadline_ms, self._sent_ms + self.timeout_ms // 3, now_ms + interval_ms, self._learn_ms)
+                return min(deadline_ms, self._sent_ms + self.timeout_ms // 3, now_ms + interval_ms, self._refresh_ms)
             case State.DISCONNECTED:
                 return min(deadline_ms, self._retry_ms)
             case State.CONNECTING | State.GREETING:
@@ -338,19 +338,19 @@ class Session:
         self._asks_progress = True
         self._deadline_ms = now_ms + self._failure_detector.handshake_ms(now_ms - self._lost_ms)
 
-    def _note_break(self, now_ms: int) -> None:
+    def _record_break(self, now_ms: int) -> None:
         if self.state is READY:
-            self._transfers.note_break(self.endpoint, self.outstanding.values(), now_ms)
+            self._transfers.record_break(self.endpoint, self.outstanding.values(), now_ms)
 
     def _drop(self, now_ms: int, silent: bool = False) -> None:
         was_ready = self.state is State.READY
         self.state = State.DISCONNECTED
         if was_ready:
             self._lost_ms = now_ms
-            self._end_single()
+            self._fail_single_node_requests()
 
         self._disconnect()
-        pause_ms = self._node_selection.failed(now_ms, was_ready=was_ready, silent=silent)
+        pause_ms = self._node_selection.on_failed(now_ms, was_ready=was_ready, silent=silent)
         self._retry_ms = now_ms + pause_ms
         if pause_ms == 0:
             self._connect(now_ms)
@@ -366,7 +366,7 @@ class Session:
         args = self._hello if self.id is None else {**self._hello, "session": self.id}
         self.sends.append(wire.request("hello", 0, {**args, "progress": True} if self._asks_progress else args))
 
-    def _hello_answered(self, status: str, body: Mapping[str, Any], now_ms: int) -> None:
+    def _on_hello_reply(self, status: str, body: Mapping[str, Any], now_ms: int) -> None:
         if status == "SessionExpired" and self.id is not None:
             self._expire(None)
             self._send_hello(now_ms)
@@ -375,19 +375,19 @@ class Session:
             self._send_hello(now_ms)
         elif status == "ok":
             self._forgotten = None
-            self._begin(body, now_ms)
+            self._enter_ready(body, now_ms)
         else:
             error = from_body(status, body)
-            self._why = str(error)
+            self._failure_reason = str(error)
             if status in TEMPORARY:
                 if isinstance(error, NoQuorum | LimitReached):
-                    self._unserved = error
-                self._follow(error)
+                    self._service_error = error
+                self._follow_redirect(error)
             else:
                 self._fail_all(error)
             self._drop(now_ms)
 
-    def _begin(self, body: Mapping[str, Any], now_ms: int) -> None:
+    def _enter_ready(self, body: Mapping[str, Any], now_ms: int) -> None:
         try:
             session = body["session"]
             last_sequence = int(body["last"])
@@ -404,7 +404,7 @@ class Session:
         except (KeyError, TypeError, ValueError) as error:
             raise ProtocolError(f"the reply to hello has a missing or wrong field: {error}") from error
 
-        self._learn(body, now_ms)
+        self._update_nodes(body, now_ms)
         self._rejections.clear()
         self._answering.clear()
         if session != self.id:
@@ -416,12 +416,12 @@ class Session:
 
         self.state = State.READY
         self._sent_ms = now_ms
-        self._unserved = None
+        self._service_error = None
 
         for request, size_error in self._transfers.take_hopeless(self.endpoint):
             if self.outstanding.get(request.sequence) is request and not 0 < request.sequence <= last_sequence:
                 self._give_up(request, size_error)
-        for request in self._window.unanswered():
+        for request in self._window.list_unanswered():
             if term is not None and request.op == "rows_changes" and request.args["after"] >= term.start:
                 request.args = {**request.args, "wait_ms": 0}  # A restore has taken this position back.
                 request.frames = wire.request(request.op, request.sequence, request.args, request.payload)
@@ -433,7 +433,7 @@ class Session:
             self.sends.append(request.frames)
         self._send_waiting(now_ms)
 
-    def _learn(self, body: Mapping[str, Any], now_ms: int) -> None:
+    def _update_nodes(self, body: Mapping[str, Any], now_ms: int) -> None:
         """Update the list of nodes from a reply to `hello` or `ping`.
 
         Also schedule another ping if the list of nodes or the broker's protocol revision may still change.
@@ -443,7 +443,7 @@ class Session:
         if follows_nodes:
             self.known_nodes.learn(body)
             self._node_selection.endpoints = [*self.known_nodes.keys]
-        self._learn_ms = now_ms + LEARN_MS if follows_nodes or self.revision < wire.REVISION else NEVER_MS
+        self._refresh_ms = now_ms + REFRESH_MS if follows_nodes or self.revision < wire.REVISION else NEVER_MS
 
     # -- requests --------------------------------------------------------------------------------------------------
 
@@ -452,7 +452,7 @@ class Session:
             self._send(request, now_ms)
 
     def _send(self, request: Request, now_ms: int) -> None:
-        if request.op in WITH_STUBS and self.revision >= VALUES_REVISION:  # Only now is the revision certain.
+        if request.op in OPS_WITH_STUBS and self.revision >= VALUES_REVISION:  # Only now is the revision certain.
             request.args = {**request.args, "inline_max": 0}
         if self.revision < INCARNATIONS_REVISION and INCARNATIONS in request.args:
             request.args = {name: value for name, value in request.args.items() if name != INCARNATIONS}
@@ -475,12 +475,12 @@ class Session:
         request.args = {**request.args, "wait_ms": max(0, request.asked_ms + request.wait_ms - now_ms)}
         return True
 
-    def _note_progress(self, request: Request | None, notice: Mapping[str, Any], now_ms: int) -> None:
+    def _on_progress(self, request: Request | None, notice: Mapping[str, Any], now_ms: int) -> None:
         """Handle the node's notice about a large reply to this request, or else about a slow commit."""
         if self.state is READY:
             self.note_movement(now_ms, now_ms)
             if request is not None:
-                self._transfers.note_reply(request, int(notice["bytes"]))
+                self._transfers.record_reply_size(request, int(notice["bytes"]))
                 request.announce(notice)
 
     def _finish(self, request: Request, error: PenstockError) -> None:
@@ -500,7 +500,7 @@ class Session:
         self._window.waiting.extendleft(reversed(request.members))
         self._send_waiting(now_ms)
 
-    def _refused(self, request: Request, error: PenstockError, now_ms: int) -> None:
+    def _on_refused(self, request: Request, error: PenstockError, now_ms: int) -> None:
         if error.hint == wire.HELLO_FIRST and self.id is not None:
             # A node that is elected again has forgotten its connections, but not their sessions. So try to resume.
             self._forgotten = request, self.link
@@ -509,35 +509,37 @@ class Session:
             # When the broker ends a session, it also forgets the session's connection, so reconnect.
             self._expire(request)
             self._drop(now_ms)
-        elif error.hint == GAP:  # The broker was restored from a backup, which has an earlier state of this session.
+        elif (
+            error.hint == SEQUENCE_GAP_HINT
+        ):  # The broker was restored from a backup, which has an earlier state of this session.
             self._expire(None)
             self._drop(now_ms)
-        elif error.code in ELSEWHERE:  # nothing was done, and the sequence number is still unused
-            self._elsewhere(request, error, now_ms)
+        elif error.code in RETRY_ELSEWHERE:  # nothing was done, and the sequence number is still unused
+            self._retry_elsewhere(request, error, now_ms)
         else:
             self._window.settle(request)
-            self._fail_or_split(request, _explained(error), now_ms)
+            self._fail_or_split(request, _explain_old_broker(error), now_ms)
 
-    def _elsewhere(self, request: Request, error: PenstockError, now_ms: int) -> None:
+    def _retry_elsewhere(self, request: Request, error: PenstockError, now_ms: int) -> None:
         if request.refused_ms is None:
             request.refused_ms = now_ms
         if now_ms - request.refused_ms >= self._retry_ms_of(request) and type(request) is not KeptRequest:
-            self._give_up(request, self._never_served(request, error, now_ms))
-        self._why = str(error)
-        self._follow(error)
+            self._give_up(request, self._explain_redirects(request, error, now_ms))
+        self._failure_reason = str(error)
+        self._follow_redirect(error)
         self._drop(now_ms)
 
-    def _follow(self, error: PenstockError) -> None:
+    def _follow_redirect(self, error: PenstockError) -> None:
         """Try the primary next, if this error names it."""
         if isinstance(error, NotPrimary) and self.known_nodes.is_elsewhere(error):
-            self._unserved = NoQuorum(
+            self._service_error = NoQuorum(
                 f"the primary is at {error.endpoint} on the machine of {self.endpoint}, and not on this one",
                 "give endpoints that reach all nodes from this machine, for example through tunnels",
             )
         self._answering[self.endpoint] = primary = self.known_nodes.primary_of(error)
-        self._node_selection.refused(primary)
+        self._node_selection.on_refused(primary)
 
-    def _never_served(self, request: Request, error: PenstockError, now_ms: int) -> PenstockError:
+    def _explain_redirects(self, request: Request, error: PenstockError, now_ms: int) -> PenstockError:
         """Return `error`, or NoQuorum if the nodes kept redirecting the request to each other."""
         if not isinstance(error, NotPrimary) or request.refused_ms is None:
             return error
@@ -558,7 +560,7 @@ class Session:
         )
         for request in self._window.expire(*(self._forgotten or (refused, self.link))):
             self._finish(request, error)
-        for request in self._window.unanswered():
+        for request in self._window.list_unanswered():
             if type(request) is KeptRequest:
                 self._give_up(request, error)
         self.id = None
@@ -566,34 +568,34 @@ class Session:
     # -- timeouts --------------------------------------------------------------------------------------------------
 
     def _tick_ready(self, now_ms: int) -> None:
-        if now_ms - self._sent_ms >= self.timeout_ms // 3 or now_ms >= self._learn_ms:
+        if now_ms - self._sent_ms >= self.timeout_ms // 3 or now_ms >= self._refresh_ms:
             self._probe(now_ms)
 
         grace_ms = self._transfers.compute_grace(self.outstanding.values())
-        if now_ms > self._transfers.extend(self._window.expected_since_ms(now_ms, parked=True), DROPPED_MS + grace_ms):
+        if now_ms > self._transfers.extend(self._window.find_oldest_due_ms(now_ms, parked=True), DROPPED_MS + grace_ms):
             # Drop the connection, because reconnecting sends all outstanding requests again.
             self.disconnected(now_ms, f"{self.endpoint} left a request unanswered")
             return
 
         # With several nodes, check the primary even during a long poll, so that a frozen primary is noticed early.
         match self._failure_detector.judge(
-            self._window.expected_since_ms(now_ms, parked=self._node_selection.lone), now_ms, grace_ms
+            self._window.find_oldest_due_ms(now_ms, parked=self._node_selection.lone), now_ms, grace_ms
         ):
-            case Next.PROBE:
+            case SilenceAction.PROBE:
                 self._probe(now_ms)
-            case Next.LEAVE:
-                self._why = f"{self.endpoint} has been silent"
-                self._note_break(now_ms)
+            case SilenceAction.LEAVE:
+                self._failure_reason = f"{self.endpoint} has been silent"
+                self._record_break(now_ms)
                 self._drop(now_ms, silent=True)
-            case Next.WAIT:
+            case SilenceAction.WAIT:
                 pass
 
     def _probe(self, now_ms: int) -> None:
         self.sends.append(wire.request("ping", self._window.free_sequence(), {}))
         self._sent_ms = now_ms
-        self._learn_ms = max(self._learn_ms, now_ms + LEARN_MS)
+        self._refresh_ms = max(self._refresh_ms, now_ms + REFRESH_MS)
 
-    def _end_timed(self, now_ms: int) -> None:
+    def _fail_overdue(self, now_ms: int) -> None:
         overdue = [
             request
             for request in self._window.timed
@@ -607,19 +609,21 @@ class Session:
                 if request.deadline_ms > now_ms:
                     continue
             waited_s = (now_ms - request.asked_ms) / 1000
-            self._give_up(request, Timeout(f"no answer to {request.op!r} within {waited_s:.3g} s", self._why_not()))
+            self._give_up(
+                request, Timeout(f"no answer to {request.op!r} within {waited_s:.3g} s", self._describe_disconnection())
+            )
 
-    def _end_unserved(self, now_ms: int) -> None:
+    def _fail_unserved(self, now_ms: int) -> None:
         """Fail the requests that have been without a connection for `retry_for`."""
-        for request in self._window.unanswered():
+        for request in self._window.list_unanswered():
             is_late = now_ms - max(self._lost_ms, request.asked_ms) >= self._retry_ms_of(request)
             if is_late and not request.done and type(request) is not KeptRequest:
-                self._give_up(request, self._not_served(request))
+                self._give_up(request, self._make_unserved_error(request))
 
     def _describe_unreachable(self) -> str:
         """Describe a primary that replicas name but that does not answer, or return "" if there is none."""
         for primary in map(self._answering.get, self._node_selection.endpoints):
-            if primary and primary not in self._answering and not isinstance(self._unserved, LimitReached):
+            if primary and primary not in self._answering and not isinstance(self._service_error, LimitReached):
                 return f"{ONLY_REPLICAS} at {primary} does not"
         return ""
 
@@ -630,7 +634,9 @@ class Session:
             return f"no service ({unreachable})"
         names = ", ".join(self._node_selection.endpoints)
         return (
-            f"no broker at {names}" if self._unserved is None else f"no service at {names} ({self._unserved.message})"
+            f"no broker at {names}"
+            if self._service_error is None
+            else f"no service at {names} ({self._service_error.message})"
         )
 
     def measure_outage(self, now_ms: int) -> int:
@@ -646,50 +652,54 @@ class Session:
     def _retry_ms_of(self, request: Request) -> int:
         return max(self._retry_for_ms, request.outage_ms)
 
-    def _not_served(self, request: Request) -> PenstockError:
+    def _make_unserved_error(self, request: Request) -> PenstockError:
         op = request.op
         waited_s = self._retry_ms_of(request) / 1000
         names = ", ".join(self._node_selection.endpoints)
-        if (unreachable := self._describe_unreachable()) and (self._unserved or not self._rejections):
-            error_class = Timeout if self._unserved is None else NoQuorum
+        if (unreachable := self._describe_unreachable()) and (self._service_error or not self._rejections):
+            error_class = Timeout if self._service_error is None else NoQuorum
             hint = "check that the primary runs, and that the network and firewalls let this machine reach it"
             return error_class(f"{op!r} reached no primary within {waited_s:g} s: {unreachable}", hint)
 
-        if isinstance(self._unserved, LimitReached):
+        if isinstance(self._service_error, LimitReached):
             # A client that has never connected gets the LimitReached error. Other clients get a retryable Timeout
             # below.
             if not self.epoch:
-                return self._unserved
-        elif self._unserved is not None:
-            message = f"{op!r} found no primary within {waited_s:g} s: {self._unserved.message}"
-            return NoQuorum(message, self._unserved.hint)
+                return self._service_error
+        elif self._service_error is not None:
+            message = f"{op!r} found no primary within {waited_s:g} s: {self._service_error.message}"
+            return NoQuorum(message, self._service_error.hint)
         for rejection in self._rejections.values():
             return rejection
 
-        reason = f"{self._why}; " if self._why else ""
+        reason = f"{self._failure_reason}; " if self._failure_reason else ""
         remedy = "does a broker run there, and is the network up? `penstock serve` and `penstock up` start a broker"
         return Timeout(f"{op!r} found no broker at {names} within {waited_s:g} s", reason + remedy)
 
-    def _end_single(self) -> None:
+    def _fail_single_node_requests(self) -> None:
         """Fail the requests that are meant for one specific node, because its connection is lost."""
         for request in [candidate for candidate in self._window.outstanding.values() if candidate.single]:
             self._window.settle(request)
             self._finish(request, Closed(f"{self.endpoint}: the connection was lost before the answer came"))
 
-    def _why_not(self) -> str:
-        return "" if self.state is State.READY else f"not connected: {self._describe_unreachable() or self._why}"
+    def _describe_disconnection(self) -> str:
+        return (
+            ""
+            if self.state is State.READY
+            else f"not connected: {self._describe_unreachable() or self._failure_reason}"
+        )
 
     def _give_up(self, request: Request, error: PenstockError) -> None:
         self._finish(request, error)
         self._window.abandon(request)
 
     def _fail_all(self, error: PenstockError) -> None:
-        for request in self._window.unanswered():
+        for request in self._window.list_unanswered():
             if not request.done:
                 self._give_up(request, error)
 
 
-def _explained(error: PenstockError) -> PenstockError:
+def _explain_old_broker(error: PenstockError) -> PenstockError:
     """Return a broker's error, or a clearer error if the broker is too old to know the options of fair queues."""
     if error.code == "InvalidArgument":
         for name in ("tenant", "fair_by", "max_leased_per_tenant"):

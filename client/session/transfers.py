@@ -27,17 +27,17 @@ class Transfers:
     def __init__(self) -> None:
         self.has_counters = True
         self.answered_ms = 0  # When the latest reply arrived.
-        self.answered_asked_ms = 0  # When the request of that reply was made.
+        self.answered_requested_ms = 0  # When the request of that reply was made.
         self._moved_since_ms = self._moved_ms = 0  # Data last moved at some time between these two.
         self._reply_bytes = WeakKeyDictionary[Request, int]()  # The sizes that the node has announced.
         self._attempts = WeakKeyDictionary[Request, list[int]]()  # How long each failed attempt lasted.
         self._broken: tuple[str | None, dict[Request, int]] = None, {}
 
-    def note_movement(self, since_ms: int, now_ms: int) -> None:
+    def on_data_moved(self, since_ms: int, now_ms: int) -> None:
         self._moved_since_ms = max(since_ms, self._moved_since_ms)
         self._moved_ms = now_ms
 
-    def note_reply(self, request: Request, size: int) -> None:
+    def record_reply_size(self, request: Request, size: int) -> None:
         """Record that the node has started to send a large reply."""
         self._reply_bytes[request] = size
 
@@ -53,11 +53,11 @@ class Transfers:
 
         Traffic counts only while the reply may still be behind it, and not once later requests are answered.
         """
-        if self.answered_asked_ms > due_ms:
+        if self.answered_requested_ms > due_ms:
             return due_ms + overdue_max_ms
         return max(max(due_ms, self._moved_since_ms) + overdue_max_ms, self._moved_ms + RECHECK_MS)
 
-    def note_break(self, endpoint: str | None, outstanding: Collection[Request], now_ms: int) -> None:
+    def record_break(self, endpoint: str | None, outstanding: Collection[Request], now_ms: int) -> None:
         """Remember what was under way when a connection was lost or given up."""
         stuck = [request for request in outstanding if request in self._reply_bytes][:1]
         stuck = stuck or [request for request in outstanding if self._measure(request) >= LARGE_BYTES][:1]

@@ -55,7 +55,7 @@ class Window:
         """Set the first sequence number of a new session."""
         self._next_counted = sequence
 
-    def open_for(self, request: Request) -> bool:
+    def can_send(self, request: Request) -> bool:
         """Return whether the request may be sent at once."""
         if self.merged and request.counted and (self.waiting or self._must_follow(request)):
             return False
@@ -194,7 +194,7 @@ class Window:
             self._queue_of(request).appendleft(request)
         return unknown
 
-    def expected_since_ms(self, now_ms: int, *, parked: bool) -> int:
+    def find_oldest_due_ms(self, now_ms: int, *, parked: bool) -> int:
         """Return when the oldest outstanding reply became due, or `now_ms` if there is none.
 
         With `parked`, the reply to a long-polling request is due only when its wait is over.
@@ -205,7 +205,7 @@ class Window:
             default=now_ms,
         )
 
-    def unanswered(self) -> list[Request]:
+    def list_unanswered(self) -> list[Request]:
         """Return all unanswered requests: first those that were sent, then those that are waiting to be sent."""
         return list(chain(self.outstanding.values(), self.waiting, self.waiting_to_park))
 

@@ -12,8 +12,8 @@ from ...common.errors import PermissionDenied
 from ...protocol.headers import COMMAND, pool_option
 from ...protocol.job_status import JobStatus
 from ..connection.steps import Steps
-from ..jobs.decoders import rows_between
-from ..types.calls import CALL_SHOWN, SCALARS, shortened
+from ..jobs.decoders import fetch_rows
+from ..types.calls import CALL_SHOWN, SCALARS, shorten
 from ..types.job_ids import Span
 from ..types.job_search import JobRow
 
@@ -31,10 +31,10 @@ def read_calls(
     rows = dict[int, JobRow]()
     with suppress(PermissionDenied):  # The user may see statistics, but not the jobs.
         for offset in listed:
-            listed_rows |= yield from rows_between(queue, offset, offset + 1, True)
+            listed_rows |= yield from fetch_rows(queue, offset, offset + 1, True)
         if any(row.call for row in listed_rows.values()) and sum(count for _, count in spans) <= NAMED_MAX:
             for first, count in spans:
-                rows |= yield from rows_between(queue, first, first + count, False)
+                rows |= yield from fetch_rows(queue, first, first + count, False)
 
     groups: dict[str, list[JobRow]] = {}
     for row in rows.values():
@@ -44,7 +44,7 @@ def read_calls(
     calls = {offset: text for offset, row in (rows | listed_rows).items() if (text := row.call or _call_of_task(row))}
     return (
         calls,
-        [_sum_up(name, group) for name, group in groups.items()],
+        [_summarize_function(name, group) for name, group in groups.items()],
         any(row.call for row in listed_rows.values()),
     )
 
@@ -53,11 +53,11 @@ def _call_of_task(row: JobRow) -> str:
     if not isinstance(row.arguments, dict):
         return ""
     if row.task == COMMAND and isinstance(argv := row.arguments.get("command"), list):
-        return shortened(" ".join(map(str, argv)), CALL_SHOWN)
+        return shorten(" ".join(map(str, argv)), CALL_SHOWN)
     argv = [
-        f"{key}={shortened(repr(value)) if type(value) in SCALARS else '...'}" for key, value in row.arguments.items()
+        f"{key}={shorten(repr(value)) if type(value) in SCALARS else '...'}" for key, value in row.arguments.items()
     ]
-    text = shortened(", ".join(argv + ["..."] * (not row.has_all_arguments)), CALL_SHOWN)
+    text = shorten(", ".join(argv + ["..."] * (not row.has_all_arguments)), CALL_SHOWN)
     if pool_option(row.task):
         return ""
     if row.task:
@@ -65,7 +65,7 @@ def _call_of_task(row: JobRow) -> str:
     return text
 
 
-def _sum_up(name: str, rows: Sequence[JobRow]) -> dict[str, Any]:
+def _summarize_function(name: str, rows: Sequence[JobRow]) -> dict[str, Any]:
     times = [row._times()[1] or 0.0 for row in rows if row.status in (JobStatus.DONE, JobStatus.DEAD)]
     return {
         "function": name, "statuses": dict(Counter(row.status for row in rows).most_common()), "seconds": sum(times),

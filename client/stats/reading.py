@@ -11,7 +11,7 @@ from ...protocol.job_status import RETRIED, JobStatus
 from ...protocol.runs import Run
 from ..connection.operations import ask
 from ..connection.steps import Steps
-from ..types.job_ids import Span, distinct
+from ..types.job_ids import Span, merge_spans
 
 SKEW_MS: Final = 600_000  # The most by which the clocks of a pool and the broker are expected to differ.
 
@@ -67,7 +67,7 @@ def read_jobs(queue: str, spans: Sequence[Span], on_part: Callable[[Part], None]
     Raises NotFound if a job never existed.
     """
     now_ms = 0
-    study_spans = distinct(spans)
+    study_spans = merge_spans(spans)
     remaining = study_spans
     generation = 0
     while remaining:
@@ -82,10 +82,10 @@ def read_jobs(queue: str, spans: Sequence[Span], on_part: Callable[[Part], None]
                         raise NotFound(f"job {queue}/{part.first} does not exist", f"see `penstock job list {queue}`")
                     on_part(part)
                     if part.again is not None and part.again[0] == queue and part.again[1] > part.first:
-                        retries += _outside(study_spans, part.again[1], part.again[1] + part.count)
+                        retries += _subtract_spans(study_spans, part.again[1], part.again[1] + part.count)
                 first = body["next"]
                 now_ms = body["now_ms"]
-        remaining = distinct(retries)
+        remaining = merge_spans(retries)
         generation = generation + 1
     return now_ms
 
@@ -120,7 +120,7 @@ def _part_of(row: Sequence[Any], generation: int, saved: Mapping[tuple[int, int]
     )
 
 
-def _outside(spans: Sequence[Span], first: int, end: int) -> list[Span]:
+def _subtract_spans(spans: Sequence[Span], first: int, end: int) -> list[Span]:
     """Return the parts of [first, end) that are not in the sorted `spans`."""
     gaps = []
     for start, count in spans[max(0, bisect_right(spans, (first, 0)) - 1) :]:

@@ -8,10 +8,10 @@ from typing import Any, Final
 
 from ...common.units import age_text, size_text
 from ...protocol.job_status import JobStatus
-from .summary import TOP, WASTED, Distribution, Summary, Worst
+from .summary import TOP, WASTED, Distribution, Summary, WorstJob
 
 PERCENTILES: Final = (50, 90, 95, 99)
-MARGIN: Final = 1.2  # The advice is to ask for this multiple of the most memory that a job has used.
+MEMORY_MARGIN: Final = 1.2  # The advice is to ask for this multiple of the most memory that a job has used.
 NOTABLE: Final = 0.1  # Lost time is mentioned if it is at least this fraction of the whole.
 NOTABLE_S: Final = 1.0  # Lost time is never mentioned if it is shorter than this.
 REQUESTS_SHOWN: Final = 3
@@ -24,7 +24,7 @@ def fields_of(study: Summary) -> dict[str, Any]:
         "retried": sum(count for _, count, _ in study.retries),
         "submitted_ms": None if study.submitted_ms == inf else study.submitted_ms,
         "ended_ms": None if study.unfinished else study.ended_ms or None,
-        "elapsed_seconds": study.elapsed_s, "left_seconds": study.left_s, "busy": study.busy,
+        "elapsed_seconds": study.elapsed_s, "left_seconds": study.remaining_s, "busy": study.busy,
         "rank_seconds": study.capacity_s, "attempts": dict(study.attempts),
         "seconds": _percentiles(study.seconds), "memory_bytes": _percentiles(study.memory, int),
         "memory_shared": study.is_memory_shared, "cpu_cores": cores_used(study),
@@ -36,11 +36,11 @@ def fields_of(study: Summary) -> dict[str, Any]:
 
 
 def _percentiles(values: Distribution, convert: Any = float) -> dict[str, float] | None:
-    percentiles = {f"p{percent}": values.percentile(percent) for percent in PERCENTILES} | {"max": values.most}
+    percentiles = {f"p{percent}": values.percentile(percent) for percent in PERCENTILES} | {"max": values.maximum}
     return {name: convert(value) for name, value in percentiles.items()} if values.total else None
 
 
-def rows_of(study: Summary, jobs: list[Worst]) -> list[dict[str, Any]]:
+def rows_of(study: Summary, jobs: list[WorstJob]) -> list[dict[str, Any]]:
     return [
         {"id": f"{study.queue}/{job.offset}", "status": job.status, "seconds": job.seconds}
         | {"memory_bytes": job.memory_bytes, "host": job.host or None}
@@ -87,19 +87,19 @@ def headline(study: Summary) -> dict[str, str]:
     """Return the main statistics as short phrases, by label."""
     lines = {"jobs": f"{study.total:,} ({statuses_text(study)})"}
     if retried := sum(count for _, count, _ in study.retries):
-        lines["jobs"] += f", after {_counted(retried, 'retry', 'retries')}"
+        lines["jobs"] += f", after {_format_count(retried, 'retry', 'retries')}"
 
     if (elapsed_s := study.elapsed_s) is not None:
-        remaining_text = "" if (remaining_s := study.left_s) is None else f", about {age_text(remaining_s)} left"
+        remaining_text = "" if (remaining_s := study.remaining_s) is None else f", about {age_text(remaining_s)} left"
         lines["elapsed"] = age_text(elapsed_s) + (f" so far{remaining_text}" if study.unfinished else "")
     if (busy := study.busy) is not None:
-        pools = _counted(len({period.owner for period in study.periods}), "pool")
+        pools = _format_count(len({period.owner for period in study.periods}), "pool")
         lines["ranks"] = (
             f"{100 * busy:.0f} % busy with these jobs, of {age_text(study.capacity_s)} of rank time in {pools}"
         )
 
     if study.seconds.total:
-        lines["duration"] = _spread(study.seconds, age_text, "longest") + " (of the finished jobs)" * bool(
+        lines["duration"] = _format_spread(study.seconds, age_text, "longest") + " (of the finished jobs)" * bool(
             study.unfinished
         )
 
@@ -107,21 +107,21 @@ def headline(study: Summary) -> dict[str, str]:
         memory_note = " (of processes that several jobs shared)" if study.is_memory_shared else ""
         if study.memory.total < study.seconds.total:
             memory_note += f" (measured for {study.memory.total:,} of {study.seconds.total:,} jobs)"
-        lines["memory"] = _spread(study.memory, lambda size: size_text(int(size)), "largest") + memory_note
+        lines["memory"] = _format_spread(study.memory, lambda size: size_text(int(size)), "largest") + memory_note
 
     if (cores := cores_used(study)) is not None:
         lines["CPU"] = f"{cores:.2f} cores for each job, on average"
     return lines
 
 
-def _spread(values: Distribution, format_value: Any, max_label: str) -> str:
+def _format_spread(values: Distribution, format_value: Any, max_label: str) -> str:
     return (
         f"median {format_value(values.percentile(50))}, 95 % up to {format_value(values.percentile(95))}, "
-        f"{max_label} {format_value(values.most)}"
+        f"{max_label} {format_value(values.maximum)}"
     )
 
 
-def _counted(count: int, singular: str, plural: str = "") -> str:
+def _format_count(count: int, singular: str, plural: str = "") -> str:
     return f"1 {singular}" if count == 1 else f"{count:,} {plural or singular + 's'}"
 
 
@@ -131,12 +131,12 @@ def _counted(count: int, singular: str, plural: str = "") -> str:
 def advice_of(study: Summary) -> Iterator[str]:
     """Yield sentences that say where time was lost, and what to ask for next time."""
     if study.began_us < inf:
-        yield from _about_time(study)
-        yield from _about_memory(study)
-        yield from _about_cores(study)
+        yield from _advise_on_time(study)
+        yield from _advise_on_memory(study)
+        yield from _advise_on_cores(study)
 
 
-def _about_time(study: Summary) -> Iterator[str]:
+def _advise_on_time(study: Summary) -> Iterator[str]:
     (start_ms, _) = study.window_ms
     elapsed_s = study.elapsed_s or 0.0
     busy = study.busy
@@ -157,7 +157,7 @@ def _about_time(study: Summary) -> Iterator[str]:
     wasted_us = wasted_us - study.saved_us
     when = ", after their last save" if study.saved_us else ""
     if wasted_us >= max(1e6 * NOTABLE_S, NOTABLE * study.busy_us.total()):
-        attempts = _counted(wasted_count, "attempt")
+        attempts = _format_count(wasted_count, "attempt")
         yield f"{age_text(wasted_us / 1e6)} of rank time went into {attempts} that did not succeed{when}."
 
     if busy is None or not study.seconds.total:
@@ -188,11 +188,11 @@ def _without_pool_s(study: Summary) -> float:
     return (length_ms - covered_ms) / 1000
 
 
-def _about_memory(study: Summary) -> Iterator[str]:
+def _advise_on_memory(study: Summary) -> Iterator[str]:
     if count := study.over_memory_count:
         worst = study.over_memory.jobs()[0]
         yield (
-            f"{_counted(count, 'job')} used more memory than {'it' if count == 1 else 'they'} asked for: "
+            f"{_format_count(count, 'job')} used more memory than {'it' if count == 1 else 'they'} asked for: "
             f"{study.queue}/{worst.offset} asked for {size_text(worst.asked_bytes)} and used "
             f"{size_text(worst.memory_bytes or 0)}."
         )
@@ -201,20 +201,20 @@ def _about_memory(study: Summary) -> Iterator[str]:
         return
     requests = sorted(study.memory_by_request.items(), key=lambda item: -item[1].total)[:REQUESTS_SHOWN]
     for requested_bytes, used in requests:
-        enough_bytes = _rounded_up(MARGIN * used.most)
-        if enough_bytes <= 0.75 * requested_bytes or used.most > requested_bytes:
+        enough_bytes = _round_up_memory(MEMORY_MARGIN * used.maximum)
+        if enough_bytes <= 0.75 * requested_bytes or used.maximum > requested_bytes:
             yield (
                 f"Jobs asked for {size_text(requested_bytes)} of memory, and 95 % used at most "
-                f"{size_text(int(used.percentile(95)))}. {_memory_option(enough_bytes)}"
+                f"{size_text(int(used.percentile(95)))}. {_suggest_memory_option(enough_bytes)}"
             )
-    if not requests and study.memory.most >= 1 << 30:
+    if not requests and study.memory.maximum >= 1 << 30:
         yield (
-            f"The jobs asked for no memory, and used up to {size_text(int(study.memory.most))}. "
-            f"{_memory_option(_rounded_up(MARGIN * study.memory.most))}"
+            f"The jobs asked for no memory, and used up to {size_text(int(study.memory.maximum))}. "
+            f"{_suggest_memory_option(_round_up_memory(MEMORY_MARGIN * study.memory.maximum))}"
         )
 
 
-def _rounded_up(size: float) -> int:
+def _round_up_memory(size: float) -> int:
     if size > 3 << 30:
         step = 1 << 30
     elif size > 1 << 30:
@@ -224,12 +224,12 @@ def _rounded_up(size: float) -> int:
     return ceil(size / step) * step
 
 
-def _memory_option(size: int) -> str:
+def _suggest_memory_option(size: int) -> str:
     option = f"{size / 2**30:g}GiB" if size % (1 << 29) == 0 else f"{size >> 20}MiB"
     return f"With --memory {option}, the largest would have room."
 
 
-def _about_cores(study: Summary) -> Iterator[str]:
+def _advise_on_cores(study: Summary) -> Iterator[str]:
     for requested_cores, took_us in study.cpu_took_us.most_common(REQUESTS_SHOWN):
         used_cores = study.cpu_us[requested_cores] / max(1, took_us)
         if (
@@ -237,4 +237,4 @@ def _about_cores(study: Summary) -> Iterator[str]:
             and requested_cores
             and (used_cores > 1.25 * requested_cores or ceil(used_cores - 0.05) <= requested_cores / 2 >= 1)
         ):
-            yield f"Jobs asked for {_counted(requested_cores, 'core')}, and used {used_cores:.1f} on average."
+            yield f"Jobs asked for {_format_count(requested_cores, 'core')}, and used {used_cores:.1f} on average."

@@ -15,10 +15,10 @@ from ...protocol.job_status import IN_HAND, RETRIED, UNFINISHED, JobStatus, kind
 from ...protocol.runs import ALONE, ESTIMATED, SHARED, Run
 from ..connection.steps import Steps
 from ..types.job_details import host_of
-from ..types.job_ids import Span, array_id, distinct
+from ..types.job_ids import Span, array_id, merge_spans
 from .calls import read_calls
 from .reading import SKEW_MS, Attempt, Part, Period, read_jobs, read_periods
-from .time_left import SURE_JOBS, SURE_PART, time_left
+from .time_left import MIN_FINISHED_FRACTION, MIN_FINISHED_JOBS, estimate_time_left
 
 TOP: Final = 10  # The number of jobs in each list of the worst jobs.
 KINDS_MAX: Final = 1_000  # Further kinds of error are counted together, as OTHER_ERRORS.
@@ -27,26 +27,26 @@ WASTED: Final = ("failed", "lost", "interrupted")  # The statuses of runs whose 
 
 
 class Distribution:
-    """Many non-negative numbers, each rounded to three significant digits. `most` is the exact maximum."""
+    """Many non-negative numbers, each rounded to three significant digits. `maximum` is the exact maximum."""
 
     def __init__(self) -> None:
         self.counts: Counter[float] = Counter()
         self.total = 0
-        self.most = 0.0
+        self.maximum = 0.0
 
     def add(self, value: float, count: int = 1) -> None:
         self.counts[float(f"{value:.3g}")] += count
         self.total += count
-        self.most = max(self.most, value)
+        self.maximum = max(self.maximum, value)
 
     def percentile(self, percent: float) -> float:
         """Return the smallest value that at least `percent` percent of the values do not exceed."""
         values = sorted(self.counts)
         index = bisect_left([*accumulate(self.counts[value] for value in values)], self.total * percent / 100)
-        return self.most if index >= len(values) - 1 else values[index]
+        return self.maximum if index >= len(values) - 1 else values[index]
 
 
-class Worst(NamedTuple):
+class WorstJob(NamedTuple):
     """A job in a list of the worst jobs, which is sorted by `value`."""
 
     value: float
@@ -62,8 +62,8 @@ class TopTen:
     """The TOP jobs with the largest values."""
 
     def __init__(self) -> None:
-        self._heap: list[tuple[float, int, int, Worst]] = []
-        self._added = 0
+        self._heap: list[tuple[float, int, int, WorstJob]] = []
+        self._added_count = 0
 
     def add(self, value: float, attempt: Attempt, status: str, saved_us: int = 0) -> None:
         run = attempt.run
@@ -71,11 +71,13 @@ class TopTen:
             if len(self._heap) == TOP and value <= self._heap[0][0]:
                 return
             host = run.host or host_of(attempt.owner) or ""
-            self._added = self._added + 1
-            job = Worst(value, offset, status, (run.each_us + saved_us) / 1e6, run.memory_bytes, run.asked_bytes, host)
-            (heappushpop if len(self._heap) == TOP else heappush)(self._heap, (value, -offset, self._added, job))
+            self._added_count = self._added_count + 1
+            job = WorstJob(
+                value, offset, status, (run.per_job_us + saved_us) / 1e6, run.memory_bytes, run.asked_bytes, host
+            )
+            (heappushpop if len(self._heap) == TOP else heappush)(self._heap, (value, -offset, self._added_count, job))
 
-    def jobs(self) -> list[Worst]:
+    def jobs(self) -> list[WorstJob]:
         return [job for *_, job in sorted(self._heap, reverse=True)]
 
 
@@ -142,7 +144,7 @@ class Summary:
 
         listed = {job.offset for job in (*self.slowest.jobs(), *self.largest.jobs())}
         listed |= {self.examples[kind][0] for kind, _ in self.errors.most_common(TOP)}
-        all_spans = distinct([*spans, *((retry, count) for _, count, retry in self.retries)])
+        all_spans = merge_spans([*spans, *((retry, count) for _, count, retry in self.retries)])
         self.calls, self.functions, self.is_from_executor = yield from read_calls(self.queue, all_spans, listed)
         return self
 
@@ -199,12 +201,12 @@ class Summary:
         run: Run = attempt.run
         if attempt.status == JobStatus.RUNNING:
             self._running.append((run.took_us / 1e6, part.progress))
-            self.slowest.add(run.each_us, attempt, JobStatus.RUNNING)
+            self.slowest.add(run.per_job_us, attempt, JobStatus.RUNNING)
         if part.status not in (JobStatus.DONE, JobStatus.DEAD):
             return
 
         saved_us = sum(earlier.saved_us for earlier in part.attempts if earlier.attempt != attempt.attempt)
-        each_us = run.each_us + saved_us
+        each_us = run.per_job_us + saved_us
         self.seconds.add(each_us / 1e6, run.count)
         if run.sharing != ESTIMATED or run.count == 1:  # Otherwise the duration covers a whole lease.
             self.slowest.add(each_us, attempt, part.status, saved_us)
@@ -295,15 +297,18 @@ class Summary:
         ]
 
     @property
-    def left_s(self) -> float | None:
+    def remaining_s(self) -> float | None:
         """The estimated seconds until the last job ends, or None if it has ended or that cannot be estimated."""
         ranks = sum(period.ranks for period in self.periods if not period.how)
         finished = self.seconds.total
         is_held_back = any(self.counts[status] for status in (JobStatus.DELAYED, JobStatus.WAITING, JobStatus.FAILED))
-        if not (self.unfinished and ranks and finished >= min(SURE_JOBS, SURE_PART * self.total)) or is_held_back:
+        if (
+            not (self.unfinished and ranks and finished >= min(MIN_FINISHED_JOBS, MIN_FINISHED_FRACTION * self.total))
+            or is_held_back
+        ):
             return None
         if not any(self.counts[status] for status in IN_HAND):  # The queue may be paused, or other jobs come first.
             return None
 
         by_rate_s = self.unfinished * self.capacity_s / max(1, finished) / ranks
-        return time_left(by_rate_s, self._running, not self.counts[JobStatus.QUEUED])
+        return estimate_time_left(by_rate_s, self._running, not self.counts[JobStatus.QUEUED])

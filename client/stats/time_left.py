@@ -6,12 +6,12 @@ from collections.abc import Iterable
 from typing import Final
 
 # An estimate needs this many finished jobs, or this fraction of all jobs. An earlier estimate would be a guess.
-SURE_JOBS: Final = 20
-SURE_PART: Final = 0.1
-SURE_PROGRESS: Final = 0.02  # A job that has reported less progress is treated like a job that reports none.
+MIN_FINISHED_JOBS: Final = 20
+MIN_FINISHED_FRACTION: Final = 0.1
+MIN_PROGRESS: Final = 0.02  # A job that has reported less progress is treated like a job that reports none.
 
 
-def time_left(by_rate_s: float, running: Iterable[tuple[float, float | None]], is_last: bool) -> float | None:
+def estimate_time_left(by_rate_s: float, running: Iterable[tuple[float, float | None]], is_last: bool) -> float | None:
     """Return the seconds that are left, or None if they cannot be estimated.
 
     `by_rate_s` assumes that jobs keep finishing at the rate so far. `running` has the age in seconds and the progress
@@ -20,7 +20,7 @@ def time_left(by_rate_s: float, running: Iterable[tuple[float, float | None]], i
     remaining_s = by_rate_s
     oldest_s = None
     for age_s, progress in running:
-        if progress is not None and progress >= SURE_PROGRESS:
+        if progress is not None and progress >= MIN_PROGRESS:
             remaining_s = max(remaining_s, age_s * (1 - progress) / progress)
         else:
             oldest_s = max(age_s, oldest_s or 0.0)

@@ -137,8 +137,8 @@ class Timeline:
             flat += (
                 row_numbers[bar.row],
                 STYLES.index(bar.style),
-                _short(from_ms - start_ms),
-                _short(length_ms),
+                _round_ms(from_ms - start_ms),
+                _round_ms(length_ms),
                 percent,
             )
             flat += bar.first, bar.last, bar.count, bar.memory_bytes >> 10
@@ -152,7 +152,7 @@ class Timeline:
             if period.owner in pool_numbers
         ]  # fmt: skip
         return {
-            "queue": study.queue, "start_ms": start_ms, "length_ms": max(1.0, _short(end_ms - start_ms)),
+            "queue": study.queue, "start_ms": start_ms, "length_ms": max(1.0, _round_ms(end_ms - start_ms)),
             "pools": [" on ".join(filter(None, pool_of(owner))) or "a consumer" for owner in owners],
             "rows": [[pool_numbers[owner], rank, rows[owner, rank]] for owner, rank in row_numbers],
             "periods": periods, "styles": STYLES, "bars": flat, "is_cut": self._is_cut,
@@ -160,6 +160,6 @@ class Timeline:
         }  # fmt: skip
 
 
-def _short(ms: float) -> float:
+def _round_ms(ms: float) -> float:
     """Round a time so that it takes few characters in JSON."""
     return round(ms, 2) if ms < 100 else round(ms, 1)

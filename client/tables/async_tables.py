@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 from types import TracebackType
 from typing import Self
 
-from ..connection.async_methods import AsyncMethods, awaited, like, opened
+from ..connection.async_methods import AsyncMethods, copy_docstring, make_async, make_opening
 from ..connection.base_connection import Consistency
 from .fold import BaseFoldTransaction, FoldTransaction
 from .locks import AsyncLock
@@ -23,7 +23,7 @@ class AsyncTransaction(AsyncMethods, BaseTransaction):
     Only `get` is awaited.
     """
 
-    get = awaited(Transaction.get)
+    get = make_async(Transaction.get)
 
     async def __aenter__(self) -> Self:
         return self
@@ -41,7 +41,7 @@ class AsyncFoldTransaction(AsyncMethods, BaseFoldTransaction):
     Only `get` is awaited.
     """
 
-    get = awaited(FoldTransaction.get)
+    get = make_async(FoldTransaction.get)
 
 
 class AsyncTable(AsyncMethods, BaseTable):
@@ -54,11 +54,11 @@ class AsyncTable(AsyncMethods, BaseTable):
     MIRROR = AsyncMirror
     LOCK = AsyncLock
 
-    describe = awaited(Table.describe)
-    get = awaited(Table.get)
-    get_many = awaited(Table.get_many)
+    describe = make_async(Table.describe)
+    get = make_async(Table.get)
+    get_many = make_async(Table.get_many)
 
-    @like(Table.scan)
+    @copy_docstring(Table.scan)
     def scan(
         self,
         prefix: str = "",
@@ -68,16 +68,16 @@ class AsyncTable(AsyncMethods, BaseTable):
         limit: int | None = None,
         consistency: Consistency = "primary",
     ) -> AsyncIterator[Row]:
-        return self._scanned(self._scan(prefix, after, reverse, limit), consistency)
+        return self._iterate_rows(self._scan(prefix, after, reverse, limit), consistency)
 
-    async def _scanned(self, scan: Scan, consistency: Consistency) -> AsyncIterator[Row]:
-        while not scan.over:
-            for row in await self._run(scan.more(), consistency):
+    async def _iterate_rows(self, scan: Scan, consistency: Consistency) -> AsyncIterator[Row]:
+        while not scan.is_over:
+            for row in await self._run(scan.read_page(), consistency):
                 yield row
 
-    watch = opened(Table.watch, AsyncRowWatch)
-    mirror = opened(Table.mirror, AsyncMirror)
-    put = awaited(Table.put)
-    add = awaited(Table.add)
-    delete = awaited(Table.delete)
-    lock = opened(Table.lock, AsyncLock)
+    watch = make_opening(Table.watch, AsyncRowWatch)
+    mirror = make_opening(Table.mirror, AsyncMirror)
+    put = make_async(Table.put)
+    add = make_async(Table.add)
+    delete = make_async(Table.delete)
+    lock = make_opening(Table.lock, AsyncLock)

@@ -37,13 +37,13 @@ from ..connection.sync_methods import SyncMethods
 from ..jobs.spec import TaskLike
 from ..types.job_errors import pack_error, reason_of
 from ..types.message_options import JobOptions
-from .rows import Row, checked_key, checked_table, get_rows
+from .rows import Row, check_key, check_table, get_rows
 from .transaction import ATTEMPTS_MAX, PAUSE_S, BaseTransaction
 
 BATCH: Final = 100  # the maximum number of messages in one transaction
 TRIM_S: Final = 5.0  # the seconds between two deletions of the topic's acked messages, with `trim=True`
 # These errors can be caused by a single message. All other Penstock errors affect every message.
-OF_MESSAGE: Final = (InvalidArgument, Conflict, AlreadyExists, TooLarge, LimitReached, JobFailed, JobCancelled)
+MESSAGE_ERRORS: Final = (InvalidArgument, Conflict, AlreadyExists, TooLarge, LimitReached, JobFailed, JobCancelled)
 
 RowId = tuple[str, str]  # (table, key)
 
@@ -62,7 +62,7 @@ class _Change(NamedTuple):
     high: int | None = None
 
     @property
-    def is_plain_sum(self) -> bool:
+    def is_unbounded_sum(self) -> bool:
         return self.amount is not None and self.low is None and self.high is None
 
 
@@ -72,11 +72,11 @@ class BaseFoldTransaction:
     def __init__(self, connection: BaseConnection) -> None:
         self._connection: Any = connection
         # The rows that were read, each with a packed copy of its value in case the application mutates the value.
-        self._read: dict[RowId, tuple[Row, bytes] | None] = {}
+        self._read_rows: dict[RowId, tuple[Row, bytes] | None] = {}
         self._changes: dict[RowId, _Change] = {}
         self._sends: list[tuple[str | TaskLike, Any, str | None, Any]] = []
         # The pending changes and the number of sends before the current message, so that its changes can be undone.
-        self._before: tuple[dict[RowId, _Change], int] = {}, 0
+        self._undo_point: tuple[dict[RowId, _Change], int] = {}, 0
 
     def put(self, table: str, key: str, value: Any, *, ttl: Duration | None = None) -> None:
         """Write a row. It is deleted after `ttl`, which defaults to the table's `ttl`."""
@@ -90,7 +90,7 @@ class BaseFoldTransaction:
         change = _Change(amount=amount, low=low, high=high)
         previous = self._changes.get((table, key))
         if previous is not None:
-            if not change.is_plain_sum or not previous.is_plain_sum:
+            if not change.is_unbounded_sum or not previous.is_unbounded_sum:
                 raise _EndBatch
             change = change._replace(amount=amount + (previous.amount or 0))
         self._change(table, key, change)
@@ -104,37 +104,37 @@ class BaseFoldTransaction:
         self._sends.append((queue, body, task, options))
 
     def _get(self, table: str, key: str) -> Steps[Row | None]:
-        row_id = checked_table(table), checked_key(key)
+        row_id = check_table(table), check_key(key)
         change = self._changes.get(row_id)
         if change is not None and change.amount is not None:
             raise _EndBatch
-        if row_id not in self._read:
+        if row_id not in self._read_rows:
             (row,) = yield from get_rows(self._connection, table, [key])
-            self._read[row_id] = None if row is None else (row, values.pack(row.value))
+            self._read_rows[row_id] = None if row is None else (row, values.pack(row.value))
 
-        cached = self._read[row_id]
+        cached = self._read_rows[row_id]
         if change is not None:
             old = Row(key, None, 0, 0, None) if cached is None else cached[0]
             return None if change.data is None else old._replace(value=values.unpack(change.data))
         return None if cached is None else cached[0]._replace(value=values.unpack(cached[1]))
 
     def _change(self, table: str, key: str, change: _Change) -> None:
-        row_id = checked_table(table), checked_key(key)
+        row_id = check_table(table), check_key(key)
         previous = self._changes.get(row_id)
-        if previous is not None and previous.amount is not None and not previous.is_plain_sum:
+        if previous is not None and previous.amount is not None and not previous.is_unbounded_sum:
             raise _EndBatch  # an earlier `add` to this row has bounds, which the broker must check first
         self._changes[row_id] = change
 
     def _begin_message(self) -> None:
-        self._before = {**self._changes}, len(self._sends)
+        self._undo_point = {**self._changes}, len(self._sends)
 
     def _undo_message(self) -> None:
-        self._changes, sends = self._before
+        self._changes, sends = self._undo_point
         del self._sends[sends:]
 
     def _fill(self, transaction: BaseTransaction, messages: list[Any]) -> None:
         """Copy all pending changes into a real transaction, together with acks for these messages."""
-        for (table, key), cached in self._read.items():
+        for (table, key), cached in self._read_rows.items():
             transaction.expect(table, key, 0 if cached is None else cached[0].version)
         for (table, key), change in self._changes.items():
             if change.amount is not None:
@@ -202,7 +202,7 @@ class Folding:
             self._done.append(message)
             yield message
 
-    def failed(self, error: BaseException) -> None:
+    def on_error(self, error: BaseException) -> None:
         """Handle an exception that the fold's function raised for the latest message.
 
         An error that would affect all messages is raised again.
@@ -214,7 +214,9 @@ class Folding:
             self._is_ended = True
         elif isinstance(error, _EndBatch):
             self._fail(message, InvalidArgument("a row is changed and read again", "change it once for each message"))
-        elif isinstance(error, OF_MESSAGE) or (isinstance(error, Exception) and not isinstance(error, PenstockError)):
+        elif isinstance(error, MESSAGE_ERRORS) or (
+            isinstance(error, Exception) and not isinstance(error, PenstockError)
+        ):
             self._fail(message, error)
         else:
             self._todo.appendleft(message)
@@ -227,8 +229,10 @@ class Folding:
             try:
                 self.transaction._fill(transaction, self._done)
                 yield from transaction._commit()
-            except (*OF_MESSAGE, LeaseLost) as error:
-                yield from self._refused(error, isinstance(error, Conflict) and not transaction._breaks_bound(error))
+            except (*MESSAGE_ERRORS, LeaseLost) as error:
+                yield from self._handle_refusal(
+                    error, isinstance(error, Conflict) and not transaction._breaks_bound(error)
+                )
             else:
                 self.count += len(self._done)
                 self._limit = min(BATCH, 2 * self._limit)
@@ -237,7 +241,7 @@ class Folding:
         if self._trim_s is not None and time.monotonic() >= self._trim_s:
             yield from self.trim()
 
-    def _refused(self, error: PenstockError, is_conflict: bool) -> Steps[None]:
+    def _handle_refusal(self, error: PenstockError, is_conflict: bool) -> Steps[None]:
         """Handle a refused transaction: retry with half as many messages, or nack the message if it was the only one.
 
         `is_conflict` is true after a conflict, where repeating the same transaction may succeed.

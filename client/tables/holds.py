@@ -9,7 +9,7 @@ from ...common.errors import LeaseLost, PenstockError, SessionExpired
 from ...common.units import Duration
 from ...protocol.kinds import Milliseconds
 from ...protocol.limits import DELAY_MAX_MS
-from ..connection.async_methods import AsyncClosing, AsyncMethods, awaited
+from ..connection.async_methods import AsyncClosing, AsyncMethods, make_async
 from ..connection.background import Background
 from ..connection.base_connection import BaseConnection
 from ..connection.closing import Closing
@@ -52,9 +52,9 @@ class BaseHold:
             else:
                 self._is_over = bool(reply.body["lost"])
                 self._until_ms = sent_ms + self._lease_ms
-                yield from self._look()
+                yield from self._after_renewal()
 
-    def _look(self) -> Steps[None]:
+    def _after_renewal(self) -> Steps[None]:
         """Run after each renewal, so that a subclass can check its own state. An override must catch all errors."""
         yield from ()
 
@@ -82,11 +82,11 @@ def open_hold(connection: BaseConnection, lease: Duration, cls: type[H]) -> Step
     """Acquire a lease without messages, and return it as an instance of `cls`."""
     lease_ms = LEASE.pack(lease, "lease")
     sent_ms = connection.now_ms()
-    reply: Request = yield Request("hold", {"lease_ms": lease_ms}, orphaned=_given_back)
+    reply: Request = yield Request("hold", {"lease_ms": lease_ms}, orphaned=_release_orphaned)
     return cls(connection, reply.body["lease"], lease_ms, sent_ms)
 
 
-def _given_back(request: Request) -> list[Request]:
+def _release_orphaned(request: Request) -> list[Request]:
     return [Request("release", {"lease": request.body["lease"]})]
 
 
@@ -115,5 +115,5 @@ class Hold(SyncMethods, BaseHold, Closing):
 class AsyncHold(AsyncMethods, BaseHold, AsyncClosing):
     """The asyncio version of `Hold`, which the event loop renews. Use it in `async with`, or await `release`."""
 
-    release = awaited(Hold.release)
-    close = awaited(Hold.close)
+    release = make_async(Hold.release)
+    close = make_async(Hold.close)

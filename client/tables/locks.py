@@ -14,7 +14,7 @@ from ...common.units import Duration
 from ...protocol.kinds import Integer
 from ...protocol.limits import OFFSET_MAX, ROWS_MAX
 from ...protocol.operations import KEY
-from ..connection.async_methods import AsyncClosing, AsyncMethods, awaited
+from ..connection.async_methods import AsyncClosing, AsyncMethods, make_async
 from ..connection.base_connection import BaseConnection
 from ..connection.closing import Closing
 from ..connection.steps import Deadline, Steps
@@ -44,7 +44,7 @@ class BaseLock(BaseHold):
         """Whether the lock may be lost, because its lease has ended or its row was deleted or changed."""
         return self._row_is_gone or super().lost
 
-    def _look(self) -> Steps[None]:
+    def _after_renewal(self) -> Steps[None]:
         if not self.token or self._row_is_gone:
             return
         try:
@@ -74,7 +74,7 @@ def acquire(
             candidacy.put(table, lock.row, connection.name, 0, lease=lock)
             yield from candidacy._commit()
             lock.token = candidacy.version or 0
-            if (yield from _wait(lock, key, permits, deadline)):
+            if (yield from _wait_for_turn(lock, key, permits, deadline)):
                 return lock
         except LeaseLost:
             pass
@@ -84,11 +84,11 @@ def acquire(
         lock.abandon()  # the lease was lost while waiting, so rejoin at the end of the line
 
 
-def _wait(lock: BaseLock, key: str, permits: int, deadline: Deadline) -> Steps[bool]:
+def _wait_for_turn(lock: BaseLock, key: str, permits: int, deadline: Deadline) -> Steps[bool]:
     """Wait until this client's row is among the lock's oldest `permits` rows. Return False if the row is gone."""
     prefix = f"{key}/"
     while True:
-        rows, log_index = yield from _rows(lock, prefix)
+        rows, log_index = yield from _scan_rows(lock, prefix)
         # Skip the rows of other locks whose names start with "KEY/", since they have the same prefix.
         candidates = [row for row in rows if row.key.removeprefix(prefix).isdecimal()]
         if not any(row.version == lock.token for row in candidates):
@@ -111,13 +111,13 @@ def _wait(lock: BaseLock, key: str, permits: int, deadline: Deadline) -> Steps[b
         )
 
 
-def _rows(lock: BaseLock, prefix: str) -> Steps[tuple[list[Row], int]]:
+def _scan_rows(lock: BaseLock, prefix: str) -> Steps[tuple[list[Row], int]]:
     """Return all rows with this prefix, and the log index at which the first page was read."""
     scan = Scan(lock._connection, lock.table, prefix, "", False, None)
-    rows = yield from scan.more()
-    log_index = scan.at
-    while not scan.over:
-        rows += yield from scan.more()
+    rows = yield from scan.read_page()
+    log_index = scan.log_index
+    while not scan.is_over:
+        rows += yield from scan.read_page()
     return rows, log_index
 
 
@@ -144,5 +144,5 @@ class Lock(SyncMethods, BaseLock, Closing):
 class AsyncLock(AsyncMethods, BaseLock, AsyncClosing):
     """The asyncio version of `Lock`, with the same attributes. Use it in `async with`, or await `release`."""
 
-    release = awaited(Hold.release)
-    close = awaited(Hold.close)
+    release = make_async(Hold.release)
+    close = make_async(Hold.close)

@@ -10,14 +10,14 @@ from ...common.units import Duration
 from ...protocol import values
 from ...protocol.kinds import Integer
 from ...protocol.limits import OFFSET_MAX
-from ..connection.async_methods import AsyncClosing, AsyncMethods, awaited
+from ..connection.async_methods import AsyncClosing, AsyncMethods, make_async
 from ..connection.background import Background
 from ..connection.base_connection import BaseConnection
 from ..connection.closing import Closing
 from ..connection.steps import Deadline, Steps, Wait
-from ..connection.streams import PARK_MS
+from ..connection.streams import LONG_POLL_MS
 from ..connection.sync_methods import SyncMethods
-from ..messages.receipt import timed_out
+from ..messages.receipt import make_timeout
 from .rows import PackedRow, Row
 from .watch import RowStream
 
@@ -37,12 +37,12 @@ class BaseMirror(Mapping[str, Any]):
         self._stream = RowStream(connection, table, prefix, None)
         self._rows: dict[str, PackedRow] = {}
         self._error: PenstockError | None = None  # the error that stopped the updates
-        self._wanted: list[int] = []  # the row versions that callers of `wait` are waiting for
+        self._awaited_versions: list[int] = []  # the row versions that callers of `wait` are waiting for
         self._following = Background(connection, self._follow())
 
     def _follow(self) -> Steps[None]:
         while self._error is None:
-            wait_ms = CATCH_UP_MS if self._stream.position < max(self._wanted, default=0) else PARK_MS
+            wait_ms = CATCH_UP_MS if self._stream.position < max(self._awaited_versions, default=0) else LONG_POLL_MS
             try:
                 changes = yield from self._stream.more(wait_ms)
             except PenstockError as error:
@@ -104,15 +104,15 @@ class BaseMirror(Mapping[str, Any]):
     def _wait(self, version: int, timeout: Duration | None) -> Steps[None]:
         version = VERSION.pack(version, "version")
         deadline = Deadline(timeout)
-        self._wanted.append(version)
+        self._awaited_versions.append(version)
         try:
             with self._connection.lock:
                 if self._stream.position < version and self._stream.parked is not None:
                     self._connection.end_wait(self._stream.parked)
-            if not (yield Wait(lambda: self._error or self._stream.position >= version, deadline.left_s)):
-                raise timed_out(f"version {version} in {self._name()}", deadline.timeout_s)
+            if not (yield Wait(lambda: self._error or self._stream.position >= version, deadline.remaining_s)):
+                raise make_timeout(f"version {version} in {self._name()}", deadline.timeout_s)
         finally:
-            self._wanted.remove(version)
+            self._awaited_versions.remove(version)
         self._check()
 
     def _close(self) -> Steps[None]:
@@ -169,5 +169,5 @@ class Mirror(SyncMethods, BaseMirror, Closing):
 class AsyncMirror(AsyncMethods, BaseMirror, AsyncClosing):
     """The asyncio version of `Mirror`, a read-only mapping of a table. Only `wait` and `close` are awaited."""
 
-    wait = awaited(Mirror.wait)
-    close = awaited(Mirror.close)
+    wait = make_async(Mirror.wait)
+    close = make_async(Mirror.close)

@@ -12,7 +12,7 @@ from ...protocol.operations import KEY, NAME, PREFIX
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import Deadline, Steps, Wait
 from ..session.request import Request
-from ..types.checks import how_many, several
+from ..types.checks import check_count, check_list
 
 BEHIND_MAX_S = 1.0  # how long a local read waits for a node whose data is older than what this client has already seen
 BEHIND_PAUSE_S = 0.01
@@ -81,19 +81,19 @@ class Locked(Protocol):
     token: int
 
 
-def checked_table(name: Any) -> str:
+def check_table(name: Any) -> str:
     """Return `name` if it is a valid table name, and raise InvalidArgument otherwise."""
     valid_name: str = NAME.pack(name, "table")
     return valid_name
 
 
-def checked_key(key: Any) -> str:
+def check_key(key: Any) -> str:
     """Return `key` if it is a valid row key, and raise InvalidArgument otherwise."""
     valid_key: str = KEY.pack(key, "key")
     return valid_key
 
 
-def checked_prefix(prefix: Any, name: str = "prefix") -> str:
+def check_prefix(prefix: Any, name: str = "prefix") -> str:
     """Return `prefix` if it is a valid key prefix, which may be empty. Raise InvalidArgument otherwise."""
     valid_prefix: str = PREFIX.kind.pack(prefix, name)
     return valid_prefix
@@ -131,7 +131,7 @@ def rows_of(items: Iterable[Sequence[Any] | None], payload: bytes | None) -> Ite
 
 def get_rows(connection: BaseConnection, table: str, keys: Iterable[str]) -> Steps[list[Row | None]]:
     """Read these rows atomically, and return them, with None for each missing row."""
-    names = [checked_key(key) for key in several(keys, "keys", "strings")]
+    names = [check_key(key) for key in check_list(keys, "keys", "strings")]
     if len(names) > ROWS_MAX:
         raise InvalidArgument(f"{len(names)} keys are more than {ROWS_MAX}", "ask for fewer at once, or use scan")
     if not names:
@@ -143,34 +143,34 @@ def get_rows(connection: BaseConnection, table: str, keys: Iterable[str]) -> Ste
 
 
 class Scan:
-    """A cursor that reads a table page by page. `over` is true once there are no more rows."""
+    """A cursor that reads a table page by page. `is_over` is true once there are no more rows."""
 
     def __init__(
         self, connection: BaseConnection, table: str, prefix: str, after: str, reverse: bool, limit: int | None
     ) -> None:
         if type(reverse) is not bool:
             raise InvalidArgument(f"reverse is {shown(reverse)}", "give True or False")
-        self._left = None if limit is None else how_many(limit, "limit")
-        self.over = self._left == 0
-        self.at = 0  # the log index at which the latest page was read
+        self._remaining = None if limit is None else check_count(limit, "limit")
+        self.is_over = self._remaining == 0
+        self.log_index = 0  # the log index at which the latest page was read
         self._connection = connection
         self._args = {
-            "table": table, "prefix": checked_prefix(prefix), "after": checked_prefix(after, "after"),
+            "table": table, "prefix": check_prefix(prefix), "after": check_prefix(after, "after"),
             "reverse": reverse,
         }  # fmt: skip
 
-    def more(self) -> Steps[list[Row]]:
+    def read_page(self) -> Steps[list[Row]]:
         """Return the next page of rows."""
-        return [row.unpacked() for row in (yield from self.more_packed())]
+        return [row.unpacked() for row in (yield from self.read_packed_page())]
 
-    def more_packed(self) -> Steps[list[PackedRow]]:
-        limit = ROWS_MAX if self._left is None else min(ROWS_MAX, self._left)
+    def read_packed_page(self) -> Steps[list[PackedRow]]:
+        limit = ROWS_MAX if self._remaining is None else min(ROWS_MAX, self._remaining)
         reply = yield from read_rows(self._connection, Request("rows_scan", {**self._args, "limit": limit}))
-        self.at = reply.body["at"]
+        self.log_index = reply.body["at"]
         rows = [row for row in rows_of(reply.body["items"], reply.data) if row is not None]
         if rows:
             self._args["after"] = rows[-1].key
-        if self._left is not None:
-            self._left -= len(rows)
-        self.over = not reply.body["more"] or self._left == 0
+        if self._remaining is not None:
+            self._remaining -= len(rows)
+        self.is_over = not reply.body["more"] or self._remaining == 0
         return rows

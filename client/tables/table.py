@@ -14,7 +14,7 @@ from ..connection.sync_methods import SyncMethods
 from ..types.queues import TableInfo
 from .locks import Lock, acquire
 from .mirror import Mirror, open_mirror
-from .rows import Leased, Row, Scan, checked_table, get_rows
+from .rows import Leased, Row, Scan, check_table, get_rows
 from .transaction import BaseTransaction
 from .watch import RowStream, RowWatch
 
@@ -29,7 +29,7 @@ class BaseTable:
     LOCK: type[Any]
 
     def __init__(self, connection: BaseConnection, name: str) -> None:
-        self.name = checked_table(name)
+        self.name = check_table(name)
         self._connection: Any = connection
 
     def _get(self, key: str) -> Steps[Row | None]:
@@ -38,7 +38,7 @@ class BaseTable:
     def _put(self, key: str, value: Any, version: int | None, ttl: Duration | None, lease: Leased | None) -> Steps[int]:
         transaction = BaseTransaction(self._connection)
         transaction.put(self.name, key, value, version, ttl=ttl, lease=lease)
-        return (yield from self._version_of(transaction))
+        return (yield from self._commit_for_version(transaction))
 
     def _add(self, key: str, amount: int, low: int | None, high: int | None) -> Steps[int]:
         transaction = BaseTransaction(self._connection)
@@ -49,9 +49,9 @@ class BaseTable:
     def _delete(self, key: str, version: int | None) -> Steps[int]:
         transaction = BaseTransaction(self._connection)
         transaction.delete(self.name, key, version)
-        return (yield from self._version_of(transaction))
+        return (yield from self._commit_for_version(transaction))
 
-    def _version_of(self, transaction: BaseTransaction) -> Steps[int]:
+    def _commit_for_version(self, transaction: BaseTransaction) -> Steps[int]:
         yield from transaction._commit()
         assert transaction.version is not None
         return transaction.version
@@ -128,11 +128,11 @@ class Table(SyncMethods, BaseTable):
             limit: The maximum number of rows.
             consistency: With `"local"`, any node answers from its own copy.
         """
-        return self._scanned(self._scan(prefix, after, reverse, limit), consistency)
+        return self._iterate_rows(self._scan(prefix, after, reverse, limit), consistency)
 
-    def _scanned(self, scan: Scan, consistency: Consistency) -> Iterator[Row]:
-        while not scan.over:
-            yield from self._run(scan.more(), consistency)
+    def _iterate_rows(self, scan: Scan, consistency: Consistency) -> Iterator[Row]:
+        while not scan.is_over:
+            yield from self._run(scan.read_page(), consistency)
 
     def watch(self, prefix: str = "", *, key: str | None = None) -> RowWatch:
         """Return a `RowWatch`, which yields the existing rows, then a `"current"` marker, and then each change.

@@ -25,22 +25,22 @@ from ..connection.operations import describe
 from ..connection.queue_ref import warn_of_stale_key
 from ..connection.steps import Steps, Wait
 from ..connection.sync_methods import SyncMethods
-from ..connection.traced_steps import Pack, traced
+from ..connection.traced_steps import Pack, trace_steps
 from ..jobs.inputs import check_broker
 from ..jobs.spec import JobSpec, TaskLike, check_job_names, job_for, with_context
 from ..jobs.submit import with_queue
 from ..jobs.support import TRANSACTION
-from ..messages.ack_batcher import joined
+from ..messages.ack_batcher import merge_adjacent
 from ..messages.transacted import TransactedMessages
 from ..session.request import Request
 from ..types.headers import Header
 from ..types.message_options import JobOptions
-from .rows import Leased, Locked, Row, checked_key, checked_table, get_rows, lease_of
+from .rows import Leased, Locked, Row, check_key, check_table, get_rows, lease_of
 
 ATTEMPTS_MAX = 10  # the maximum number of attempts in `Client.transact`
 PAUSE_S = 0.01  # the base of the random pause between attempts, which doubles each time
 PRESENT = -1  # as an expected version, this means that the row must exist
-SEEN = Nullable(VERSION)
+EXPECTED_VERSION = Nullable(VERSION)
 BOUND = Nullable(AMOUNT)
 TTL = Nullable(Milliseconds(1, DELAY_MAX_MS))
 
@@ -65,7 +65,7 @@ class BaseTransaction:
         self._is_stale = False  # Whether the ids in `sent` belong to a queue that was deleted.
         self._connection: Any = connection
         self._once = None if once is None else ONCE.pack(once, "once")
-        self._read: dict[tuple[str, str], Row | None] = {}
+        self._read_rows: dict[tuple[str, str], Row | None] = {}
         self._changed: set[tuple[str, str]] = set()
         self._values: list[bytes] = []
         self._results: list[bytes] = []
@@ -92,7 +92,7 @@ class BaseTransaction:
         elif key is None:
             raise InvalidArgument("key is missing", "give a table and a key, or a lock")
         else:
-            self._add("expect", [checked_table(table), checked_key(key), VERSION.pack(version, "version")])
+            self._add("expect", [check_table(table), check_key(key), VERSION.pack(version, "version")])
 
     def put(
         self,
@@ -106,10 +106,10 @@ class BaseTransaction:
     ) -> None:
         """Write a row in `table` when the transaction commits. The other arguments are the same as for `Table.put`."""
         packed = values.pack(value)
-        version = SEEN.pack(version, "version")
+        version = EXPECTED_VERSION.pack(version, "version")
         lease_id = lease_of(lease)
         ttl_ms = TTL.pack(ttl, "ttl")
-        self._add("put", [*self._change(table, key), version, ttl_ms, lease_id])
+        self._add("put", [*self._record_change(table, key), version, ttl_ms, lease_id])
         self._values.append(packed)
 
     def add(self, table: str, key: str, amount: int, *, low: int | None = None, high: int | None = None) -> None:
@@ -120,12 +120,12 @@ class BaseTransaction:
         amount = AMOUNT.pack(amount, "amount")
         low = BOUND.pack(low, "low")
         high = BOUND.pack(high, "high")
-        self._add("add", [*self._change(table, key), amount, low, high])
+        self._add("add", [*self._record_change(table, key), amount, low, high])
 
     def delete(self, table: str, key: str, version: int | None = None) -> None:
         """Delete a row, if it exists, when the transaction commits. With `version`, the row must have that version."""
-        version = SEEN.pack(version, "version")
-        self._add("remove", [*self._change(table, key), version])
+        version = EXPECTED_VERSION.pack(version, "version")
+        self._add("remove", [*self._record_change(table, key), version])
 
     def send(self, queue: str | TaskLike, body: Any, *, task: str | None = None, **options: Unpack[JobOptions]) -> None:
         """Send a message or submit a job when the transaction commits. Afterwards, `sent` has its id.
@@ -150,7 +150,7 @@ class BaseTransaction:
 
         self._check_open()
         self._incarnations |= dict.fromkeys(properties.pop(INCARNATIONS, ()))
-        name = checked_table(spec.queue)
+        name = check_table(spec.queue)
         last = self._batches[-1] if self._batches else None
         if last is None or last.queue != name or last.properties != properties or "ids" in properties:
             if len(self._batches) == SENDS_MAX:
@@ -191,30 +191,30 @@ class BaseTransaction:
     # -- steps -----------------------------------------------------------------------------------------------------
 
     def _get(self, table: str, key: str) -> Steps[Row | None]:
-        row_id = checked_table(table), checked_key(key)
+        row_id = check_table(table), check_key(key)
         self._check_open()
         if row_id in self._changed:
             raise InvalidArgument(f"the row {key!r} of {table} was changed before", "read rows before you change them")
-        if row_id not in self._read:
+        if row_id not in self._read_rows:
             (row,) = yield from get_rows(self._connection, table, [key])
             self._add("expect", [*row_id, 0 if row is None else row.version])
-            self._read[row_id] = row
-        return self._read[row_id]
+            self._read_rows[row_id] = row
+        return self._read_rows[row_id]
 
     def _commit(self) -> Steps[None]:
         if not self._batches:
-            return self._carry_out(wire.pack_payload)
+            return self._execute(wire.pack_payload)
         queues = dict.fromkeys(batch.queue for batch in self._batches)
         first = len(self._values) + len(self._results)
-        return traced(self._connection, "send", ", ".join(queues), self._carry_out, first)
+        return trace_steps(self._connection, "send", ", ".join(queues), self._execute, first)
 
-    def _carry_out(self, pack: Pack) -> Steps[None]:
+    def _execute(self, pack: Pack) -> Steps[None]:
         self._check_open()
         self._is_over = True
 
         args: dict[str, Any] = {name: items for name, items in self._lists.items() if items}
         if "ack" in args:
-            args["ack"] = [[lease, joined(ranges)] for lease, ranges in args["ack"]]
+            args["ack"] = [[lease, merge_adjacent(ranges)] for lease, ranges in args["ack"]]
         if self._batches:
             args["send"] = [[batch.queue, len(batch.bodies), batch.properties] for batch in self._batches]
         if self._incarnations:
@@ -272,17 +272,17 @@ class BaseTransaction:
     def _breaks_bound(self, error: Conflict) -> bool:
         """Return whether the conflict comes from an `add` whose sum is out of bounds, which a retry would not fix."""
         row_id = error.table, error.key
-        if row_id in self._read:
-            row = self._read[row_id]
+        if row_id in self._read_rows:
+            row = self._read_rows[row_id]
             if error.version != (0 if row is None else row.version):
                 return False
         return any((table, key) == row_id for table, key, *_ in self._lists["add"])
 
     # -- arguments -------------------------------------------------------------------------------------------------
 
-    def _change(self, table: str, key: str) -> tuple[str, str]:
+    def _record_change(self, table: str, key: str) -> tuple[str, str]:
         """Record that a row is changed, and return its (table, key). Raises InvalidArgument for a second change."""
-        row_id = checked_table(table), checked_key(key)
+        row_id = check_table(table), check_key(key)
         if row_id in self._changed:
             raise InvalidArgument(f"the row {key!r} of {table} is changed twice", "a transaction changes a row once")
         self._check_open()

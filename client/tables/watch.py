@@ -14,12 +14,12 @@ from typing import Any, NamedTuple
 
 from ...protocol import values
 from ...protocol.limits import ROWS_MAX
-from ..connection.async_methods import awaited
+from ..connection.async_methods import make_async
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import Steps, Wait
 from ..connection.streams import AsyncReader, BaseReader, Reader, Stream
 from ..session.request import Request
-from .rows import PackedRow, Row, Scan, checked_key, checked_prefix, read_rows, rows_of
+from .rows import PackedRow, Row, Scan, check_key, check_prefix, read_rows, rows_of
 
 PUT = "put"
 DELETE = "delete"
@@ -66,7 +66,7 @@ class RowStream(Stream[RowChange]):
         self.is_behind = True  # true if more changes may be waiting at the broker
         self._connection: Any = connection
         self._table = table
-        self._where = {"prefix": checked_prefix(prefix)} if key is None else {"key": checked_key(key)}
+        self._filter_args = {"prefix": check_prefix(prefix)} if key is None else {"key": check_key(key)}
         self._reported: dict[str, int] = {}  # the version last reported for each key
         # during a rescan: keys that were reported before, and have not been found again
         self._missing: set[str] = set()
@@ -75,20 +75,20 @@ class RowStream(Stream[RowChange]):
         self._terms = connection.session.terms.count
 
     def _new_scan(self) -> Scan:
-        key = self._where.get("key")
-        prefix = self._where.get("prefix", key or "")
+        key = self._filter_args.get("key")
+        prefix = self._filter_args.get("prefix", key or "")
         return Scan(self._connection, self._table, prefix, "", False, None if key is None else 1)
 
     def more(self, wait_ms: int) -> Steps[list[RowChange]]:
         """Return the next changes. Each call sends only one request, so an error cannot lose fetched changes."""
         scan = self._scan
         if scan is not None and self._is_page_next:
-            rows = yield from scan.more_packed()
-            changes = [] if self._rewind() else self._scanned(rows, scan.at)
+            rows = yield from scan.read_packed_page()
+            changes = [] if self._rewind() else self._report_page(rows, scan.log_index)
         else:
-            changes = yield from self._changes(0 if scan is not None else wait_ms)
+            changes = yield from self._fetch_changes(0 if scan is not None else wait_ms)
 
-        if scan is not None and scan is self._scan and scan.over and self.position >= scan.at:
+        if scan is not None and scan is self._scan and scan.is_over and self.position >= scan.log_index:
             changes += self._finish_scan()
         if not changes and self._scan is None and self._connection.session.read_only:
             yield Wait(lambda: self.stopped, min(wait_ms, POLL_MS) / 1000)
@@ -111,14 +111,20 @@ class RowStream(Stream[RowChange]):
         self._is_page_next = self.is_behind = True
         return True
 
-    def _scanned(self, rows: list[PackedRow], log_index: int) -> list[RowChange]:
+    def _report_page(self, rows: list[PackedRow], log_index: int) -> list[RowChange]:
         self.position = self.position or log_index
         self._is_page_next = False
-        key = self._where.get("key")
-        return [change for row in rows if key in (None, row.key) for change in self._written(row)]
+        key = self._filter_args.get("key")
+        return [change for row in rows if key in (None, row.key) for change in self._report_put(row)]
 
-    def _changes(self, wait_ms: int) -> Steps[list[RowChange]]:
-        args = {"table": self._table, "after": self.position, "limit": ROWS_MAX, "wait_ms": wait_ms, **self._where}
+    def _fetch_changes(self, wait_ms: int) -> Steps[list[RowChange]]:
+        args = {
+            "table": self._table,
+            "after": self.position,
+            "limit": ROWS_MAX,
+            "wait_ms": wait_ms,
+            **self._filter_args,
+        }
         request = Request("rows_changes", args, wait_ms=wait_ms)
         if not self.park(request):
             return []
@@ -128,7 +134,7 @@ class RowStream(Stream[RowChange]):
 
         self.position = reply.body["next"]
         self.is_behind = reply.body["more"] or self._scan is not None
-        self._is_page_next = self._scan is not None and not self._scan.over
+        self._is_page_next = self._scan is not None and not self._scan.is_over
         if reply.body["reset"]:
             self._scan = self._new_scan()
             self._is_page_next = True
@@ -139,17 +145,17 @@ class RowStream(Stream[RowChange]):
         rows = rows_of([None if row is None else (key, *row) for key, _, row in items], reply.data)
         changes: list[RowChange] = []
         for (key, entry, _), row in zip(items, rows, strict=True):
-            changes += self._deleted(key, entry) if row is None else self._written(row)
+            changes += self._report_delete(key, entry) if row is None else self._report_put(row)
         return changes
 
-    def _written(self, row: PackedRow) -> list[RowChange]:
+    def _report_put(self, row: PackedRow) -> list[RowChange]:
         self._missing.discard(row.key)
         if self._reported.get(row.key) == row.version:
             return []
         self._reported[row.key] = row.version
         return [RowChange(PUT, row.key, row.version, row)]
 
-    def _deleted(self, key: str, entry: int) -> list[RowChange]:
+    def _report_delete(self, key: str, entry: int) -> list[RowChange]:
         self._missing.discard(key)
         return [] if self._reported.pop(key, None) is None else [RowChange(DELETE, key, entry)]
 
@@ -158,7 +164,7 @@ class RowStream(Stream[RowChange]):
 
         Known rows that the scan did not find are reported as deleted. The first scan also adds the "current" marker.
         """
-        changes = [change for key in sorted(self._missing) for change in self._deleted(key, self.position)]
+        changes = [change for key in sorted(self._missing) for change in self._report_delete(key, self.position)]
         self._scan = None
         self.is_behind = True  # rows may have changed since the last page
         if not self.is_current:
@@ -207,4 +213,4 @@ class RowWatch(BaseRowWatch, Reader[RowChange]):
 class AsyncRowWatch(BaseRowWatch, AsyncReader[RowChange]):
     """The asyncio version of `RowWatch`. Read it with `async for`, from one asyncio task."""
 
-    catch_up = awaited(RowWatch.catch_up)
+    catch_up = make_async(RowWatch.catch_up)

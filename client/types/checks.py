@@ -11,16 +11,16 @@ from ...common.errors import InvalidArgument, shown
 T = TypeVar("T")
 
 
-def several(items: Iterable[T], name: str, expected: str) -> list[T]:
+def check_list(items: Iterable[T], name: str, expected: str) -> list[T]:
     """Return `items` as a list. Raise InvalidArgument if it is a string, bytes, a mapping, or not iterable.
 
     For the error message, `name` is the name of the argument, and `expected` describes the expected items.
     """
-    return items if type(items) is list else list(iterable(items, name, expected))
+    return items if type(items) is list else list(check_iterable(items, name, expected))
 
 
-def iterable(items: Iterable[T], name: str, expected: str) -> Iterable[T]:
-    """Check `items` as `several` does, and return it unread."""
+def check_iterable(items: Iterable[T], name: str, expected: str) -> Iterable[T]:
+    """Check `items` as `check_list` does, and return it unread."""
     if is_frame(items):
         raise InvalidArgument(f"{name} is a data frame, which would yield its columns", f"give a list of {expected}")
     if isinstance(items, (str, bytes, bytearray, memoryview, Mapping)) or not isinstance(items, Iterable):
@@ -46,11 +46,11 @@ def as_bytes(body: Any) -> bytes:
 def read_bodies(bodies: Iterable[Any], name: str) -> list[bytes]:
     """Return message bodies as a list of `bytes`, which may be the caller's own list. Raises InvalidArgument."""
     if type(bodies) is not list:  # A generator may refill one buffer, so each is copied before the next is read.
-        return [body if type(body) is bytes else as_bytes(body) for body in iterable(bodies, name, "bytes")]
+        return [body if type(body) is bytes else as_bytes(body) for body in check_iterable(bodies, name, "bytes")]
     return bodies if set(map(type, bodies)) == {bytes} else [*map(as_bytes, bodies)]
 
 
-def how_many(number: Any, name: str) -> int:
+def check_count(number: Any, name: str) -> int:
     """Return `number` if it is a non-negative integer. Otherwise raise InvalidArgument for the argument `name`."""
     if type(number) is not int or number < 0:
         raise InvalidArgument(f"{name} is {shown(number)}", "give a non-negative integer")

@@ -10,7 +10,7 @@ import msgpack
 
 from ...common.errors import InvalidArgument
 from ...protocol.headers import AFTER, KEY, RESERVED, SET_BY_CLIENTS
-from .checks import iterable
+from .checks import check_iterable
 
 Header = dict[str, Any] | None
 Headers = list[Header] | None  # None if no message has headers
@@ -30,22 +30,22 @@ def trace_id(headers: Mapping[str, Any] | None) -> str | None:
     return None if match is None else match[1]
 
 
-def one_header(headers: Mapping[str, Any] | None, key: str | None) -> Header:
+def build_header(headers: Mapping[str, Any] | None, key: str | None) -> Header:
     """Return the user's headers for one message, with its `key` added. Raises InvalidArgument."""
-    header = {} if headers is None else _checked(headers)
+    header = {} if headers is None else _check_headers(headers)
     if key is not None:
         header[KEY] = SET_BY_CLIENTS[KEY].pack(key, "key")
     return header or None
 
 
-def many_headers(headers: Sequence[Mapping[str, Any] | None] | None, count: int, key: str | None) -> Headers:
+def build_headers(headers: Sequence[Mapping[str, Any] | None] | None, count: int, key: str | None) -> Headers:
     """Return the headers for `count` messages, or None if no message has any. Raises InvalidArgument."""
     header_iterable: Iterable[Mapping[str, Any] | None] = [None] * count if headers is None else headers
     if (
         type(header_iterable) is not list
     ):  # A generator may refill one dictionary, so each is copied before the next is read.
-        header_iterable = iterable(header_iterable, "headers", "dictionaries, or None")
-    built = [None if header is None and key is None else one_header(header, key) for header in header_iterable]
+        header_iterable = check_iterable(header_iterable, "headers", "dictionaries, or None")
+    built = [None if header is None and key is None else build_header(header, key) for header in header_iterable]
     if len(built) != count:
         raise InvalidArgument(f"{len(built)} headers for {count} bodies", "give one, or None, for each body")
     return built if any(built) else None
@@ -53,17 +53,17 @@ def many_headers(headers: Sequence[Mapping[str, Any] | None] | None, count: int,
 
 def with_headers(options: Mapping[str, Any], extra: Mapping[str, Any]) -> dict[str, Any]:
     """Return a copy of the job options with the headers in `extra` added. Raises InvalidArgument."""
-    return {**options, "headers": {**(one_header(options.get("headers"), None) or {}), **extra} or None}
+    return {**options, "headers": {**(build_header(options.get("headers"), None) or {}), **extra} or None}
 
 
-def with_own(header: Header, args: Mapping[str, Any]) -> Header:
+def with_parent_ids(header: Header, args: Mapping[str, Any]) -> Header:
     """Return `header` with the ids of the parent jobs added, if `args` has `after`."""
     return {**(header or {}), AFTER: args["after"]} if "after" in args else header
 
 
-def with_own_each(headers: Headers, args: Mapping[str, Any], count: int) -> Headers:
+def with_parent_ids_each(headers: Headers, args: Mapping[str, Any], count: int) -> Headers:
     """Return the headers of `count` messages with the ids of their parent jobs added, if `args` has `after`."""
-    return [with_own(header, args) for header in headers or [None] * count] if "after" in args else headers
+    return [with_parent_ids(header, args) for header in headers or [None] * count] if "after" in args else headers
 
 
 def copy_nested(value: Any) -> Any:
@@ -79,7 +79,7 @@ def copy_nested(value: Any) -> Any:
     return bytes(value) if isinstance(value, bytearray | memoryview) else value
 
 
-def _checked(headers: Mapping[str, Any]) -> dict[str, Any]:
+def _check_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
     # Validate in the client. The broker would report an invalid header only later, and would refuse the whole batch.
     if type(headers) is not dict and not isinstance(headers, Mapping):
         raise InvalidArgument(f"headers are of type {type(headers).__name__}", "give a dictionary with string keys")

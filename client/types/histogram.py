@@ -69,12 +69,12 @@ class Histogram:
 
         If the node has restarted in between, its counts started from 0, and this histogram is returned unchanged.
         """
-        old = before._by_bound()
-        new = self._by_bound()
+        old = before._counts_by_bound()
+        new = self._counts_by_bound()
         if any(count > new.get(bound, 0) for bound, count in old.items()):
             return self
         counts = tuple(count - old.get(bound, 0) for bound, count in new.items())
         return Histogram(self.bounds, counts, self.sum - before.sum)
 
-    def _by_bound(self) -> dict[float, int]:
+    def _counts_by_bound(self) -> dict[float, int]:
         return dict(zip((*self.bounds, inf), self.counts, strict=True))

@@ -8,12 +8,12 @@ from typing import Any
 
 from ...common.errors import NotFound, ProtocolError
 from ...protocol import values
-from ...protocol.headers import COMMAND, of_users
+from ...protocol.headers import COMMAND, select_user_headers
 from ...protocol.job_needs import Needs
 from ...protocol.job_status import JobStatus, status_in
 from ...protocol.reuse import INPUTS, SAVED_TYPES
 from ...protocol.runs import SHARED, Run
-from .calls import called_in
+from .calls import parse_called
 from .headers import trace_id
 from .job_errors import HOST_KEY
 from .job_ids import array_id
@@ -224,11 +224,11 @@ class JobDetails:
             user=body.get("user"),  # older brokers do not send this field
             due_ms=body["due_ms"],
             progress=body["progress"],
-            lines=tuple(_text(line) for line in body["lines"]),
+            lines=tuple(_decode_line(line) for line in body["lines"]),
             dropped=body["dropped"],
             # Older brokers send no names.
             saved=tuple(name for name in body.get("saved", ()) if name not in (SAVED_TYPES, INPUTS)),
-            error=_error(body["error"]),
+            error=_decode_error(body["error"]),
             parents=tuple(array_id(parent, [(first, count)]) for parent, first, count in body["parents"]),
             key=body["key"],
             task=body["task"],
@@ -237,7 +237,7 @@ class JobDetails:
             own_id=body["own_id"],
             priority=body["priority"],
             tenant=body.get("tenant"),  # older brokers do not send this field
-            headers=of_users(body["headers"]),
+            headers=select_user_headers(body["headers"]),
             code=body.get("code") or None,
             trace_id=trace_id(body["headers"]),
             size=body["size"],
@@ -245,11 +245,11 @@ class JobDetails:
             history=tuple(JobStep(**step) for step in body["history"]),
             runs=tuple(map(JobRun.from_body, body.get("runs", ()))),  # older brokers send neither of these fields
             dependents=tuple(array_id(name, [(first, count)]) for name, first, count in body.get("dependents", ())),
-            **called_in(body)._asdict(),
+            **parse_called(body)._asdict(),
         )
 
 
-def _text(line: str | bytes) -> str:
+def _decode_line(line: str | bytes) -> str:
     return line.decode(errors="replace") if isinstance(line, bytes) else line
 
 
@@ -265,7 +265,7 @@ def value_of(data: bytes | None) -> Any:
         return data
 
 
-def masked(task: str | None, arguments: Any) -> Any:
+def mask_environment(task: str | None, arguments: Any) -> Any:
     """Return a job's arguments for display. In a job that runs a command, environment variable values are masked."""
     if task != COMMAND or not isinstance(arguments, dict):
         return arguments
@@ -277,7 +277,7 @@ def masked(task: str | None, arguments: Any) -> Any:
     return arguments | masked_fields
 
 
-def _error(data: bytes | None) -> dict[str, Any] | None:
+def _decode_error(data: bytes | None) -> dict[str, Any] | None:
     """Decode a stored error into a dictionary. Clients in other languages may have stored any value."""
     value = values.unpack(data) if data else None
     if isinstance(value, dict):

@@ -40,25 +40,25 @@ def pack_error(error: BaseException | Mapping[str, Any] | str) -> bytes:
         text = "".join(traceback.format_exception(error))
         error_type = type(error).__name__
         arguments = arguments_of(error)
-        error = {"type": error_type, "message": words_of(error), "traceback": text, "arguments": arguments}
+        error = {"type": error_type, "message": safe_str(error), "traceback": text, "arguments": arguments}
     elif isinstance(error, str):
         error = {"message": error}
     if not isinstance(error, Mapping):
         raise InvalidArgument(f"error is of type {type(error).__name__}", "give an exception, a dictionary or a string")
-    return values.pack(fitted({"type": "", "message": "", "traceback": "", "rank": None, **error}))
+    return values.pack(fit_error({"type": "", "message": "", "traceback": "", "rank": None, **error}))
 
 
-def fitted(error: Mapping[str, Any]) -> dict[str, Any]:
+def fit_error(error: Mapping[str, Any]) -> dict[str, Any]:
     """Return the error with its message and traceback shortened to fit the broker's size limit.
 
     The other fields stay whole, because programs decode them.
     """
     fields = dict(error)
     if isinstance(fields["message"], str):
-        fields["message"] = shortened(fields["message"], MESSAGE_MAX)
+        fields["message"] = cut_middle(fields["message"], MESSAGE_MAX)
     used_bytes = sum(len(data) for name in ("arguments", "pickle") if isinstance(data := fields.get(name), bytes))
     if isinstance(fields.get("traceback"), str):  # The error of a command has no traceback.
-        fields["traceback"] = shortened(
+        fields["traceback"] = cut_middle(
             fields["traceback"], ERROR_MAX - MESSAGE_MAX - min(used_bytes, 2 * ARGUMENTS_MAX)
         )
     return fields
@@ -70,7 +70,7 @@ def arguments_of(error: BaseException) -> bytes | None:
     if getattr(builtins, error_type.__name__, None) is not error_type or not isinstance(error, Exception):
         return None
 
-    for get_arguments in (_arguments, _short_arguments, _text):
+    for get_arguments in (_full_arguments, _short_arguments, _text_as_arguments):
         try:
             arguments = get_arguments(error)
             data = values.pack(arguments)
@@ -82,7 +82,7 @@ def arguments_of(error: BaseException) -> bytes | None:
     return None
 
 
-def _arguments(error: Exception) -> Any:
+def _full_arguments(error: Exception) -> Any:
     return error.__reduce__()[1]
 
 
@@ -92,11 +92,13 @@ def _short_arguments(error: Exception) -> tuple[Any, ...]:
         part = error.object[error.start : min(error.end, error.start + ARGUMENT_MAX)]
         return error.encoding, part, 0, len(part), f"{error.reason}, at position {error.start} of {len(error.object)}"
     arguments = (argument[:ARGUMENT_MAX] if isinstance(argument, bytes) else argument for argument in error.args)
-    return tuple(shortened(argument, ARGUMENT_MAX) if isinstance(argument, str) else argument for argument in arguments)
+    return tuple(
+        cut_middle(argument, ARGUMENT_MAX) if isinstance(argument, str) else argument for argument in arguments
+    )
 
 
-def _text(error: Exception) -> tuple[str]:
-    return (shortened(words_of(error), ARGUMENT_MAX),)
+def _text_as_arguments(error: Exception) -> tuple[str]:
+    return (cut_middle(safe_str(error), ARGUMENT_MAX),)
 
 
 def keep_pickle(error: Exception, data: bytes, has_room: bool = False) -> None:
@@ -129,7 +131,7 @@ def pickle_of(error: BaseException) -> bytes | None:
     return getattr(error, _PICKLE, None)
 
 
-def original(data: bytes | None, pickled: bool = False) -> Exception | None:
+def rebuild_exception(data: bytes | None, pickled: bool = False) -> Exception | None:
     """Rebuild the built-in exception that a job raised. Return None for other exceptions or an unknown error.
 
     With `pickled`, rebuild any exception that came with a pickle. Unpickling can run arbitrary code.
@@ -168,7 +170,7 @@ def is_crash(data: bytes | None, reason: str | None) -> bool:
     return kind_of(data) == "WorkerDied" and str(error.get("traceback")).startswith("WorkerDied")
 
 
-def words_of(error: BaseException) -> str:
+def safe_str(error: BaseException) -> str:
     """Return `str(error)`, or a placeholder if the exception's `__str__` fails."""
     try:
         return str(error)
@@ -176,7 +178,7 @@ def words_of(error: BaseException) -> str:
         return f"its text is not available: {type(exception).__name__}"
 
 
-def shortened(text: str, size: int) -> str:
+def cut_middle(text: str, size: int) -> str:
     """Return `text` with its middle cut out if it exceeds `size` bytes.
 
     Characters that are not valid UTF-8, which file names can contain, are escaped.
@@ -192,7 +194,7 @@ def shortened(text: str, size: int) -> str:
 def reason_of(error: BaseException | Mapping[str, Any] | str) -> str:
     """Return the type and message of an error, in at most REASON_KEPT_MAX characters."""
     if isinstance(error, BaseException):
-        error = {"type": type(error).__name__, "message": words_of(error)}
+        error = {"type": type(error).__name__, "message": safe_str(error)}
     elif isinstance(error, str):
         error = {"message": error}
 
@@ -200,9 +202,9 @@ def reason_of(error: BaseException | Mapping[str, Any] | str) -> str:
     message = str(error.get("message") or "")
     reason = f"{error_type}: {message}" if error_type and message else error_type or message
     if reason.endswith(SHARED_CALL):  # The broker looks for this remark, so it must survive all shortening.
-        start = shortened(reason.removesuffix(SHARED_CALL), MESSAGE_MAX)
+        start = cut_middle(reason.removesuffix(SHARED_CALL), MESSAGE_MAX)
         return start[: REASON_KEPT_MAX - len(SHARED_CALL)] + SHARED_CALL
-    return shortened(reason[:REASON_KEPT_MAX], 4 * REASON_KEPT_MAX)
+    return cut_middle(reason[:REASON_KEPT_MAX], 4 * REASON_KEPT_MAX)
 
 
 def other_host_in(data: bytes | None) -> str:
@@ -212,7 +214,7 @@ def other_host_in(data: bytes | None) -> str:
     return "" if host == socket.gethostname() else host
 
 
-def job_failed(job: str, data: bytes | None, reason: str | None) -> JobFailed:
+def make_job_error(job: str, data: bytes | None, reason: str | None) -> JobFailed:
     """Return the JobFailed or CommandFailed exception for a dead job."""
     error = values.unpack(data) if data else None
     if not isinstance(error, Mapping):

@@ -65,7 +65,7 @@ def spans_of(offsets: Iterable[int]) -> list[Span]:
     return spans
 
 
-def distinct(spans: Iterable[Span]) -> list[Span]:
+def merge_spans(spans: Iterable[Span]) -> list[Span]:
     """Return the (first offset, count) ranges sorted, with overlapping and adjacent ranges merged."""
     merged: list[Span] = []
     for first, count in sorted(spans):

@@ -10,8 +10,8 @@ from uuid import UUID
 from ...common.units import Moment
 from ...protocol.job_status import began_ms
 from ...protocol.message_options import PROPERTIES
-from .calls import called_in
-from .job_details import JobRun, masked, value_of
+from .calls import parse_called
+from .job_details import JobRun, mask_environment, value_of
 from .job_ids import array_id, parse_id, spans_of
 from .moments import past_ms
 from .older_pickles import load_older_pickles
@@ -60,7 +60,7 @@ def filter_args(
     """Convert a `JobFilter` into the arguments of a request. Raises InvalidArgument."""
     args = {
         "status": status, "task": task, "submitter": submitter, "text": text,
-        "tenant": None if tenant is None else PROPERTIES["tenant"].of_one.pack(tenant, "tenant"),
+        "tenant": None if tenant is None else PROPERTIES["tenant"].item_kind.pack(tenant, "tenant"),
         "since_ms": None if since is None else past_ms(since, "since"),
         "until_ms": None if until is None else past_ms(until, "until"),
     }  # fmt: skip
@@ -154,13 +154,13 @@ class JobRow:
             **{f"{name}_at": body[f"{name}_ms"] / 1000 if body.get(f"{name}_ms") else None for name in time_fields},
             **{name: body.get(name) or None for name in copied_fields if name != "progress"},
             progress=body.get("progress"),
-            arguments=masked(body.get("task"), value_of(body.get("body"))),
+            arguments=mask_environment(body.get("task"), value_of(body.get("body"))),
             code=body.get("code"),
             has_all_arguments=not body.get("is_cut"),
             dead_offset=body.get("dead_offset"),
             run=JobRun.from_body(body["run"]) if "run" in body else None,
             labels=labels if isinstance(labels := value_of(body.get("labels")), dict) else None,
-            **called_in(body)._asdict(),
+            **parse_called(body)._asdict(),
         )
 
 

@@ -12,7 +12,7 @@ from ...common.errors import InvalidArgument, shown
 from ...common.units import Duration, Moment
 from ...protocol.incarnations import INCARNATIONS
 from ...protocol.message_options import PROPERTIES
-from .checks import several
+from .checks import check_list
 from .guesses import refuse_option
 from .job_ids import Parent, parse_array_id
 from .moments import read_due
@@ -241,16 +241,16 @@ class Properties(NamedTuple):
 
 CLOCKS = ("delay_ms", "due_ms")
 # maps each option that takes one value per message to the option for a single message
-EACH = {"ids": "id", "delays": "delay", "dues": "due"}
+SINGULAR_OPTIONS = {"ids": "id", "delays": "delay", "dues": "due"}
 # The options that the producer's methods accept, for the errors that list them.
-OF_SEND = ("headers", "key", *PROPERTIES, "once")
-OF_SEND_MANY = ("headers", "key", *(name for name in PROPERTIES if name != "id"), *EACH)
-OF_SEND_ALL = ("headers", "key", *(name for name in PROPERTIES if name != "id"), "once", "timeout")
+SEND_OPTIONS = ("headers", "key", *PROPERTIES, "once")
+SEND_MANY_OPTIONS = ("headers", "key", *(name for name in PROPERTIES if name != "id"), *SINGULAR_OPTIONS)
+SEND_ALL_OPTIONS = ("headers", "key", *(name for name in PROPERTIES if name != "id"), "once", "timeout")
 
 
 def pack_properties(options: Mapping[str, Any]) -> Properties | None:
     """Pack the options of one message, or return None if all have their defaults. Raises InvalidArgument."""
-    args = _pack(read_due(options), OF_SEND)
+    args = _pack(read_due(options), SEND_OPTIONS)
     id = args.pop("ids", None)
     # Messages that differ only in their delay or due time can share a batch. The exception is messages with parent
     # jobs, whose batch can have only one delay or due time.
@@ -259,22 +259,22 @@ def pack_properties(options: Mapping[str, Any]) -> Properties | None:
     return Properties(Shape(args, clock), time_ms, id) if args or clock or id is not None else None
 
 
-def pack_batch(options: Mapping[str, Any], count: int, accepted: Collection[str] = OF_SEND_MANY) -> dict[str, Any]:
+def pack_batch(options: Mapping[str, Any], count: int, accepted: Collection[str] = SEND_MANY_OPTIONS) -> dict[str, Any]:
     """Pack the options of a batch of `count` messages into request arguments. Raises InvalidArgument."""
     args: dict[str, Any] = {}
     options = read_due(options)
-    for name, singular in EACH.items():
+    for name, singular in SINGULAR_OPTIONS.items():
         if options.get(name) is not None:
-            values = several(options[name], name, "one for each")
+            values = check_list(options[name], name, "one for each")
             if len(values) != count:
                 raise InvalidArgument(f"{len(values)} {name} for {count} bodies", "give one for each body")
-            args[PROPERTIES[singular].name] = [PROPERTIES[singular].of_one.pack(value, singular) for value in values]
+            args[PROPERTIES[singular].name] = [PROPERTIES[singular].item_kind.pack(value, singular) for value in values]
 
     time_options = [name for name in ("delay", "due", "delays", "dues") if options.get(name) is not None]
     if len(time_options) > 1:
         raise InvalidArgument(f"{time_options[0]} and {time_options[1]} are both given", "give one of them")
 
-    shared = {name: value for name, value in options.items() if name not in EACH}
+    shared = {name: value for name, value in options.items() if name not in SINGULAR_OPTIONS}
     return args | _pack(shared, accepted)
 
 
@@ -285,11 +285,11 @@ def _pack(options: Mapping[str, Any], accepted: Collection[str]) -> dict[str, An
         if name not in PROPERTIES or name not in accepted:
             refuse_option(name, "Producer.send", accepted)
         option = PROPERTIES[name]
-        if value is None and not option.of_one.fits(None):
+        if value is None and not option.item_kind.fits(None):
             continue  # None is the same as omitting the option
         if name == "after":
             args |= after_args(value)
-        elif (packed := option.of_one.pack(value, name)) is None or packed != option.default:
+        elif (packed := option.item_kind.pack(value, name)) is None or packed != option.default:
             args[option.name] = packed
 
     if options.get("delay") is not None and options.get("due") is not None:

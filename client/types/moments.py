@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any
 
-from ...common.text.moments import distance_of, next_moment, offset_or_moment, past_moment
+from ...common.text.moments import next_moment, offset_or_moment, parse_relative_time, past_moment
 from ...common.units import Moment, moment_ms
 
 
@@ -16,7 +16,7 @@ def past_ms(moment: Moment, name: str) -> int:
     return moment_ms(past_moment(moment, _now(), name) if isinstance(moment, str) else moment, name)
 
 
-def place_in(text: str, name: str) -> int | datetime:
+def parse_position(text: str, name: str) -> int | datetime:
     """Parse a position in a topic, which is an offset or a time. Raises InvalidArgument."""
     return offset_or_moment(text, _now(), name)
 
@@ -29,7 +29,7 @@ def read_due(options: Mapping[str, Any]) -> Mapping[str, Any]:
     due = options.get("due")
     dues = options.get("dues")
     if isinstance(due, str):
-        distance = distance_of(due)
+        distance = parse_relative_time(due)
         if distance is not None and options.get("delay") is None:
             options = {**options, "due": None, "delay": distance}
         else:

@@ -75,13 +75,13 @@ def literal_of(data: bytes, opcodes_max: int | None = OPCODES_MAX) -> Any:
             elif name in ("BINGET", "LONG_BINGET"):
                 stack.append(memo[argument or 0])
             elif opcode.stack_after:
-                stack.append(argument if name in _LITERALS else _combined(name, operands))
+                stack.append(argument if name in _LITERALS else _apply_opcode(name, operands))
     except (ValueError, LookupError, TypeError, AttributeError, struct.error):
         return ...
     return ...
 
 
-def _combined(name: str, operands: list[Any]) -> Any:
+def _apply_opcode(name: str, operands: list[Any]) -> Any:
     match name, operands:
         case "NEWTRUE" | "NEWFALSE", _:
             return name == "NEWTRUE"

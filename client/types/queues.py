@@ -193,7 +193,7 @@ class TenantInfo:
     leased: int
 
 
-class _Kept(Generic[T]):
+class _OptionAttribute(Generic[T]):
     """A descriptor that exposes one entry of `options` as an attribute of the same name."""
 
     def __set_name__(self, owner: type, name: str) -> None:
@@ -237,13 +237,13 @@ class Info:
     overrides: tuple[str, ...] = field(default=(), compare=False)
     notes: tuple[str, ...] = field(default=(), compare=False)
 
-    max_message = _Kept[int | None]()
-    ordered_by = _Kept[str | None]()
-    max_failures = _Kept[int | None]()
-    retry_delay_ms = _Kept[int]()
-    retry_backoff = _Kept[str]()
-    retry_delay_max_ms = _Kept[int]()
-    retry_jitter = _Kept[int]()
+    max_message = _OptionAttribute[int | None]()
+    ordered_by = _OptionAttribute[str | None]()
+    max_failures = _OptionAttribute[int | None]()
+    retry_delay_ms = _OptionAttribute[int]()
+    retry_backoff = _OptionAttribute[str]()
+    retry_delay_max_ms = _OptionAttribute[int]()
+    retry_jitter = _OptionAttribute[int]()
 
     @property
     def unfinished(self) -> int:
@@ -294,17 +294,17 @@ class QueueInfo(Info):
 
     __slots__ = ()
 
-    max_messages = _Kept[int | None]()
-    max_bytes = _Kept[int | None]()
-    overflow = _Kept[str]()
-    rate = _Kept[tuple[int, int] | None]()
-    max_leased = _Kept[int | None]()
-    result_ttl_ms = _Kept[int]()
-    unique_ms = _Kept[int]()
-    max_kept_arguments = _Kept[int]()
-    result_queue = _Kept[str | None]()
-    fair_by = _Kept[str | None]()
-    max_leased_per_tenant = _Kept[int | None]()
+    max_messages = _OptionAttribute[int | None]()
+    max_bytes = _OptionAttribute[int | None]()
+    overflow = _OptionAttribute[str]()
+    rate = _OptionAttribute[tuple[int, int] | None]()
+    max_leased = _OptionAttribute[int | None]()
+    result_ttl_ms = _OptionAttribute[int]()
+    unique_ms = _OptionAttribute[int]()
+    max_kept_arguments = _OptionAttribute[int]()
+    result_queue = _OptionAttribute[str | None]()
+    fair_by = _OptionAttribute[str | None]()
+    max_leased_per_tenant = _OptionAttribute[int | None]()
 
     @property
     def fullness(self) -> float | None:
@@ -348,9 +348,9 @@ class TopicInfo(Info):
 
     __slots__ = ()
 
-    retention_ms = _Kept[int | None]()
-    retention_bytes = _Kept[int | None]()
-    retention_messages = _Kept[int | None]()
+    retention_ms = _OptionAttribute[int | None]()
+    retention_bytes = _OptionAttribute[int | None]()
+    retention_messages = _OptionAttribute[int | None]()
 
     @property
     def lag(self) -> int:
@@ -382,10 +382,10 @@ class TableInfo:
     bytes: int
     notes: tuple[str, ...] = field(default=(), compare=False)
 
-    max_rows = _Kept[int | None]()
-    max_bytes = _Kept[int | None]()
-    max_value = _Kept[int]()
-    ttl_ms = _Kept[int | None]()
+    max_rows = _OptionAttribute[int | None]()
+    max_bytes = _OptionAttribute[int | None]()
+    max_value = _OptionAttribute[int]()
+    ttl_ms = _OptionAttribute[int | None]()
 
     @classmethod
     def from_body(cls, body: Mapping[str, Any]) -> TableInfo:
@@ -413,7 +413,7 @@ def info_from_body(body: Mapping[str, Any]) -> QueueInfo | TopicInfo | Any:
     return info_class(**fields, groups=groups)
 
 
-def unfinished(body: Mapping[str, Any]) -> int:
+def count_unfinished(body: Mapping[str, Any]) -> int:
     """Return the number of unfinished messages, given the reply to `describe`."""
     return sum(int(body[count]) for count in ("ready", "delayed", "waiting", "leased"))
 
@@ -421,5 +421,5 @@ def unfinished(body: Mapping[str, Any]) -> int:
 def has_room(body: Mapping[str, Any], messages: int) -> bool:
     """Return whether the queue's limits allow this many more messages, given the reply to `describe`."""
     options = body["options"]
-    fits = options.get("max_messages") is None or unfinished(body) + messages <= options["max_messages"]
+    fits = options.get("max_messages") is None or count_unfinished(body) + messages <= options["max_messages"]
     return fits and (options.get("max_bytes") is None or body["bytes"] < options["max_bytes"])

@@ -24,7 +24,7 @@ from .plain_values import AS_STRINGS, EVENT, cache_by_class, difference, fields_
 
 JSON_SCALARS: Final = frozenset({type(None), bool, int, float, str})
 JSON_TYPES: Final = JSON_SCALARS | {list, dict}
-CHANGES: Final = (
+CHANGE_WARNING: Final = (
     "message.json(%s) will not read this event as it was sent: %s. Annotate each field with its exact class or a "
     "union, and avoid secret fields, one-way aliases, and code that changes a valid value. Or send a dictionary"
 )
@@ -50,7 +50,7 @@ def to_json(value: Any) -> Any:
         return plain
     if cls.__qualname__ not in _warned and (change := _find_change(value, plain)):
         _warned.add(cls.__qualname__)
-        log.warning(CHANGES, cls.__name__, change)
+        log.warning(CHANGE_WARNING, cls.__name__, change)
     return plain
 
 

@@ -21,7 +21,7 @@ _SCALARS: Final = frozenset({type(None), bool, int, float, complex, str, bytes})
 def warn_of_lost_attributes(sent: Any, arrived: Any) -> None:
     """Compare a dataclass with the object that the receiver would build. Private attributes count as caches."""
     cls: Any = type(sent)
-    checked_names = _get_judged(cls)
+    checked_names = _get_checked_names(cls)
     for name, value in [*getattr(sent, "__dict__", {}).items()]:
         if name in checked_names or name.startswith("_") or not _differs(value, vars(arrived).get(name)):
             continue
@@ -32,7 +32,7 @@ def warn_of_lost_attributes(sent: Any, arrived: Any) -> None:
 
 
 @lru_cache(maxsize=1_000)
-def _get_judged(cls: type) -> set[str]:
+def _get_checked_names(cls: type) -> set[str]:
     """Return the attribute names that need no further check. The caller adds to them."""
     return {field.name for field in dataclasses.fields(cls)}
 

@@ -100,7 +100,7 @@ def to_plain(value: Any, fields: Fields = "all") -> Any:
 
     if is_model(cls):
         dumped = _dump_model(value, fields)
-        return merged(_with_json_leaves(to_plain(dumped)), value, partial(_mark_unset, fields == "needed"))
+        return merge_parts(_with_json_leaves(to_plain(dumped)), value, partial(_mark_unset, fields == "needed"))
     if dataclasses.is_dataclass(cls):
         return {name: to_plain(item, fields) for name, item in fields_of(value).items()}
     if isinstance(value, dict):
@@ -122,26 +122,28 @@ def _dump_model(model: Any, fields: Fields) -> Any:
         return model.model_dump(mode="json", **options)
 
 
-def merged(plain: Any, value: Any, choose: Callable[[Any, Any], Any]) -> Any:
+def merge_parts(plain: Any, value: Any, choose: Callable[[Any, Any], Any]) -> Any:
     """Replace each part of `plain`, from the inside out, with `choose(part, the matching part of value)`."""
     cls = type(value)
     if cls in SCALARS:
         return plain
     if getattr(cls, "__pydantic_root_model__", False):
-        return merged(plain, value.root, choose)
+        return merge_parts(plain, value.root, choose)
 
     if isinstance(plain, dict) and (is_model(cls) or dataclasses.is_dataclass(cls)):
         fields = fields_of(value)
-        plain = {key: merged(item, fields.get(_field_name(cls, key)), choose) for key, item in plain.items()}
+        plain = {key: merge_parts(item, fields.get(_field_name(cls, key)), choose) for key, item in plain.items()}
     elif isinstance(plain, dict) and isinstance(value, dict):
         pairs = {to_plain(key): (key, item) for key, item in value.items()}
         pairs = {str(key): pair for key, pair in pairs.items()} | pairs  # JSON has only strings as keys.
-        plain = dict(merged(pair, pairs.get(pair[0]), choose) for pair in plain.items())
+        plain = dict(merge_parts(pair, pairs.get(pair[0]), choose) for pair in plain.items())
     elif isinstance(plain, list | tuple) and isinstance(value, list | tuple) and len(plain) <= len(value):
-        plain = type(plain)(merged(item, value_item, choose) for item, value_item in zip(plain, value, strict=False))
+        plain = type(plain)(
+            merge_parts(item, value_item, choose) for item, value_item in zip(plain, value, strict=False)
+        )
     elif isinstance(plain, list | set | frozenset) and isinstance(value, set | frozenset):
         items = {repr(to_plain(item)): item for item in value}
-        plain = type(plain)(merged(item, items.get(repr(item)), choose) for item in plain)
+        plain = type(plain)(merge_parts(item, items.get(repr(item)), choose) for item in plain)
     return choose(plain, value)
 
 
@@ -167,7 +169,10 @@ def _mark_unset(omits_defaults: bool, plain: Any, value: Any) -> Any:
 
 
 def restore_unset(plain: Any, value: Any) -> Any:
-    """Remove the fields that `plain` marks as unset from the set fields of a model. Pass this function to `merged`."""
+    """Remove the fields that `plain` marks as unset from the set fields of a model.
+
+    Pass this function to `merge_parts`.
+    """
     if isinstance(plain, dict) and is_model(cls := type(value)):
         value.model_fields_set.difference_update(
             _field_name(cls, key) for key in plain if type(key) is values.MarkedKey

@@ -44,7 +44,7 @@ class SavedTypes:
             except InvalidArgument:
                 data = pack(plain := to_plain(value))
                 shape = self._shape_of(True, value)
-            if change := difference(value, self._rebuilt(plain, shape), "the value"):
+            if change := difference(value, self._rebuild(plain, shape), "the value"):
                 raise InvalidArgument(change, "save a plain value")
         except (RecursionError, TypeError, ValueError) as error:
             raise InvalidArgument(f"this value cannot be packed: {error}") from error
@@ -59,13 +59,13 @@ class SavedTypes:
         self.shapes[name] = {old_checksum: self.shapes.get(name, {}).get(old_checksum), zlib.crc32(data): entry}
         return pack(zlib.compress(pack(self.shapes)))
 
-    def entry(self, name: str, data: bytes) -> Any:
+    def find_entry(self, name: str, data: bytes) -> Any:
         return self.shapes[name].get(zlib.crc32(data)) if name in self.shapes else None
 
     def unpack(self, data: bytes, entry: Any, is_needed: bool = True) -> Any:
         """Rebuild a value. If that fails, raise InvalidArgument, or warn and return the plain value if it will do."""
         try:
-            return self._rebuilt(unpack_marked(data), entry[0]) if entry else unpack(data)
+            return self._rebuild(unpack_marked(data), entry[0]) if entry else unpack(data)
         except InvalidArgument as error:
             if is_needed and not entry[1]:
                 raise
@@ -89,12 +89,12 @@ class SavedTypes:
             return None
         return [_name_of(base), shapes[:1] if shapes.count(shapes[0]) == len(shapes) else shapes]
 
-    def _rebuilt(self, plain: Any, shape: Any) -> Any:
+    def _rebuild(self, plain: Any, shape: Any) -> Any:
         if shape is None:
             return plain
         name, shapes = shape
-        cls = self._classes[name] = self._classes.get(name) or _class_called(name)
-        parts = [*map(self._rebuilt, _parts_of(plain, cls), cycle(shapes))] if shapes else []
+        cls = self._classes[name] = self._classes.get(name) or _find_class(name)
+        parts = [*map(self._rebuild, _parts_of(plain, cls), cycle(shapes))] if shapes else []
         if cls in _CONTAINERS:
             return cls(parts)
         return find_converter(cls).rebuild(dict(parts) if shapes else plain, "the saved value", PACKED)
@@ -112,7 +112,7 @@ def _name_of(cls: type) -> str:
     return "pathlib:Path" if cls is PosixPath else f"{cls.__module__}:{cls.__qualname__}"
 
 
-def _class_called(name: str) -> type:
+def _find_class(name: str) -> type:
     """Find a class in its module, or else take the newest class of that name, which may be local or unpickled."""
     module, _, path = name.partition(":")
     cls: Any = getattr(sys.modules.get(module), "__dict__", {}).get(path)

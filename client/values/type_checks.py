@@ -36,7 +36,7 @@ def check_of(annotation: Any) -> Check | None:
     return _PLAIN.get(annotation) if isinstance(annotation, type) or annotation is None else None
 
 
-def words_of(annotation: Any) -> str:
+def format_annotation(annotation: Any) -> str:
     """Format an annotation as people write it, such as `list[int]` or `int | None`."""
     if isinstance(annotation, type) and not typing.get_args(annotation):
         return annotation.__name__

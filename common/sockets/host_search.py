@@ -19,10 +19,10 @@ from typing import Any
 
 from ..text.endpoints import Endpoint, parse
 
-NEXT_S = 0.25  # The delay before the next address is tried in parallel (RFC 8305).
-CONNECT_S = 5.0
+ATTEMPT_DELAY_S = 0.25  # The delay before the next address is tried in parallel (RFC 8305).
+CONNECT_TIMEOUT_S = 5.0
 FRESH_S = 5.0  # How long the result of a host lookup can be reused for the next connection attempt.
-Place = tuple[int, str, int]  # (address family, address, port)
+HostAddress = tuple[int, str, int]  # (address family, address, port)
 
 
 class HostSearch:
@@ -35,8 +35,8 @@ class HostSearch:
 
     def __init__(self, endpoint: str) -> None:
         self.endpoint = endpoint
-        self.found: Endpoint | None = None
-        self.why = ""
+        self.resolved_endpoint: Endpoint | None = None
+        self.failure_reason = ""
         self.is_done = False
         self._done_s = 0.0
         self._reader, self._writer = socket.socketpair()
@@ -55,19 +55,19 @@ class HostSearch:
     def _run(self) -> None:
         endpoint = parse(self.endpoint)
         try:
-            addresses = addresses_of(endpoint.host, int(endpoint.port))
-            _, host, _ = addresses[0] if len(addresses) == 1 else first_to_answer(addresses)
-            self.found = endpoint._replace(host=host)
+            addresses = resolve_host(endpoint.host, int(endpoint.port))
+            _, host, _ = addresses[0] if len(addresses) == 1 else find_answering_address(addresses)
+            self.resolved_endpoint = endpoint._replace(host=host)
         except socket.gaierror as error:
-            self.why = f"this machine knows no host {endpoint.host} ({error.strerror})"
+            self.failure_reason = f"this machine knows no host {endpoint.host} ({error.strerror})"
         except OSError as error:
-            self.why = f"no address of {endpoint.host} answers ({error.strerror})"
+            self.failure_reason = f"no address of {endpoint.host} answers ({error.strerror})"
 
         self._done_s = time.monotonic()
         self._writer.send(b"1")
         self.is_done = True  # Set this last, because another thread that sees it may close the sockets.
 
-    def take(self) -> None:
+    def consume_signal(self) -> None:
         """Consume the completion signal, so that `fd` is no longer readable."""
         self._reader.recv(1)
 
@@ -83,55 +83,57 @@ class HostSearch:
 _unused: dict[tuple[int, str], HostSearch] = {}  # Lookups that were closed while running, by (process id, endpoint).
 
 
-def addresses_of(host: str, port: int) -> list[Place]:
+def resolve_host(host: str, port: int) -> list[HostAddress]:
     """Resolve a host name, with IPv4 addresses first so that localhost means 127.0.0.1. Raises OSError."""
     try:
         infos = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     except UnicodeError as error:
         raise socket.gaierror(socket.EAI_NONAME, str(error)) from error
     infos.sort(key=lambda info: info[0] != socket.AF_INET)
-    return list(dict.fromkeys((int(family), _text_of(socket_address), port) for family, *_, socket_address in infos))
+    return list(
+        dict.fromkeys((int(family), _format_host(socket_address), port) for family, *_, socket_address in infos)
+    )
 
 
-def _text_of(socket_address: Sequence[Any]) -> str:
+def _format_host(socket_address: Sequence[Any]) -> str:
     host = str(socket_address[0])
     scope = socket_address[3] if len(socket_address) > 3 else 0
     return f"{host}%{scope}" if scope and "%" not in host else host  # A link-local address needs its scope id.
 
 
-def first_to_answer(addresses: Sequence[Place]) -> Place:
+def find_answering_address(addresses: Sequence[HostAddress]) -> HostAddress:
     """Connect to the addresses in parallel, with staggered starts, and return the first that answers.
 
     Raises OSError if none answers.
     """
-    error: OSError = TimeoutError(errno.ETIMEDOUT, f"nobody answered within {CONNECT_S:g} s")
+    error: OSError = TimeoutError(errno.ETIMEDOUT, f"nobody answered within {CONNECT_TIMEOUT_S:g} s")
     untried = [*addresses]
-    deadline_s = time.monotonic() + CONNECT_S
+    deadline_s = time.monotonic() + CONNECT_TIMEOUT_S
     next_attempt_s = 0.0
 
     with ExitStack() as stack, DefaultSelector() as selector:
         while (now_s := time.monotonic()) < deadline_s and (untried or selector.get_map()):
             if untried and (now_s >= next_attempt_s or not selector.get_map()):
-                next_attempt_s = now_s + NEXT_S
+                next_attempt_s = now_s + ATTEMPT_DELAY_S
                 address = untried.pop(0)
                 try:
-                    selector.register(stack.enter_context(_begin(address)), EVENT_WRITE, address)
+                    selector.register(stack.enter_context(_start_connect(address)), EVENT_WRITE, address)
                 except OSError as connect_error:
                     error = connect_error
                 continue
 
             for key, _ in selector.select((next_attempt_s if untried else deadline_s) - now_s):
                 attempt: socket.socket = key.fileobj  # type: ignore[assignment]  # as registered above
-                attempt_address: Place = key.data
+                attempt_address: HostAddress = key.data
                 code = attempt.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
                 if not code:
                     return attempt_address
-                error = _error(code)
+                error = _make_socket_error(code)
                 selector.unregister(attempt)
     raise error
 
 
-def _begin(address: Place) -> socket.socket:
+def _start_connect(address: HostAddress) -> socket.socket:
     """Start a non-blocking connect. Raises OSError if it fails immediately, for example without a route."""
     family, host, port = address
     attempt = socket.socket(family)
@@ -139,11 +141,11 @@ def _begin(address: Place) -> socket.socket:
     code = attempt.connect_ex((host, port))
     if code not in (0, errno.EINPROGRESS, errno.EWOULDBLOCK):  # Windows returns EWOULDBLOCK.
         attempt.close()
-        raise _error(code)
+        raise _make_socket_error(code)
     return attempt
 
 
-def _error(code: int) -> OSError:
+def _make_socket_error(code: int) -> OSError:
     """Return the exception for a socket's error code. On Windows, `os.strerror` does not know these codes."""
     if sys.platform == "win32":
         import ctypes

@@ -42,7 +42,7 @@ def count_bytes(fd: int) -> ByteCounts:
 
 def _count_bytes(connection: socket.socket) -> ByteCounts:
     acked, received = system.tcp_counters(connection) or (0, 0)
-    return ByteCounts(received, acked, system.queued_bytes(connection))
+    return ByteCounts(received, acked, system.count_queued_bytes(connection))
 
 
 class KernelSocket(NamedTuple):
@@ -57,7 +57,7 @@ class KernelSocket(NamedTuple):
         """Return the socket that currently has this file descriptor, or None if there is none."""
         try:
             with _duplicate(fd) as duplicate:
-                return KernelSocket(fd, system.socket_identity(duplicate), _address(duplicate))
+                return KernelSocket(fd, system.socket_identity(duplicate), _format_peer_address(duplicate))
         except OSError:
             return None
 
@@ -69,7 +69,7 @@ class KernelSocket(NamedTuple):
                 raise OSError(f"file descriptor {self.fd} belongs to another file now")
             yield duplicate
 
-    def shut(self) -> None:
+    def shut_down(self) -> None:
         """Shut down the connection immediately, after which libzmq closes it. Do nothing if it is already closed."""
         with contextlib.suppress(OSError), self._open() as duplicate:
             duplicate.shutdown(socket.SHUT_RDWR)
@@ -82,7 +82,7 @@ class KernelSocket(NamedTuple):
         except OSError:
             return ByteCounts()
 
-    def received_bytes(self) -> int:
+    def count_received_bytes(self) -> int:
         """Return how many bytes the remote side has sent, or 0 if unknown. Only TCP on Linux provides this count."""
         try:
             with self._open() as duplicate:
@@ -90,14 +90,14 @@ class KernelSocket(NamedTuple):
         except OSError:
             return 0
 
-    def sending(self) -> tuple[int | None, int]:
+    def count_outgoing_bytes(self) -> tuple[int | None, int]:
         """Return the bytes that the remote side has acknowledged (None if unknown), and the bytes queued in the kernel.
 
         While libzmq has data to send, it keeps the kernel's queue full.
         """
         try:
             with self._open() as duplicate:
-                queued = system.queued_bytes(duplicate)
+                queued = system.count_queued_bytes(duplicate)
                 counters = system.tcp_counters(duplicate)
                 return None if counters is None else counters[0], queued
         except OSError:
@@ -111,8 +111,8 @@ class _Reserve:
     """A spare file descriptor for one duplicate at a time. While unused, it points to /dev/null to stay reserved."""
 
     def __init__(self) -> None:
-        self._nothing = os.open(os.devnull, os.O_RDONLY)
-        self._fd = os.dup(self._nothing)
+        self._devnull_fd = os.open(os.devnull, os.O_RDONLY)
+        self._fd = os.dup(self._devnull_fd)
         self._lock = threading.Lock()
 
     @contextlib.contextmanager
@@ -122,7 +122,7 @@ class _Reserve:
             try:
                 yield self._fd
             finally:
-                os.dup2(self._nothing, self._fd, inheritable=False)
+                os.dup2(self._devnull_fd, self._fd, inheritable=False)
 
 
 _reserve = cache(_Reserve)
@@ -146,7 +146,7 @@ def _duplicate(fd: int) -> Iterator[socket.socket]:
         yield duplicate
 
 
-def _address(connection: socket.socket) -> str:
+def _format_peer_address(connection: socket.socket) -> str:
     if connection.family not in (socket.AF_INET, socket.AF_INET6):
         return "ipc" if (pid := system.peer_pid(connection)) is None else f"process {pid}"
     host, port, *_ = connection.getpeername()

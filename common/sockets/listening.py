@@ -44,7 +44,7 @@ def bind(listener: zmq.Socket[bytes], endpoint: str, is_member: bool) -> str:
     if requested.path:
         _check_path(endpoint, requested.path)
 
-    address = _at_address(requested, is_member) if requested.is_name else requested
+    address = _resolve_bind_address(requested, is_member) if requested.is_name else requested
     try:
         listener.setsockopt(zmq.IPV6, int(":" in address.host))
         listener.bind(str(address))
@@ -65,13 +65,13 @@ def bind(listener: zmq.Socket[bytes], endpoint: str, is_member: bool) -> str:
     return bound_endpoint
 
 
-def as_asked(endpoint: str, bound: str) -> str:
+def fill_in_port(endpoint: str, bound: str) -> str:
     """Return `endpoint`, with a wildcard port replaced by the actual port in `bound`, the result of `bind`."""
     requested = parse(endpoint)
     return str(requested._replace(port=parse(bound).port)) if requested.port in (ANY_PORT, "0") else endpoint
 
 
-def _at_address(endpoint: Endpoint, is_member: bool) -> Endpoint:
+def _resolve_bind_address(endpoint: Endpoint, is_member: bool) -> Endpoint:
     """Return the address to bind for an endpoint that has a host or interface name."""
     if endpoint.host in (name for _, name in socket.if_nameindex()):
         return endpoint  # libzmq resolves the name of a network interface itself.

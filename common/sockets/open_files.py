@@ -13,7 +13,9 @@ try:
 except ImportError:  # Windows has no such limit.
     resource = None  # type: ignore[assignment]
 
-RAISE = "raise it where this program starts: LimitNOFILE= of a systemd unit, or nofile in /etc/security/limits.conf"
+RAISE_LIMIT_HINT = (
+    "raise it where this program starts: LimitNOFILE= of a systemd unit, or nofile in /etc/security/limits.conf"
+)
 
 
 def raise_file_limit() -> None:
@@ -47,7 +49,7 @@ def check_free_files(count: int) -> None:
 
         soft = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
         hard = system.file_limit()
-        remedy = f"start this program after `ulimit -n {hard}`" if soft < hard else RAISE
+        remedy = f"start this program after `ulimit -n {hard}`" if soft < hard else RAISE_LIMIT_HINT
         raise LimitReached(
             f"this process has no file descriptor left for a connection: it may have {soft}",
             f"share one client within a process, or {remedy}",

@@ -23,8 +23,8 @@ class _Shared:
         self.users = 0
 
 
-_lock = threading.Lock()  # Protects `_present` and `_Shared.users`.
-_present: _Shared | None = None
+_lock = threading.Lock()  # Protects `_current` and `_Shared.users`.
+_current: _Shared | None = None
 
 
 class ContextShare:
@@ -39,10 +39,10 @@ class ContextShare:
 
     @property
     def context(self) -> zmq.Context[zmq.Socket[bytes]]:
-        global _present
+        global _current
         if self._shared is None:
             with _lock:
-                self._shared = _present = _present or _Shared()
+                self._shared = _current = _current or _Shared()
                 self._shared.users += 1
         return self._shared.context
 
@@ -51,7 +51,7 @@ class ContextShare:
 
         The last client terminates the context, and waits until libzmq has closed all connections.
         """
-        global _present
+        global _current
         shared = self._shared
         self._shared = None
         if shared is None:
@@ -59,14 +59,14 @@ class ContextShare:
         with _lock:
             shared.users -= 1
             is_last = not shared.users
-            if is_last and _present is shared:
-                _present = None
+            if is_last and _current is shared:
+                _current = None
         if is_last:
             shared.context.term()
 
 
 def forget_context() -> None:
     """Forget the parent's context, whose threads do not exist in a forked child."""
-    global _lock, _present
+    global _lock, _current
     _lock = threading.Lock()
-    _present = None
+    _current = None

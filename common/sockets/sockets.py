@@ -13,7 +13,7 @@ Socket = zmq.Socket[bytes]
 Context = zmq.Context[Socket]
 
 LINGER_MS = 200
-SILENT_MAX = 2  # A connection is dropped if it accepts no data for this many election timeouts.
+SILENT_TIMEOUTS_MAX = 2  # A connection is dropped if it accepts no data for this many election timeouts.
 # The delays before libzmq reconnects. They are short, so that a returning node can take part in the next election.
 RECONNECT_MS = 50
 RECONNECT_MAX_MS = 200
@@ -46,8 +46,8 @@ class Sockets:
             (zmq.CONNECT_TIMEOUT, self.election_ms),
             # While data is unacknowledged, Linux sends no keepalives and retransmits for 15 minutes. Everything sent to
             # a dead or frozen node in that time would pile up in this process.
-            (zmq.TCP_MAXRT, SILENT_MAX * self.election_ms),
-            *self._heartbeats(kind, endpoint),
+            (zmq.TCP_MAXRT, SILENT_TIMEOUTS_MAX * self.election_ms),
+            *self._heartbeat_options(kind, endpoint),
         ):  # fmt: skip
             socket.setsockopt(option, value)
 
@@ -65,7 +65,7 @@ class Sockets:
             socket.setsockopt(zmq.CURVE_PUBLICKEY, keys.public.encode())
             socket.setsockopt(zmq.CURVE_SERVERKEY, key.encode())
 
-    def _heartbeats(self, kind: int, endpoint: str) -> list[tuple[int, int]]:
+    def _heartbeat_options(self, kind: int, endpoint: str) -> list[tuple[int, int]]:
         # libzmq aborts the process if a heartbeat is due or arrives on a connection that closed while libzmq was not
         # reading it (libzmq issue 3937). It stops reading when a queue is full, and when another connection takes over
         # a ROUTER's routing id. So only DEALER sockets use ZeroMQ heartbeats, and only SUB sockets have a receive

@@ -14,15 +14,15 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from ..errors import InvalidArgument
-from ..text.decoding import WIDE, text_of
+from ..text.decoding import UTF16_BOMS, text_of
 from .numerals import is_number
 
 DELIMITERS: Final = (";", "\t", ",")
 # The delimiter for a file with a single column. It is a control character that does not occur in the data.
-NOTHING: Final = "\x1f"
+NO_DELIMITER: Final = "\x1f"
 SAMPLE_CHARS: Final = 20_000  # The number of characters from which the delimiter is guessed.
-SAYS: Final = re.compile(r"sep=(.)\r?\n")  # The optional first line with which Excel declares the delimiter.
-OF_WRITE_TABLE: Final = re.compile(r'"[^"]*"( "[^"]*")+\s*')  # The header that R's write.table writes by default.
+SEP_LINE: Final = re.compile(r"sep=(.)\r?\n")  # The optional first line with which Excel declares the delimiter.
+R_TABLE_HEADER: Final = re.compile(r'"[^"]*"( "[^"]*")+\s*')  # The header that R's write.table writes by default.
 ESCAPED: Final = re.compile(r'"[^"\\]*(\\"[^"\\]*)+"')  # It also escapes quotation marks with backslashes.
 BOM: Final = "\ufeff"
 CELL_CHARS_MAX: Final = 2**31 - 1
@@ -52,13 +52,13 @@ class CsvRows:
     def __init__(self, data: bytes, name: str, delimiter: str | None) -> None:
         self._data = data
         self._name = name
-        self.empty: set[int] = set()
-        self._encoding = "utf-16" if data.startswith(WIDE) else "utf-8"
-        self.starts, self.quoted = set[int](), set[int]()
+        self.empty_lines: set[int] = set()
+        self._encoding = "utf-16" if data.startswith(UTF16_BOMS) else "utf-8"
+        self.bom_lines, self.quoted_lines = set[int](), set[int]()
         csv.field_size_limit(max(CELL_CHARS_MAX, csv.field_size_limit()))
 
         try:
-            with self._opened() as file:
+            with self._open_text() as file:
                 sample = chunk = file.read(SAMPLE_CHARS)
                 while chunk and "\0" not in chunk:
                     chunk = file.read(1 << 20)
@@ -67,9 +67,9 @@ class CsvRows:
         if chunk:
             text_of(data, name)  # This raises the error, with its line number.
 
-        sep_match = SAYS.match(sample := sample.removeprefix(BOM))
+        sep_match = SEP_LINE.match(sample := sample.removeprefix(BOM))
         self._has_sep = sep_match is not None
-        self.delimiter = delimiter or (_delimiter(sample) if sep_match is None else sep_match[1])
+        self.delimiter = delimiter or (_guess_delimiter(sample) if sep_match is None else sep_match[1])
 
         separator = re.escape(self.delimiter)
         space = "" if self.delimiter == " " else rf"[^\S\r\n{separator}]*+"
@@ -78,7 +78,7 @@ class CsvRows:
         self._well_formed = re.compile(rf"{field}(?:{separator}{field})*+[\r\n]*")
         self._fields = re.compile(rf"(?:\A|{separator})(?:{quoted}|([^{separator}]*+))")
 
-    def _opened(self) -> io.TextIOWrapper:
+    def _open_text(self) -> io.TextIOWrapper:
         return io.TextIOWrapper(io.BytesIO(self._data), self._encoding, newline="")
 
     def __iter__(self) -> Iterator[Line]:
@@ -86,9 +86,9 @@ class CsvRows:
         trailing_empty = list[int]()
 
         def read_lines() -> Iterator[str]:
-            for number, line in enumerate(self._opened(), 1):
+            for number, line in enumerate(self._open_text(), 1):
                 if line[0] == BOM and not raw_lines:
-                    self.starts.add(number)
+                    self.bom_lines.add(number)
                     line = line.lstrip(BOM)
                 raw_lines.append(line)
                 yield line
@@ -98,23 +98,23 @@ class CsvRows:
         for row in rows:
             cells = [*map(str.strip, row)]
             if '"' in raw_lines[0]:
-                cells = self._quoted(line_number, raw_lines, row, cells)
+                cells = self._correct_quoted_cells(line_number, raw_lines, row, cells)
 
             if any(cells) and not (line_number == 1 and self._has_sep):
                 yield Line(line_number, cells)
-                self.empty.update(trailing_empty)
+                self.empty_lines.update(trailing_empty)
                 trailing_empty.clear()
             elif not any(cells) and raw_lines[0].strip(" \r\n"):
-                (self.empty.add if '"' in raw_lines[0] else trailing_empty.append)(line_number)
+                (self.empty_lines.add if '"' in raw_lines[0] else trailing_empty.append)(line_number)
 
             line_number = rows.line_num + 1
             raw_lines.clear()
 
-    def _quoted(self, number: int, raw_lines: list[str], row: list[str], cells: list[str]) -> list[str]:
+    def _correct_quoted_cells(self, number: int, raw_lines: list[str], row: list[str], cells: list[str]) -> list[str]:
         """Correct the cells of a row that has quotation marks, of which the csv module drops some silently."""
         raw = "".join(raw_lines)
         if number < SAMPLE_CHARS and raw[0] == '"':
-            self.quoted.add(number)
+            self.quoted_lines.add(number)
 
         if not self._well_formed.fullmatch(raw):
             if len(raw_lines) > 1:
@@ -134,14 +134,14 @@ class CsvRows:
         return cells
 
 
-def _delimiter(text: str) -> str:
+def _guess_delimiter(text: str) -> str:
     """Guess the delimiter: the candidate that splits the most lines into the same number of cells."""
     sample = [line for line in io.StringIO(text, newline="") if line.strip()]
     sample = [line for line in sample if not line.startswith("#")] or sample
-    if sample and OF_WRITE_TABLE.fullmatch(sample[0]):
+    if sample and R_TABLE_HEADER.fullmatch(sample[0]):
         return " "
 
-    best_delimiter = NOTHING
+    best_delimiter = NO_DELIMITER
     best_count = 0
     for delimiter in (*DELIMITERS, "|"):
         widths: list[int] = []
@@ -159,5 +159,5 @@ def _delimiter(text: str) -> str:
         and "," not in sample[0]
         and all(is_number(line.strip()) for line in sample[1:-1] or sample[1:])
     ):
-        return NOTHING
+        return NO_DELIMITER
     return best_delimiter

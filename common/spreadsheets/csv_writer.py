@@ -27,7 +27,7 @@ MISREAD: Final = re.compile(
     rf"|\d++[-/. ]*+{MONTH}[-/. ]*+\d*+|{MONTH}[-/. ]*+\d++)\s*+",
     re.IGNORECASE | re.DOTALL,
 )
-CUT: Final = re.compile(r"\.\.\. \d+ characters left out\Z")
+CUT_SUFFIX: Final = re.compile(r"\.\.\. \d+ characters left out\Z")
 _ROW: Final = struct.Struct("<6Q")  # The numbers of cells and of bytes in the three parts of a row.
 
 
@@ -37,17 +37,17 @@ class Text(str):
     __slots__ = ()
 
 
-def unguarded(text: str) -> str | None:
-    """Return the string that `cell` has prefixed with an apostrophe to give `text`, or None if there is none."""
+def strip_apostrophe(text: str) -> str | None:
+    """Return the string that `to_cell` has prefixed with an apostrophe to give `text`, or None if there is none."""
     return text[1:] if text[:1] == "'" and MISREAD.fullmatch(text, 1) else None
 
 
-def cell(value: Any) -> str | int | float:
+def to_cell(value: Any) -> str | int | float:
     """Convert a value to the contents of a cell. Lists and dictionaries become JSON strings."""
-    return _cell(value)[0]
+    return _convert_cell(value)[0]
 
 
-def _cell(value: Any, warnings: set[str] | None = None) -> tuple[str | int | float, bool]:
+def _convert_cell(value: Any, warnings: set[str] | None = None) -> tuple[str | int | float, bool]:
     """Return the contents of a cell, and whether they were shortened."""
     if value is None:
         return "", False
@@ -75,12 +75,12 @@ class LateName(str):
 class Spreadsheet:
     """Collects rows for a CSV file. Use it as a context manager.
 
-    The columns are known only after the last row, so the rows are kept in a temporary file until then. `shortened`
-    counts the cells that were too long for a spreadsheet.
+    The columns are known only after the last row, so the rows are kept in a temporary file until then.
+    `shortened_count` counts the cells that were too long for a spreadsheet.
     """
 
     def __init__(self) -> None:
-        self.shortened = 0
+        self.shortened_count = 0
         self.warnings: set[str] = set()
         self._parts: tuple[list[str], ...] = [], [], []  # The ordinary, the appended and the late columns.
         self._names: set[str] = set()
@@ -96,9 +96,9 @@ class Spreadsheet:
                     self._names.add(name)
 
         ordinary_names, appended_names, late_names = self._parts
-        ordinary_bytes = self._line(map(cells.get, ordinary_names))
-        appended_bytes = b"," + self._line(map(cells.get, appended_names)) if appended_names else b""
-        late_bytes = b"," + self._line(map(cells.get, late_names)) if late_names else b""
+        ordinary_bytes = self._format_line(map(cells.get, ordinary_names))
+        appended_bytes = b"," + self._format_line(map(cells.get, appended_names)) if appended_names else b""
+        late_bytes = b"," + self._format_line(map(cells.get, late_names)) if late_names else b""
         self._rows.write(
             _ROW.pack(
                 len(ordinary_names),
@@ -115,7 +115,7 @@ class Spreadsheet:
         """Yield the lines of the CSV file in UTF-8, with their line endings."""
         (ordinary_names, appended_names, late_names) = self._parts
         read = self._rows.read
-        yield codecs.BOM_UTF8 + self._line(map(str, [*ordinary_names, *appended_names, *late_names])) + b"\r\n"
+        yield codecs.BOM_UTF8 + self._format_line(map(str, [*ordinary_names, *appended_names, *late_names])) + b"\r\n"
 
         self._rows.seek(0)
         while head := read(_ROW.size):
@@ -124,12 +124,12 @@ class Spreadsheet:
             line += read(appended_size) + b"," * (len(appended_names) - appended_count)
             yield line + read(late_size) + b"," * (len(late_names) - late_count) + b"\r\n"
 
-    def _line(self, values: Iterable[Any]) -> bytes:
+    def _format_line(self, values: Iterable[Any]) -> bytes:
         """Join cells as the `csv` module does, which is several times slower because it examines each character."""
         texts = []
         for value in values:
-            contents, is_cut = _cell(value, self.warnings)
-            self.shortened += is_cut
+            contents, is_cut = _convert_cell(value, self.warnings)
+            self.shortened_count += is_cut
             text = str(contents)
             if "," in text or '"' in text or "\n" in text or "\r" in text or text != text.strip():
                 text = '"' + text.replace('"', '""') + '"'

@@ -12,7 +12,7 @@ from typing import Final
 
 POINT = "."
 COMMA = ","
-OTHER: Final = {POINT: COMMA, COMMA: POINT}
+OTHER_MARK: Final = {POINT: COMMA, COMMA: POINT}
 # Swiss spreadsheets separate thousands with an apostrophe; French and Swedish spreadsheets use a space.
 _GAPS: Final = "' "
 # Full-width forms are the same digits and signs. Superscripts, fractions and circled digits are not.
@@ -27,11 +27,11 @@ _GROUPED: Final = {
         rf"(?:[{mark}]((?:\d{{3}} )*\d{{3}}|\d*+))?([eE][+-]?\d{{1,3}})? *(%?)",
         re.ASCII,
     )
-    for mark, other in OTHER.items()
+    for mark, other in OTHER_MARK.items()
 }
-_EITHER: Final = re.compile(r"[+-]?[1-9]\d{0,2}[.,]\d{3}(?!\d)")
+_AMBIGUOUS: Final = re.compile(r"[+-]?[1-9]\d{0,2}[.,]\d{3}(?!\d)")
 _OCTET: Final = r"(25[0-5]|2[0-4]\d|1\d\d)"
-_ADDRESS: Final = re.compile(rf"{_OCTET}(\.{_OCTET}){{3}}")
+_IP_ADDRESS: Final = re.compile(rf"{_OCTET}(\.{_OCTET}){{3}}")
 
 
 class Number(str):
@@ -40,13 +40,13 @@ class Number(str):
     __slots__ = ()
 
 
-def plain_number(text: str, mark: str) -> str | None:
+def normalize_number(text: str, mark: str) -> str | None:
     """Return a number whose decimal separator is `mark` as Python would read it, or None if `text` is not a number."""
     if type(text) is Number or (mark == POINT and _PLAIN.fullmatch(text)):
         return str(text)
 
-    match = _GROUPED[mark].fullmatch(_narrow(text).strip())
-    if match is None or _ADDRESS.fullmatch(text):
+    match = _GROUPED[mark].fullmatch(_to_ascii_forms(text).strip())
+    if match is None or _IP_ADDRESS.fullmatch(text):
         return None
 
     integer_part, group_separator, decimals, exponent, percent = match.groups()
@@ -58,26 +58,26 @@ def plain_number(text: str, mark: str) -> str | None:
     return repr(float(Decimal(normalized).scaleb(-2))) if percent else normalized
 
 
-def mark_in(text: str) -> tuple[str, bool] | None:
+def guess_decimal_mark(text: str) -> tuple[str, bool] | None:
     """Return the decimal separator that a cell suggests and whether it is certain, or None if it suggests none."""
-    ascii_text = _narrow(text)
+    ascii_text = _to_ascii_forms(text)
     if type(text) is Number or not (POINT in ascii_text or COMMA in ascii_text):
         return None
-    marks = [mark for mark in OTHER if plain_number(text, mark) is not None]
-    if len(marks) == 2 and _EITHER.match(ascii_text):
+    marks = [mark for mark in OTHER_MARK if normalize_number(text, mark) is not None]
+    if len(marks) == 2 and _AMBIGUOUS.match(ascii_text):
         return POINT if POINT in ascii_text else COMMA, False
     return (marks[0], True) if marks else None
 
 
 def is_number(text: str) -> bool:
     """Return whether `text` is a number with either decimal separator."""
-    return plain_number(text, POINT) is not None or plain_number(text, COMMA) is not None
+    return normalize_number(text, POINT) is not None or normalize_number(text, COMMA) is not None
 
 
-def number(text: str, mark: str) -> float:
+def parse_number(text: str, mark: str) -> float:
     """Parse a number whose decimal separator is `mark`. Return NaN if `text` is not a number."""
-    return float(plain_number(text, mark) or math.nan)
+    return float(normalize_number(text, mark) or math.nan)
 
 
-def _narrow(text: str) -> str:
+def _to_ascii_forms(text: str) -> str:
     return text if text.isascii() else text.translate(_ASCII)

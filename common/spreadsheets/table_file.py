@@ -14,7 +14,7 @@ from typing import BinaryIO, Final, NamedTuple
 
 from ..errors import InvalidArgument
 from .csv_rows import CsvRows, Line
-from .numerals import COMMA, POINT, is_number, mark_in
+from .numerals import COMMA, POINT, guess_decimal_mark, is_number
 
 BYTES_MAX: Final = 256 << 20
 TOP_LINES: Final = 1_000  # The header is sought among this many rows.
@@ -62,16 +62,16 @@ class TableFile(NamedTuple):
     def column(self, index: int) -> list[str]:
         return [line.cells[index] for line in self.lines]
 
-    def where(self, line: int, index: int) -> str:
+    def describe_position(self, line: int, index: int) -> str:
         """Describe the position of a cell for an error message."""
         return f"{self.name}, line {line}, column {self.header.cells[index]!r}"
 
-    def decimal_mark(self, cells: Iterable[Cell], hint: str) -> str:
+    def find_decimal_mark(self, cells: Iterable[Cell], hint: str) -> str:
         """Return the decimal separator of the numbers in these cells, or raise InvalidArgument with `hint`."""
         certain = dict[str, Cell]()
         uncertain = dict[str, Cell]()
         for cell in cells:
-            if guess := mark_in(cell[2]):
+            if guess := guess_decimal_mark(cell[2]):
                 (certain if guess[1] else uncertain).setdefault(guess[0], cell)
 
         if len(certain) == 1:
@@ -143,7 +143,7 @@ def table_of(
         from .workbook import read_sheet  # It imports openpyxl, which is slow.
 
         worksheet = read_sheet(data, name, sheet)
-        titles, header = _top(name, worksheet.lines, header_line)
+        titles, header = _split_at_header(name, worksheet.lines, header_line)
         worksheet.fill_merged(header)
         rows = worksheet.lines
         delimiter = ""
@@ -152,20 +152,20 @@ def table_of(
         raise InvalidArgument(f"{name} is not a workbook, so it has no sheet {sheet!r}", "leave out the sheet")
     else:
         rows = csv_rows = CsvRows(data, name, delimiter)
-        titles, header = _top(name, rows, header_line)
+        titles, header = _split_at_header(name, rows, header_line)
         delimiter = csv_rows.delimiter
-        bom_lines = csv_rows.starts
-        header, rows = _aligned(header, csv_rows)
+        bom_lines = csv_rows.bom_lines
+        header, rows = _align_columns(header, csv_rows)
 
     names = [*header.cells]
     if names[0].startswith("#") and names[0][1:].strip().isidentifier():  # numpy.savetxt writes such a header.
         names[0] = names[0][1:].strip()
-    used_columns, repeats, comments = _checked(name, header, _below(header, rows), bom_lines, hint)
+    used_columns, repeats, comments = _check_rows(name, header, _rows_below(header, rows), bom_lines, hint)
     skipped = {*repeats, *comments}
     width = len(used_columns)
 
     def read_lines() -> Iterator[Line]:
-        for line in _below(header, rows):
+        for line in _rows_below(header, rows):
             if line.number not in skipped:
                 yield (
                     line
@@ -175,20 +175,20 @@ def table_of(
 
     clean_header = Line(header.number, [" ".join(names[index].split()) for index in used_columns])
 
-    empty = sorted(number for number in csv_rows.empty if number > header.number) if delimiter else []
+    empty = sorted(number for number in csv_rows.empty_lines if number > header.number) if delimiter else []
     return TableFile(
         name, clean_header, Lines(read_lines), delimiter, titles, repeats, comments, hidden, 1 in bom_lines, empty
     )
 
 
-def _below(header: Line, rows: Iterable[Line]) -> Iterator[Line]:
+def _rows_below(header: Line, rows: Iterable[Line]) -> Iterator[Line]:
     return dropwhile(lambda line: line.number <= header.number, rows)
 
 
-def _top(name: str, rows: Iterable[Line], header_line: int | None) -> tuple[list[Line], Line]:
+def _split_at_header(name: str, rows: Iterable[Line], header_line: int | None) -> tuple[list[Line], Line]:
     """Return the rows above the header, and the header."""
     lines = [*islice(rows, header_line or TOP_LINES)]
-    index = _header(name, lines) if header_line is None else sum(line.number < header_line for line in lines)
+    index = _find_header(name, lines) if header_line is None else sum(line.number < header_line for line in lines)
     if index == len(lines) or header_line not in (None, lines[index].number):
         raise InvalidArgument(
             f"{name}, line {header_line or 1}: there is no header", "the first line names the columns"
@@ -196,7 +196,7 @@ def _top(name: str, rows: Iterable[Line], header_line: int | None) -> tuple[list
     return lines[:index], lines[index]
 
 
-def _aligned(header: Line, csv_rows: CsvRows) -> tuple[Line, Iterable[Line]]:
+def _align_columns(header: Line, csv_rows: CsvRows) -> tuple[Line, Iterable[Line]]:
     """Join runs of spaces that separate columns, and add the empty name of R's row names to the header."""
     rows: Iterable[Line] = csv_rows
     if csv_rows.delimiter == " ":
@@ -206,8 +206,8 @@ def _aligned(header: Line, csv_rows: CsvRows) -> tuple[Line, Iterable[Line]]:
             lambda: (line if len(line.cells) == width else Line(line[0], [*filter(None, line[1])]) for line in csv_rows)
         )
 
-    first_row = next(_below(header, rows), header)
-    is_from_r = csv_rows.delimiter in " \t" or {header.number, first_row.number} <= csv_rows.quoted
+    first_row = next(_rows_below(header, rows), header)
+    is_from_r = csv_rows.delimiter in " \t" or {header.number, first_row.number} <= csv_rows.quoted_lines
     if (
         is_from_r
         and len(first_row.cells) == len(header.cells) + 1
@@ -218,7 +218,7 @@ def _aligned(header: Line, csv_rows: CsvRows) -> tuple[Line, Iterable[Line]]:
     return header, rows
 
 
-def _checked(
+def _check_rows(
     name: str, header: Line, rows: Iterable[Line], bom_lines: set[int], hint: str
 ) -> tuple[list[int], list[int], list[int]]:
     """Check the width of each row. Return the columns in use, and the line numbers of repeated headers and comments.
@@ -274,7 +274,7 @@ def _is_comment(cells: list[str], width: int) -> bool:
     return len(cells) == 1 or cells[0].startswith(("# ", "##", "#q2:"))
 
 
-def _header(name: str, lines: list[Line]) -> int:
+def _find_header(name: str, lines: list[Line]) -> int:
     """Return the index of the header, which is the first line that is neither a title nor a comment."""
     filled_counts = [sum(map(bool, line.cells)) for line in lines]
     uncommented = [index for index, line in enumerate(lines) if line.cells[0][:1] != "#"]
@@ -288,7 +288,7 @@ def _header(name: str, lines: list[Line]) -> int:
         has_values_below = any(map(is_number, below.cells)) and not below.cells[0].startswith("#")
         if line.cells[0].startswith("#") and line.cells[0] != "#":
             rows = [lines[row_index] for row_index in uncommented if row_index > index]
-            if filled_counts[index] != width or not (has_values_below or _names_words(name, line, below, rows)):
+            if filled_counts[index] != width or not (has_values_below or _is_commented_header(name, line, below, rows)):
                 continue
         elif filled_counts[index] == 1 and width > 1 and not has_values_below and (line.cells[0] or width > 2 or index):
             continue
@@ -296,7 +296,7 @@ def _header(name: str, lines: list[Line]) -> int:
     return max(0, len(filled_counts) - 1)
 
 
-def _names_words(name: str, line: Line, below: Line, rows: list[Line]) -> bool:
+def _is_commented_header(name: str, line: Line, below: Line, rows: list[Line]) -> bool:
     """Return whether a line that starts with # is the header of the `rows` after it, as #SampleID is."""
     cells = [line.cells[0][1:].strip(), *line.cells[1:]]
     if len(cells) < 2 or not rows or not NAME.match(cells[0]) or not all(map(NAME.fullmatch, cells[1:])):

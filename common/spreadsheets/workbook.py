@@ -75,7 +75,7 @@ def read_sheet(data: bytes, name: str, sheet: str | None) -> Sheet:
             warnings.catch_warnings(action="ignore", category=UserWarning),  # These concern styles and extensions.
             closing(load_workbook(io.BytesIO(data), read_only=True, data_only=True)) as book,
         ):
-            return _read(_Parser(_sheet(book, name, sheet)), name, is_calculated)
+            return _read_rows(_Parser(_select_sheet(book, name, sheet)), name, is_calculated)
     except InvalidArgument:
         raise
     except Exception as error:  # openpyxl passes on whatever its ZIP and XML parsers raise.
@@ -99,7 +99,7 @@ class _Parser(WorkSheetParser):  # type: ignore[misc]
             yield from self.parse()
 
 
-def _read(parser: _Parser, name: str, is_calculated: bool) -> Sheet:
+def _read_rows(parser: _Parser, name: str, is_calculated: bool) -> Sheet:
     rows = list[tuple[int, dict[int, str]]]()
     hidden = list[int]()
     for number, cells in parser.rows():
@@ -114,7 +114,7 @@ def _read(parser: _Parser, name: str, is_calculated: bool) -> Sheet:
                 )
 
         is_hidden = parser.row_dimensions.pop(str(number), {}).get("hidden") in ("1", "true")
-        if row := {cell.column: text for cell, _ in cells if (text := _text(cell))}:
+        if row := {cell.column: text for cell, _ in cells if (text := _format_cell(cell))}:
             rows.append((number, row))
             hidden += [number] * is_hidden
 
@@ -123,7 +123,7 @@ def _read(parser: _Parser, name: str, is_calculated: bool) -> Sheet:
     return Sheet(name, lines, columns, [*parser.merged_cells.mergeCell] if parser.merged_cells else [], hidden)
 
 
-def _sheet(book: Any, name: str, title: str | None) -> Any:
+def _select_sheet(book: Any, name: str, title: str | None) -> Any:
     if title is not None:
         if title not in (titles := [sheet.title for sheet in book.worksheets]):
             raise InvalidArgument(f"{name} has no sheet {title!r}", f"its sheets are {', '.join(map(repr, titles))}")
@@ -143,7 +143,7 @@ def _sheet(book: Any, name: str, title: str | None) -> Any:
     return (filled_sheets or book.worksheets)[0]
 
 
-def _text(cell: Any) -> str:
+def _format_cell(cell: Any) -> str:
     value = cell.value
     if type(value) is int and value >= 0 and re.fullmatch("00+", cell.number_format or ""):
         return str(value).zfill(len(cell.number_format))  # The sheet shows 007.

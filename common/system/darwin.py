@@ -43,7 +43,7 @@ MAXRSS_BYTES: Final = 1
 _F_FULLFSYNC: Final[int] = getattr(fcntl, "F_FULLFSYNC", 51)
 _UNSUPPORTED: Final = (errno.ENOTSUP, errno.EINVAL, errno.ENOTTY)
 _FILES_MAX: Final = 10_240  # OPEN_MAX. The hard limit may be infinite, but the kernel allows fewer files.
-_LOOK_S: Final = 0.1
+_POLL_INTERVAL_S: Final = 0.1
 _SIGINFO_INTS: Final = 32
 _EXITS: Final = (os.CLD_EXITED, os.CLD_KILLED, os.CLD_DUMPED)
 
@@ -157,7 +157,7 @@ def die_with_parent(parent: int | None = None) -> None:
 
     def watch() -> None:
         while os.getppid() == actual_parent:
-            time.sleep(_LOOK_S)
+            time.sleep(_POLL_INTERVAL_S)
         (os.killpg if os.getpid() in _leaders else os.kill)(os.getpid(), signal.SIGKILL)
 
     # The thread inherits the mask, so it never takes a signal that is meant for the main thread.
@@ -168,7 +168,7 @@ def die_with_parent(parent: int | None = None) -> None:
         signal.pthread_sigmask(signal.SIG_SETMASK, previous_mask)
 
 
-def take_group_along() -> None:
+def kill_group_on_exit() -> None:
     # This covers only the exit of the parent. In all other cases, the parent kills the group.
     _leaders.add(os.getpid())
 
@@ -189,7 +189,7 @@ def kill_group(pid: int, number: int) -> None:
 def wait_for_exit(child: int) -> None:
     # macOS may also report a child that is only stopped.
     while (code := _waitid(os.P_PID, child, 0)) is not None and code not in _EXITS:
-        time.sleep(_LOOK_S)
+        time.sleep(_POLL_INTERVAL_S)
 
 
 def wait_for_signal(blocked: Collection[int], timeout_s: float) -> int | None:
@@ -229,7 +229,7 @@ def parent_of(pid: int) -> int | None:
     return None
 
 
-def started(pid: int) -> int | None:
+def read_start_ticks(pid: int) -> int | None:
     with suppress(psutil.NoSuchProcess):
         process = psutil.Process(pid)
         return None if process.status() == psutil.STATUS_ZOMBIE else int(100 * process.create_time())
@@ -324,7 +324,7 @@ def tcp_counters(connection: socket.socket) -> tuple[int, int] | None:
     return None
 
 
-def queued_bytes(connection: socket.socket) -> int:
+def count_queued_bytes(connection: socket.socket) -> int:
     # The queue counts as either empty or full.
     poll = select.poll()
     poll.register(connection, select.POLLOUT)
@@ -375,7 +375,7 @@ class Traffic:
     def watch(self, descriptor: int) -> None:
         pass
 
-    def changed(self, limit: int) -> list[int]:
+    def poll_changed(self, limit: int) -> list[int]:
         return []
 
     def close(self) -> None:

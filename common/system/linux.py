@@ -35,13 +35,13 @@ MAXRSS_BYTES: Final = 1024  # The unit of `ru_maxrss`.
 _MOUNTS = Path("/proc/self/mounts")
 _BOOT: Final = Path("/proc/sys/kernel/random/boot_id")
 # The errors that /proc gives for a process that has exited or belongs to another user.
-_GONE: Final = (FileNotFoundError, ProcessLookupError, PermissionError)
+_PROC_ERRORS: Final = (FileNotFoundError, ProcessLookupError, PermissionError)
 _KEEP_SIZE: Final = 1  # FALLOC_FL_KEEP_SIZE
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_NAME: Final = 15
 _TITLE_BYTES: Final = 16
 _TCP_INFO_SIZE: Final = 136
-_COUNTERS_AT: Final = 120  # The offset of tcpi_bytes_acked in `struct tcp_info`. tcpi_bytes_received follows it.
+_COUNTERS_OFFSET: Final = 120  # The offset of tcpi_bytes_acked in `struct tcp_info`. tcpi_bytes_received follows it.
 
 
 def require_linux(subject: str) -> None:
@@ -181,7 +181,7 @@ def die_with_parent(parent: int | None = None) -> None:
         os._exit(1)
 
 
-def take_group_along() -> None:
+def kill_group_on_exit() -> None:
     """Have the process group that this process leads killed when this process ends, even by SIGKILL."""
     import fcntl
 
@@ -243,12 +243,12 @@ def pids() -> list[int]:
 
 def parent_of(pid: int) -> int | None:
     """Return the pid of a process's parent, or None if the process is gone."""
-    with suppress(*_GONE):
+    with suppress(*_PROC_ERRORS):
         return int(_stat(pid)[1])
     return None
 
 
-def started(pid: int) -> int | None:
+def read_start_ticks(pid: int) -> int | None:
     """Return the start time of a process in clock ticks, or None if it has exited."""
     try:
         fields = _stat(pid)
@@ -263,9 +263,9 @@ def with_descendants(roots: Iterable[int]) -> Iterator[int]:
     while waiting:
         pid = waiting.pop()
         yield pid
-        with suppress(*_GONE):
+        with suppress(*_PROC_ERRORS):
             for thread in os.listdir(f"/proc/{pid}/task"):
-                with suppress(*_GONE):
+                with suppress(*_PROC_ERRORS):
                     waiting += map(int, Path(f"/proc/{pid}/task/{thread}/children").read_text().split())
 
 
@@ -320,12 +320,12 @@ def has_open(pid: int, file: os.stat_result) -> bool:
 def open_paths(pid: int) -> set[str]:
     """Return the paths of the files that a process has open or mapped."""
     paths: set[str] = set()
-    with suppress(*_GONE):
+    with suppress(*_PROC_ERRORS):
         lines = Path(f"/proc/{pid}/maps").read_text(errors="replace").splitlines()
         paths.update(line.split(maxsplit=5)[-1] for line in lines)
-    with suppress(*_GONE):
+    with suppress(*_PROC_ERRORS):
         for entry in Path(f"/proc/{pid}/fd").iterdir():
-            with suppress(*_GONE):
+            with suppress(*_PROC_ERRORS):
                 paths.add(os.readlink(entry))
     return paths
 
@@ -340,7 +340,7 @@ def _stat(pid: int | str) -> list[bytes]:
 
 def cpu_and_memory(pid: int) -> tuple[int, int]:
     """Return the CPU time in ns of a process and its exited children, and its resident bytes."""
-    with suppress(*_GONE):
+    with suppress(*_PROC_ERRORS):
         fields = _stat(pid)
         tick_ns = 1_000_000_000 // os.sysconf("SC_CLK_TCK")
         return sum(map(int, fields[11:15])) * tick_ns, int(fields[21]) * os.sysconf("SC_PAGE_SIZE")
@@ -355,12 +355,12 @@ def resident_bytes(pid: int) -> int:
 
 def proportional_bytes(pid: int) -> int:
     """Return the resident memory of a process, with shared pages divided among the processes that share them."""
-    return _kibibytes(pid, "smaps_rollup", b"\nPss:")
+    return _read_memory_field(pid, "smaps_rollup", b"\nPss:")
 
 
 def peak_bytes(pid: int = 0) -> int:
     """Return the peak of a process's resident memory. 0 means this process."""
-    return _kibibytes(pid or "self", "status", b"\nVmHWM:")
+    return _read_memory_field(pid or "self", "status", b"\nVmHWM:")
 
 
 def reset_peak() -> bool:
@@ -373,7 +373,7 @@ def reset_peak() -> bool:
     return True
 
 
-def _kibibytes(pid: int | str, name: str, key: bytes) -> int:
+def _read_memory_field(pid: int | str, name: str, key: bytes) -> int:
     with suppress(OSError, IndexError), open(f"/proc/{pid}/{name}", "rb", buffering=0) as file:
         return 1024 * int(file.read().partition(key)[2].split(maxsplit=1)[0])
     return 0
@@ -394,11 +394,11 @@ def tcp_counters(connection: socket.socket) -> tuple[int, int] | None:
     info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO_SIZE)
     if len(info) < _TCP_INFO_SIZE:
         return None  # The kernel is older than Linux 4.1.
-    acked, received = struct.unpack_from("QQ", info, _COUNTERS_AT)
+    acked, received = struct.unpack_from("QQ", info, _COUNTERS_OFFSET)
     return acked, received
 
 
-def queued_bytes(connection: socket.socket) -> int:
+def count_queued_bytes(connection: socket.socket) -> int:
     """Return how many bytes wait in the kernel to be sent.
 
     On a Unix socket, even one byte occupies a page, so its queue counts as empty while it has space for more.
@@ -453,7 +453,7 @@ class Traffic:
         with suppress(FileExistsError):  # An earlier connection with the same descriptor has already registered it.
             self._epoll.register(descriptor, select.EPOLLIN | select.EPOLLOUT | select.EPOLLET)
 
-    def changed(self, limit: int) -> list[int]:
+    def poll_changed(self, limit: int) -> list[int]:
         return [descriptor for descriptor, _ in self._epoll.poll(0, limit)]
 
 

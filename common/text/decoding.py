@@ -19,10 +19,10 @@ from ..errors import InvalidArgument, TooLarge
 
 log = logging.getLogger("penstock")
 
-MARK: Final = codecs.BOM_UTF8
-WIDE: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
+UTF8_BOM: Final = codecs.BOM_UTF8
+UTF16_BOMS: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 PART_BYTES: Final = 1 << 16
-ESCAPED: Final = 6  # JSON needs up to this many characters for one byte.
+ESCAPED_CHARS_MAX: Final = 6  # JSON needs up to this many characters for one byte.
 # The default limit for a line. It holds a message of 64 MiB as JSON, together with its properties.
 LINE_MAX: Final = 400 << 20
 SAVE_AS: Final = "save it as UTF-8, or convert it: iconv -f WINDOWS-1252 -t UTF-8"
@@ -39,14 +39,14 @@ def text_of(data: bytes, name: str) -> str:
     Raises InvalidArgument, with `name` in its message, if the data is not valid text.
     """
     try:
-        text = data.decode("utf-16" if data.startswith(WIDE) else "utf-8-sig")
+        text = data.decode("utf-16" if data.startswith(UTF16_BOMS) else "utf-8-sig")
     except UnicodeDecodeError as error:
         if error.encoding != "utf-8":  # The error came from the UTF-16 decoder.
-            raise _cut_off(name) from error
+            raise _make_utf16_error(name) from error
         line = data.count(b"\n", 0, error.start) + 1
-        raise _no_utf_8(name, line, data[error.start]) from error
+        raise _make_utf8_error(name, line, data[error.start]) from error
     if "\0" in text:
-        raise _zeros(name, text.count("\n", 0, text.index("\0")) + 1)
+        raise _make_null_byte_error(name, text.count("\n", 0, text.index("\0")) + 1)
     return text
 
 
@@ -59,19 +59,19 @@ def text_lines(file: BinaryIO, name: str = "stdin", size_max: int = LINE_MAX) ->
         try:
             text = line.decode()
         except UnicodeDecodeError as error:
-            raise _no_utf_8(name, number, line[error.start]) from error
+            raise _make_utf8_error(name, number, line[error.start]) from error
         if "\0" in text:
-            raise _zeros(name, number)
+            raise _make_null_byte_error(name, number)
         yield text
 
 
-def is_wide(file: BinaryIO) -> bool:
+def is_utf16(file: BinaryIO) -> bool:
     """Return whether a file starts with a UTF-16 byte order mark, without consuming it.
 
     The result is False if the file object has no `peek` method.
     """
     peek: Callable[[int], bytes] | None = getattr(file, "peek", None)
-    return peek is not None and peek(len(WIDE[0])).startswith(WIDE)
+    return peek is not None and peek(len(UTF16_BOMS[0])).startswith(UTF16_BOMS)
 
 
 def byte_lines(file: BinaryIO, name: str = "stdin", size_max: int = LINE_MAX) -> Iterator[bytes]:
@@ -79,9 +79,9 @@ def byte_lines(file: BinaryIO, name: str = "stdin", size_max: int = LINE_MAX) ->
 
     Raises TooLarge as soon as a line is known to have more than `size_max` bytes.
     """
-    for number, raw_line in enumerate(_joined(_parts(file, name), name, size_max)):
+    for number, raw_line in enumerate(_join_lines(_read_parts(file, name), name, size_max)):
         # Concatenated files also have byte order marks in the middle.
-        line = raw_line.removeprefix(MARK).rstrip(b"\r\n")
+        line = raw_line.removeprefix(UTF8_BOM).rstrip(b"\r\n")
         if not number and b"\r" in line:
             log.warning(
                 "%s, line 1 contains carriage returns (CR), which do not end a line. If the file has CR line endings, "
@@ -105,22 +105,22 @@ def read_bytes(path: Path, size_max: int) -> bytes:
     return bytes(content)
 
 
-def _parts(file: BinaryIO, name: str) -> Iterator[bytes]:
+def _read_parts(file: BinaryIO, name: str) -> Iterator[bytes]:
     """Return the content of a file in parts of limited size. A newline is always the last byte of its part."""
     first = file.readline(PART_BYTES)
-    if first.startswith(WIDE):
-        return _narrowed(first, file, name)
+    if first.startswith(UTF16_BOMS):
+        return _convert_utf16(first, file, name)
     return chain([first], iter(partial(file.readline, PART_BYTES), b"")) if first else iter(())
 
 
-def _joined(parts: Iterator[bytes], name: str, size_max: int) -> Iterator[bytes]:
+def _join_lines(parts: Iterator[bytes], name: str, size_max: int) -> Iterator[bytes]:
     """Join `parts` into lines. Raises TooLarge if a line would have more than `size_max` bytes."""
     pending_parts: list[bytes] = []
     number = 1
     size = 0
     for part in parts:
         size += len(part)
-        if size > size_max + len(MARK + b"\r\n"):
+        if size > size_max + len(UTF8_BOM + b"\r\n"):
             raise TooLarge(
                 f"{name}, line {number} has more than {size_max} bytes",
                 "check that the input has one item on each line; write larger data to a file and send its path",
@@ -140,7 +140,7 @@ def _joined(parts: Iterator[bytes], name: str, size_max: int) -> Iterator[bytes]
         yield b"".join(pending_parts)
 
 
-def _narrowed(first: bytes, file: BinaryIO, name: str) -> Iterator[bytes]:
+def _convert_utf16(first: bytes, file: BinaryIO, name: str) -> Iterator[bytes]:
     """Yield the parts of a UTF-16 file as UTF-8. `first` holds the bytes that were already read."""
     decoder = codecs.getincrementaldecoder("utf-16")()
     try:
@@ -148,18 +148,18 @@ def _narrowed(first: bytes, file: BinaryIO, name: str) -> Iterator[bytes]:
             yield from BytesIO(decoder.decode(part).encode())
         decoder.decode(b"", final=True)
     except UnicodeError as error:
-        raise _cut_off(name) from error
+        raise _make_utf16_error(name) from error
 
 
-def _no_utf_8(name: str, line: int, byte: int) -> InvalidArgument:
+def _make_utf8_error(name: str, line: int, byte: int) -> InvalidArgument:
     return InvalidArgument(f"{name}, line {line}: the byte 0x{byte:02x} is no UTF-8", SAVE_AS)
 
 
-def _zeros(name: str, line: int) -> InvalidArgument:
+def _make_null_byte_error(name: str, line: int) -> InvalidArgument:
     return InvalidArgument(
         f"{name}, line {line}: there are null bytes, as in UTF-16 or a binary file", "save it as UTF-8"
     )
 
 
-def _cut_off(name: str) -> InvalidArgument:
+def _make_utf16_error(name: str) -> InvalidArgument:
     return InvalidArgument(f"{name} is UTF-16 and damaged, perhaps cut off", "save it as UTF-8")

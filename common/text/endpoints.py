@@ -22,7 +22,7 @@ NAME: Final = re.compile(r"(?!-)[0-9A-Za-z_-]{1,63}(?<!-)(\.(?!-)[0-9A-Za-z_-]{1
 NAME_MAX: Final = 253
 # The system treats a name whose last label is a number as an IP address.
 NUMBER: Final = re.compile(r"[0-9]+|0[xX][0-9A-Fa-f]*")
-BETWEEN: Final = re.compile(r"[\s,]+")
+SEPARATORS: Final = re.compile(r"[\s,]+")
 # Split only before a scheme, because an ipc path may contain commas or spaces.
 BEFORE_SCHEME: Final = re.compile(r"(?<![\s,])[\s,]++(?=[A-Za-z]++://)")
 
@@ -46,16 +46,16 @@ class Endpoint(NamedTuple):
     @property
     def is_name(self) -> bool:
         """Return whether the host is a name that must be resolved."""
-        return bool(self.host) and self.host not in ANY_HOSTS and address_in(self.host) is None
+        return bool(self.host) and self.host not in ANY_HOSTS and parse_ip_address(self.host) is None
 
     @property
     def is_reachable(self) -> bool:
         """Return whether other machines can reach this endpoint. Any host name except localhost counts as reachable."""
-        address = address_in(self.host)
+        address = parse_ip_address(self.host)
         return bool(self.host) and self.host != "localhost" and not (address is not None and address.is_loopback)
 
 
-def address_in(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+def parse_ip_address(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
     """Parse `host` as an IP address, or return None if it is not one."""
     try:
         return ipaddress.ip_address(host)
@@ -80,9 +80,9 @@ def _read_several(text: object, name: str, read: Callable[[object, str], str]) -
         return [read(part, name) for part in parts]
     except InvalidArgument:
         with_dots = str(text).strip().removeprefix("tcp://").replace(",", ".")
-        if why_no_place(with_dots):
+        if explain_bad_host_port(with_dots):
             raise
-        raise _refused(text, name, "there is a comma where a dot belongs", f"tcp://{with_dots}") from None
+        raise _make_refusal(text, name, "there is a comma where a dot belongs", f"tcp://{with_dots}") from None
 
 
 def _split(text: str) -> list[str]:
@@ -90,7 +90,7 @@ def _split(text: str) -> list[str]:
     return [
         endpoint
         for part in parts
-        for endpoint in ([part] if part.startswith("ipc://") else BETWEEN.split(part))
+        for endpoint in ([part] if part.startswith("ipc://") else SEPARATORS.split(part))
         if endpoint
     ]
 
@@ -100,15 +100,15 @@ def to_connect(text: object, name: str = "endpoint") -> str:
 
     Raises InvalidArgument if it is invalid. `name` is the argument's name for the error message.
     """
-    endpoint = _read(text, name)
+    endpoint = _parse_checked(text, name)
     if endpoint.host == "*" or endpoint.port in (ANY_PORT, "0"):
-        raise _refused(text, name, "a client needs the host and its port", EXAMPLE)
+        raise _make_refusal(text, name, "a client needs the host and its port", EXAMPLE)
     return str(endpoint)
 
 
 def to_listen(text: object, name: str) -> str:
     """Validate and normalize an endpoint to listen on. Port 0 or * means any free port. Raises InvalidArgument."""
-    return str(_read(text, name))
+    return str(_parse_checked(text, name))
 
 
 def parse(endpoint: str) -> Endpoint:
@@ -126,7 +126,7 @@ def is_same_host(first: str, second: str) -> bool:
     return short == long or (long.startswith(f"{short}.") and not NUMBER.fullmatch(long.rpartition(".")[2]))
 
 
-def _read(text: object, name: str) -> Endpoint:
+def _parse_checked(text: object, name: str) -> Endpoint:
     if not isinstance(text, str) or not text.strip():
         raise InvalidArgument(f"{name} is {text!r:.80}", f'give an endpoint, such as "{EXAMPLE}"')
 
@@ -135,27 +135,27 @@ def _read(text: object, name: str) -> Endpoint:
         scheme = "tcp"
         location = text.strip()
     if scheme.lower() == "ipc":
-        return _at_path(text, name, location)
+        return _parse_ipc_path(text, name, location)
 
     if scheme.lower() != "tcp":
         host = location.partition("/")[0].partition(":")[0]
-        example = EXAMPLE if why_no_host(host) else f"tcp://{host}:{PORT}"
+        example = EXAMPLE if explain_bad_host(host) else f"tcp://{host}:{PORT}"
         reason = f"{scheme}:// does not lead to a broker"
         if scheme.lower() == "ssh":
             reason = "a broker cannot listen on an ssh address: only clients use them"
-        raise _refused(text, name, reason, example)
+        raise _make_refusal(text, name, reason, example)
 
     if location.startswith("127.1:"):  # Accept this common shorthand for 127.0.0.1.
         location = f"127.0.0.1:{location.removeprefix('127.1:')}"
-    if reason := why_no_place(location):
-        raise _refused(text, name, reason, _repaired(location))
+    if reason := explain_bad_host_port(location):
+        raise _make_refusal(text, name, reason, _guess_endpoint(location))
     host, _, port = location.rpartition(":")
     return Endpoint(host.strip("[]"), port)
 
 
-def why_no_place(host_and_port: str) -> str:
+def explain_bad_host_port(host_and_port: str) -> str:
     """Return the reason why this string is not a valid HOST:PORT, or "" if it is valid."""
-    if BETWEEN.search(host_and_port):
+    if SEPARATORS.search(host_and_port):
         return "this must be a single one, without spaces and commas"
     if host_and_port.endswith("/"):
         return "there is a slash at its end"
@@ -172,12 +172,12 @@ def why_no_place(host_and_port: str) -> str:
     host = host[1:-1] if is_bracketed else host
     if not host:
         return "it has no host"
-    return f"{host!r} is not an IPv6 address" if is_bracketed and ":" not in host else why_no_host(host)
+    return f"{host!r} is not an IPv6 address" if is_bracketed and ":" not in host else explain_bad_host(host)
 
 
-def why_no_host(host: str) -> str:
+def explain_bad_host(host: str) -> str:
     """Return the reason why `host` is neither an IP address nor a valid host name, or "" if it is valid."""
-    if host in ANY_HOSTS or address_in(host) is not None:
+    if host in ANY_HOSTS or parse_ip_address(host) is not None:
         return ""
     if ":" in host:
         return f"{host!r} is not an IPv6 address"
@@ -188,23 +188,23 @@ def why_no_host(host: str) -> str:
     return ""
 
 
-def _repaired(host_and_port: str) -> str:
+def _guess_endpoint(host_and_port: str) -> str:
     """Guess the endpoint that the user meant, to suggest it in an error message."""
     stripped = host_and_port.strip("/")
     host, _, port = stripped.rpartition(":")
     guesses = (stripped, f"{stripped}:{PORT}", f"[{host}]:{port}", f"[{stripped}]:{PORT}")
-    return next((f"tcp://{guess}" for guess in guesses if not why_no_place(guess)), EXAMPLE)
+    return next((f"tcp://{guess}" for guess in guesses if not explain_bad_host_port(guess)), EXAMPLE)
 
 
-def _at_path(text: str, name: str, path: str) -> Endpoint:
+def _parse_ipc_path(text: str, name: str, path: str) -> Endpoint:
     if len(path.encode()) > IPC_PATH_MAX:
         raise InvalidArgument(f"{name} is {text!r:.80}", f"the path of an ipc socket has at most {IPC_PATH_MAX} bytes")
     if not path or path.endswith("/"):
-        raise _refused(text, name, "it names no file", "ipc:///run/penstock/socket")
+        raise _make_refusal(text, name, "it names no file", "ipc:///run/penstock/socket")
     return Endpoint("", path=path)
 
 
-def _refused(text: object, name: str, reason: str, example: str) -> InvalidArgument:
+def _make_refusal(text: object, name: str, reason: str, example: str) -> InvalidArgument:
     return InvalidArgument(
         f"{name} is {text!r:.80}: {reason}", f'give "tcp://HOST:PORT" or "ipc://PATH", such as "{example}"'
     )

@@ -13,7 +13,7 @@ from ..errors import InvalidArgument
 
 LABELS_DROPPED = "a pandas Series is written as a list, without its labels: return x.to_frame() to keep them"
 EMPTY_ROWS_MAX = 10**7  # Without columns, a data frame of a few bytes can have any number of rows.
-_AS_THEY_ARE = frozenset({str, int, bool, type(None)})
+_JSON_SCALARS = frozenset({str, int, bool, type(None)})
 
 
 def jsonable(value: Any, warnings: set[str] | None = None) -> Any:
@@ -22,14 +22,14 @@ def jsonable(value: Any, warnings: set[str] | None = None) -> Any:
     Arrays become lists, and bytes become text or base64. JSON has no infinity or NaN, so these become the strings
     "inf", "-inf" and "nan". If labels are dropped, a message is added to `warnings`.
     """
-    if type(value) in _AS_THEY_ARE:
+    if type(value) in _JSON_SCALARS:
         return value
     if isinstance(value, (bytes, bytearray, memoryview)):
         return text_of(bytes(value))
     if isinstance(value, float):
         return value if math.isfinite(value) else str(value)
     if hasattr(type(value), "tolist"):
-        return jsonable(list_of(value, warnings), warnings)
+        return jsonable(to_python_values(value, warnings), warnings)
     if isinstance(value, (str, int)):
         return value
 
@@ -40,7 +40,7 @@ def jsonable(value: Any, warnings: set[str] | None = None) -> Any:
         return contents
 
     item_types = set(map(type, contents))
-    if item_types <= _AS_THEY_ARE or (item_types == {float} and math.isfinite(sum(contents))):
+    if item_types <= _JSON_SCALARS or (item_types == {float} and math.isfinite(sum(contents))):
         return contents
     return [jsonable(item, warnings) for item in contents]
 
@@ -93,19 +93,19 @@ def with_string_keys(items: Mapping[Any, Any], name_of: Callable[[Any], str] = s
     return renamed
 
 
-def list_of(value: Any, warnings: set[str] | None) -> Any:
+def to_python_values(value: Any, warnings: set[str] | None) -> Any:
     """Convert a NumPy array, a NumPy scalar or a pandas Series to Python values. Return other values unchanged."""
     if not hasattr(type(value), "tolist"):
         return value
-    if warnings is not None and hasattr(value, "iloc") and _cells(value.index) != [*range(len(value))]:
+    if warnings is not None and hasattr(value, "iloc") and _list_cells(value.index) != [*range(len(value))]:
         warnings.add(LABELS_DROPPED)
     if hasattr(type(value), "iloc"):
-        return value.tolist() if value.dtype.name.startswith("float") else _cells(value)
-    converted = (_with_dates(value) if type(value).__module__.startswith("numpy") else value).tolist()
+        return value.tolist() if value.dtype.name.startswith("float") else _list_cells(value)
+    converted = (_convert_dates(value) if type(value).__module__.startswith("numpy") else value).tolist()
     return str(converted) if type(converted) is type(value) else converted  # Python has no type for a long double.
 
 
-def _with_dates(array: Any) -> Any:
+def _convert_dates(array: Any) -> Any:
     """Replace the dates that `tolist` would give as integers. They become strings if `datetime` cannot hold them."""
     if array.dtype.kind not in "MV":
         return array
@@ -113,7 +113,7 @@ def _with_dates(array: Any) -> Any:
     numpy = sys.modules["numpy"]
     array = numpy.asanyarray(array)
     if names := array.dtype.names:
-        parts = {name: _with_dates(array[name]) for name in names}
+        parts = {name: _convert_dates(array[name]) for name in names}
         array = array.astype([(name, part.dtype, part.shape[array.ndim :]) for name, part in parts.items()])
         for name, part in parts.items():
             array[name] = part
@@ -132,22 +132,22 @@ def _contents_of_pandas(value: Any) -> dict[str, Any]:
     if value.empty and len(value) > EMPTY_ROWS_MAX:
         raise InvalidArgument(f"a data frame without columns has {len(value):,} rows", "read it in Python")
 
-    fields = {"index": _cells(value.index), "index_names": [*value.index.names]}
+    fields = {"index": _list_cells(value.index), "index_names": [*value.index.names]}
     if value.attrs:
         fields["attrs"] = value.attrs
     if value.ndim == 1:
-        return fields | {"name": value.name, "data": _cells(value)}
+        return fields | {"name": value.name, "data": _list_cells(value)}
 
-    columns = [_cells(column) for _, column in value.items()]
+    columns = [_list_cells(column) for _, column in value.items()]
     rows = [row[1:] for row in zip(fields["index"], *columns, strict=True)]
-    return {"columns": _cells(value.columns), "column_names": [*value.columns.names], **fields, "data": rows}
+    return {"columns": _list_cells(value.columns), "column_names": [*value.columns.names], **fields, "data": rows}
 
 
-def _cells(column: Any) -> list[Any]:
+def _list_cells(column: Any) -> list[Any]:
     """Return the values of a pandas column or index, with None for each missing value."""
     if hasattr(type(column), "levels"):
         column = column.set_names([None] * column.nlevels)  # A level's name may be another level's number.
-        levels = [_cells(column.get_level_values(level)) for level in range(column.nlevels)]
+        levels = [_list_cells(column.get_level_values(level)) for level in range(column.nlevels)]
         return [*zip(*levels, strict=True)] if len(levels) > 1 else levels[0]
     return [
         None if is_missing else value for value, is_missing in zip(column.tolist(), column.isna().tolist(), strict=True)

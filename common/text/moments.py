@@ -10,7 +10,7 @@ import re
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from typing import Final
 
-from ..units import MOMENT_MS, MOMENT_SECONDS, plain, read_duration, refusal
+from ..units import MOMENT_MS, MOMENT_SECONDS, make_invalid_value_error, normalize_text, read_duration
 
 DAYS: Final = {"yesterday": -1, "today": 0, "tomorrow": 1}
 
@@ -31,7 +31,7 @@ _FROM_NOW = re.compile(
 )
 
 # Maps all-digit formats that users may type for a date or time to the format to suggest instead.
-_MEANT: Final = {
+_SUGGESTED_FORMATS: Final = {
     "%Y": "%Y-%m-%d",
     "%H%M": "%H:%M", "%H.%M": "%H:%M", "%Y%m%d": "%Y-%m-%d", "%y%m%d%H%M": "%Y-%m-%dT%H:%M",
     "%Y%m%d%H%M": "%Y-%m-%dT%H:%M", "%Y%m%d%H%M%S": "%Y-%m-%dT%H:%M:%S",
@@ -42,8 +42,8 @@ _COMMON_SECONDS: Final = (
 _DAY_FIRST = re.compile(r"(\d\d?)\. ?(\d\d?)\. ?(\d{4})(.*)")  # Matches dates such as 31.12.2030.
 # Matches zone names such as CET, many of which are ambiguous.
 _NAMED_ZONE = re.compile(r".*\d ?[A-Z]{3,5}", re.IGNORECASE)
-_LIKE_PAST: Final = "give for example 2030-01-31T10:00, 10:00 for today, or 15m for 15 minutes ago"
-_LIKE_NEXT: Final = "give for example 2030-01-31T08:00, 08:00 for the next one, or +15m for in 15 minutes"
+_PAST_HINT: Final = "give for example 2030-01-31T10:00, 10:00 for today, or 15m for 15 minutes ago"
+_FUTURE_HINT: Final = "give for example 2030-01-31T08:00, 08:00 for the next one, or +15m for in 15 minutes"
 
 
 def past_moment(written: str, now: datetime, name: str = "") -> datetime:
@@ -52,7 +52,7 @@ def past_moment(written: str, now: datetime, name: str = "") -> datetime:
     `now` is the current time in the user's time zone, or in local time if it is naive. Raises InvalidArgument for an
     invalid string. `name` is the argument's name for the error message.
     """
-    return _moment(written, now, name, is_past=True)
+    return _parse_moment(written, now, name, is_past=True)
 
 
 def next_moment(written: str, now: datetime, name: str = "", by_program: bool = False) -> datetime:
@@ -61,18 +61,18 @@ def next_moment(written: str, now: datetime, name: str = "", by_program: bool = 
     `now` and `name` are as in `past_moment`. Set `by_program` if a program wrote the string and cannot be asked to
     clarify it. A local time that occurs twice because clocks are set back then means the first occurrence.
     """
-    return _moment(written, now, name, is_past=False, by_program=by_program)
+    return _parse_moment(written, now, name, is_past=False, by_program=by_program)
 
 
 def offset_or_moment(written: str, now: datetime, name: str = "") -> int | datetime:
     """Parse a position in a topic. A plain number is an offset, and anything else is a time in the past."""
-    offset = plain(written)
+    offset = normalize_text(written)
     return int(offset) if offset.isdecimal() else past_moment(written, now, name)
 
 
-def distance_of(written: str) -> timedelta | None:
+def parse_relative_time(written: str) -> timedelta | None:
     """Return the offset from now for a relative time such as "now" or "+15m", or None for any other string."""
-    text = plain(written)
+    text = normalize_text(written)
     match = _FROM_NOW.fullmatch(text)
     if text.lower() == "now":
         return timedelta()
@@ -84,34 +84,34 @@ def distance_of(written: str) -> timedelta | None:
         return None
 
 
-def _moment(written: str, now: datetime, name: str, is_past: bool, by_program: bool = False) -> datetime:
-    text = plain(written)
+def _parse_moment(written: str, now: datetime, name: str, is_past: bool, by_program: bool = False) -> datetime:
+    text = normalize_text(written)
     try:
         if _NUMBER.fullmatch(text):
-            return _since_1970(text, is_past)
+            return _parse_unix_time(text, is_past)
         if text.lower() == "now":
             return now
 
         if match := _TIME_OF_DAY.fullmatch(text):
-            moment = _at_time_of_day(match, now, is_past)
+            moment = _parse_time_of_day(match, now, is_past)
         elif match := _DATE.fullmatch(text):
-            moment = _at_date(match, now)
+            moment = _parse_iso_date(match, now)
         elif match := _TIME_ON_DATE.fullmatch(text):
-            moment = _at_time_on_date(match, now)
+            moment = _parse_time_on_date(match, now)
         elif match := _FROM_NOW.fullmatch(text):
-            return _from_now(match, now, is_past)
+            return _parse_from_now(match, now, is_past)
         else:
-            raise ValueError(_why_no_time(text))
+            raise ValueError(_explain_bad_time(text))
 
         if not by_program and moment.replace(fold=0).timestamp() != moment.replace(fold=1).timestamp():
             raise ValueError("clocks are changed then; add the time zone, such as +01:00")
         return moment
     except (ValueError, OverflowError, OSError) as error:
         reason = "" if str(error).startswith("Invalid isoformat") else str(error)
-        raise refusal(written, name, "time", reason, _LIKE_PAST if is_past else _LIKE_NEXT) from None
+        raise make_invalid_value_error(written, name, "time", reason, _PAST_HINT if is_past else _FUTURE_HINT) from None
 
 
-def _why_no_time(text: str) -> str:
+def _explain_bad_time(text: str) -> str:
     if text.lower() in DAYS:
         return f"write {text} 08:00, with the time of day"
     if match := _DAY_FIRST.fullmatch(text):
@@ -119,10 +119,10 @@ def _why_no_time(text: str) -> str:
     return "write the time zone as Z or +01:00" if _NAMED_ZONE.fullmatch(text) else ""
 
 
-def _since_1970(text: str, is_past: bool) -> datetime:
+def _parse_unix_time(text: str, is_past: bool) -> datetime:
     number = float(text)
     suggestion = ""
-    for typed_format, suggested_format in _MEANT.items():
+    for typed_format, suggested_format in _SUGGESTED_FORMATS.items():
         try:
             moment = datetime.strptime(text, typed_format)
         except ValueError:
@@ -143,9 +143,9 @@ def _since_1970(text: str, is_past: bool) -> datetime:
     raise ValueError(suggestion or "a number means seconds since 1970, and must be at least 100000000")
 
 
-def _at_time_of_day(match: re.Match[str], now: datetime, is_past: bool) -> datetime:
-    zoned_now = now if match["zone"] is None else now.astimezone(_zone(match["zone"]))
-    hour, minute, second = _clock(match)
+def _parse_time_of_day(match: re.Match[str], now: datetime, is_past: bool) -> datetime:
+    zoned_now = now if match["zone"] is None else now.astimezone(_parse_zone(match["zone"]))
+    hour, minute, second = _parse_clock(match)
     moment = zoned_now.replace(hour=hour, minute=minute, second=second, microsecond=0, fold=0)
 
     if match["day"]:
@@ -159,7 +159,7 @@ def _at_time_of_day(match: re.Match[str], now: datetime, is_past: bool) -> datet
     return moment
 
 
-def _clock(match: re.Match[str]) -> tuple[int, int, int]:
+def _parse_clock(match: re.Match[str]) -> tuple[int, int, int]:
     """Return the (hour, minute, second) of a matched time of day."""
     hour = int(match["hour"])
     am_pm = (match["half"] or "").lower()
@@ -172,29 +172,29 @@ def _clock(match: re.Match[str]) -> tuple[int, int, int]:
     return hour, int(match["minute"] or 0), int(match["second"] or 0)
 
 
-def _at_time_on_date(match: re.Match[str], now: datetime) -> datetime:
+def _parse_time_on_date(match: re.Match[str], now: datetime) -> datetime:
     """Parse a date and time that is not strict ISO 8601, such as "2030-1-31 8:00" or "2030-01-31 at 6pm"."""
     year = int(match["year"])
     month = int(match["month"])
     day = int(match["date"])
-    hour, minute, second = (0, 0, 0) if match["hour"] is None else _clock(match)
-    zone = _zone(match["zone"]) if match["zone"] else now.tzinfo
+    hour, minute, second = (0, 0, 0) if match["hour"] is None else _parse_clock(match)
+    zone = _parse_zone(match["zone"]) if match["zone"] else now.tzinfo
     return datetime(year, month, day, hour, minute, second, tzinfo=zone)
 
 
-def _at_date(match: re.Match[str], now: datetime) -> datetime:
+def _parse_iso_date(match: re.Match[str], now: datetime) -> datetime:
     moment = datetime.fromisoformat(f"{match['date']}T{match['time'] or '00:00'}".upper())
-    return moment.replace(tzinfo=_zone(match["zone"]) if match["zone"] else now.tzinfo)
+    return moment.replace(tzinfo=_parse_zone(match["zone"]) if match["zone"] else now.tzinfo)
 
 
-def _zone(text: str) -> tzinfo:
+def _parse_zone(text: str) -> tzinfo:
     if text[0] not in "+-":
         return UTC
     offset = timedelta(hours=int(text[1:3]), minutes=int(text[3:].lstrip(":") or 0))
     return timezone(-offset if text[0] == "-" else offset)
 
 
-def _from_now(match: re.Match[str], now: datetime, is_past: bool) -> datetime:
+def _parse_from_now(match: re.Match[str], now: datetime, is_past: bool) -> datetime:
     distance = timedelta(milliseconds=read_duration(match["duration"]))
     is_back = bool(match["back"] or match["ago"])
     if is_back and match["ahead"]:

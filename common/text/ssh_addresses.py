@@ -11,11 +11,11 @@ from typing import Final, NamedTuple
 from urllib.parse import quote, unquote
 
 from ..errors import InvalidArgument
-from .endpoints import ANY_HOSTS, to_connect, why_no_host
+from .endpoints import ANY_HOSTS, explain_bad_host, to_connect
 
 SSH: Final = "ssh://"
 SSH_EXAMPLE: Final = "ssh://ana@login.example.org"
-FORM: Final = 'give "ssh://[USER@]HOST[:PORT][/FOLDER]"'
+FORM_HINT: Final = 'give "ssh://[USER@]HOST[:PORT][/FOLDER]"'
 USER: Final = re.compile(r"[\w.][\w.@+\\-]*")
 OPTIONS: Final = ("penstock", "context")  # The allowed query parameters.
 HOME: Final = "~"
@@ -66,14 +66,14 @@ def read_ssh(text: str, name: str = "endpoint") -> SshAddress:
     if ":" in user:  # The address contains a password, so do not quote it in the error.
         raise InvalidArgument(f"{name}: it has a password in it", f'ssh asks for it: give "{SSH_EXAMPLE}"')
 
-    host, port = _host_and_port(machine)
+    host, port = _split_host_port(machine)
     directory = unquote(path).rstrip("/")
     pairs = (pair.partition("=") for pair in query.split("&") if pair)
     query_options = {key: unquote(value) for key, _, value in pairs}
 
     if reason := (
         ("" if host else "it has no host")
-        or why_no_host(host)
+        or explain_bad_host(host)
         or (f"{host!r} is not a host that you can log in to" if host in ANY_HOSTS else "")
         or (
             f"{port!r} is not a valid port"
@@ -83,11 +83,15 @@ def read_ssh(text: str, name: str = "endpoint") -> SshAddress:
         or (f"{user!r} is not a valid user name" if user and not USER.fullmatch(user) else "")
         or next((f"it has the unknown option {option!r}" for option in query_options if option not in OPTIONS), "")
         or next(
-            (f"{value!r} has a control character" for value in (directory, *query_options.values()) if _is_odd(value)),
+            (
+                f"{value!r} has a control character"
+                for value in (directory, *query_options.values())
+                if _has_unprintable(value)
+            ),
             "",
         )
     ):
-        raise InvalidArgument(f"{name} is {text!r:.80}: {reason}", f'{FORM}, such as "{SSH_EXAMPLE}"')
+        raise InvalidArgument(f"{name} is {text!r:.80}: {reason}", f'{FORM_HINT}, such as "{SSH_EXAMPLE}"')
 
     if directory == HOME or directory.startswith(f"{HOME}/"):
         directory = directory[2:] or "."
@@ -96,7 +100,7 @@ def read_ssh(text: str, name: str = "endpoint") -> SshAddress:
     return SshAddress(host, user, port, directory, **query_options)
 
 
-def _host_and_port(machine: str) -> tuple[str, str]:
+def _split_host_port(machine: str) -> tuple[str, str]:
     if machine.startswith("["):
         host, _, port = machine[1:].partition("]")
         return host, port.removeprefix(":")
@@ -104,6 +108,6 @@ def _host_and_port(machine: str) -> tuple[str, str]:
     return host, port
 
 
-def _is_odd(text: str) -> bool:
+def _has_unprintable(text: str) -> bool:
     """Return whether `text` has unprintable characters, at which a remote shell might split it."""
     return not text.isprintable()

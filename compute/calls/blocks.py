@@ -68,7 +68,7 @@ def run_block(
                 if not values or (running._saved and running._saved[0].is_used):
                     raise
                 break
-            encoder.note(error)
+            encoder.attach_details(error)
             value = None
             job = running.metadata[0]
             errors[running.call] = running.origin.pack_error(error, job, running.headers[TASK])

@@ -59,12 +59,12 @@ def enter(bundle: Bundle, cache: Path, pool_finder: FrozenModules | None) -> Pat
     # If the pool itself has all the needed modules, the call keeps the pool's working directory and data files.
     keeps_directory = not bundle.is_isolated and all(finder.usual_spec(name) is not None for name in bundle.needed)
     local_path: Callable[[str], str] = str
-    if not _is_here(bundle):
-        tree = _unpacked(bundle, cache)
-        local_path = lambda path: str(_below(tree, path))  # noqa: E731
+    if not _is_on_this_host(bundle):
+        tree = _unpack(bundle, cache)
+        local_path = lambda path: str(_resolve_below(tree, path))  # noqa: E731
     sources = {name: Source(local_path(source.path), source.text) for name, source in bundle.modules.items()}
     if keeps_directory and local_path is not str:
-        sources |= _beside_own_files(bundle.modules, finder)
+        sources |= _with_pool_paths(bundle.modules, finder)
 
     for registry in (sys.modules, modules.frozen, {} if pool_finder is None else pool_finder.sources):
         for name in [name for name in registry if name.partition(".")[0] in top_packages]:
@@ -90,12 +90,12 @@ def enter(bundle: Bundle, cache: Path, pool_finder: FrozenModules | None) -> Pat
     return None if local_path is str else tree
 
 
-def place_of_script(bundle: Bundle, cache: Path) -> str | None:
+def script_path_of(bundle: Bundle, cache: Path) -> str | None:
     """Return the value that `__file__` has for the submitter's main script, once this process has loaded `bundle`."""
     if bundle.script is None:
         return None
     is_moved = (cache / "tree").is_dir() and os.getcwd().startswith(os.path.realpath(cache))
-    return str(_below(cache / "tree", bundle.script.path)) if is_moved else bundle.script.path
+    return str(_resolve_below(cache / "tree", bundle.script.path)) if is_moved else bundle.script.path
 
 
 def may_import_script(bundle: Bundle, path: str) -> bool:
@@ -113,7 +113,7 @@ def may_import_script(bundle: Bundle, path: str) -> bool:
     return has_guard and bundle.script is not None and definitions_in(text) == bundle.script.text
 
 
-def bundled_task(target: Any) -> Task[..., Any]:
+def import_bundled_task(target: Any) -> Task[..., Any]:
     """Import the task "module:name" from the code bundle that this process has loaded. Raises InvalidArgument."""
     module_name, _, name = str(target).partition(":")
     with refusing_jobs(module_name):
@@ -127,7 +127,7 @@ def bundled_task(target: Any) -> Task[..., Any]:
     )
 
 
-def _is_here(bundle: Bundle) -> bool:
+def _is_on_this_host(bundle: Bundle) -> bool:
     """Return whether this host has the submitting program's directory, with the bundle's modules and data files."""
     try:
         is_shared = os.stat(bundle.directory).st_ino == bundle.inode and os.access(bundle.directory, os.X_OK)
@@ -144,7 +144,7 @@ def _is_here(bundle: Bundle) -> bool:
     return has_files and all(map(os.path.exists, paths))
 
 
-def _unpacked(bundle: Bundle, cache: Path) -> Path:
+def _unpack(bundle: Bundle, cache: Path) -> Path:
     """Unpack a bundle below `cache`, unless another process has already done so, and return the directory."""
     tree = cache / "tree"
     if tree.is_dir():
@@ -153,9 +153,9 @@ def _unpacked(bundle: Bundle, cache: Path) -> Path:
     cache.mkdir(parents=True, exist_ok=True)
     draft = Path(tempfile.mkdtemp(dir=cache))
     try:
-        _below(draft, bundle.directory).mkdir(parents=True, exist_ok=True)
+        _resolve_below(draft, bundle.directory).mkdir(parents=True, exist_ok=True)
         for path, data in (*bundle.modules.values(), *bundle.files):
-            file = _below(draft, path)
+            file = _resolve_below(draft, path)
             file.parent.mkdir(parents=True, exist_ok=True)
             file.write_bytes(data)
         draft.rename(tree)
@@ -167,7 +167,7 @@ def _unpacked(bundle: Bundle, cache: Path) -> Path:
     return tree
 
 
-def _below(tree: Path, path: str) -> Path:
+def _resolve_below(tree: Path, path: str) -> Path:
     """Return where the submitter's `path` is in the unpacked bundle.
 
     Raises InvalidArgument if that would be outside `tree`.
@@ -178,7 +178,7 @@ def _below(tree: Path, path: str) -> Path:
     return tree.joinpath(*filter(None, parts))
 
 
-def _beside_own_files(sources: Sources, finder: FrozenModules) -> Sources:
+def _with_pool_paths(sources: Sources, finder: FrozenModules) -> Sources:
     """Return the modules in `sources` that the pool also has, with their paths changed to the pool's files."""
     relocated = {}
     specs = {top: finder.usual_spec(top) for top in {name.partition(".")[0] for name in sources}}

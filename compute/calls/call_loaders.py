@@ -12,7 +12,7 @@ from functools import lru_cache, partial
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
-from ...client.jobs.functions import PYTHON, appendix_of, other_python
+from ...client.jobs.functions import PYTHON, make_python_mismatch_error, read_appendix
 from ...common.errors import InvalidArgument, PenstockError
 from ...protocol import values
 from ...protocol.headers import AS_TASK, FROM_PARENTS, FUNCTION, REUSE, without_suffix
@@ -60,7 +60,7 @@ class CallLoader:
         ]
         if not job_fields:
             job, body = spare
-            job_fields = [(job, arguments_of(job.origin.whole(job.metadata[0], body) if is_stub(body) else body))]
+            job_fields = [(job, arguments_of(job.origin.fetch_body(job.metadata[0], body) if is_stub(body) else body))]
         for job, fields in job_fields:
             with job:
                 calls.append(self._load(fields))
@@ -91,7 +91,7 @@ def loader_of(task: Task[..., Any]) -> Loader:
     return task.loader if isinstance(task, BuiltInTask) else TaskLoader(task)
 
 
-def named_loader(find: Callable[[str], Callable[..., Any]]) -> Callable[..., LoadedCall]:
+def make_named_loader(find: Callable[[str], Callable[..., Any]]) -> Callable[..., LoadedCall]:
     """Return the function that loads calls by name. `find` looks up the name of a function."""
 
     def load_named(
@@ -99,7 +99,7 @@ def named_loader(find: Callable[[str], Callable[..., Any]]) -> Callable[..., Loa
         block: bool = False,
     ) -> LoadedCall:  # fmt: skip
         module = function.partition(":")[0]
-        programs.meet(module)
+        programs.start_comparing(module)
         # A bundle brings its code along, so all pools have the same version of it.
         package = module.partition(".")[0] if programs.entered is None else ""
         try:
@@ -134,10 +134,10 @@ def named_loader(find: Callable[[str], Callable[..., Any]]) -> Callable[..., Loa
 
 
 def load_pickled(call: bytes, final: bool = False, pickled_results: bool = False) -> LoadedCall:
-    appendix = appendix_of(call)
+    appendix = read_appendix(call)
     # Loading bytecode from another Python version could crash this process.
     if appendix.get("python") not in (None, PYTHON):
-        raise FinalError from other_python(appendix["python"], [PYTHON])
+        raise FinalError from make_python_mismatch_error(appendix["python"], [PYTHON])
     if appendix.get("call"):
         return load_bundled(**appendix["call"], final=final, pickled_results=pickled_results)
     return _unpickle(partial(pickle.loads, call), final, pickled_results)
@@ -153,7 +153,7 @@ def load_bundled(
 
 
 def _unpickle(load: Callable[[], tuple[Any, Any, Any]], final: bool, pickled_results: bool) -> LoadedCall:
-    programs.meet()
+    programs.start_comparing()
     try:
         function, args, kwargs = load()
         args, kwargs = _with_parents(args, kwargs)
@@ -205,6 +205,6 @@ def _with_parents(args: Any, kwargs: Any, may_unpickle: bool = True) -> tuple[An
     """Return the arguments of the running call, with the results of its parents in place of their references."""
     if (running := running_call()) is None or FROM_PARENTS not in running.headers:
         return args, kwargs
-    from .parent_values import for_function  # Imported late to keep startup fast.
+    from .parent_values import fill_function_arguments  # Imported late to keep startup fast.
 
-    return for_function(args, kwargs, running.headers, may_unpickle)
+    return fill_function_arguments(args, kwargs, running.headers, may_unpickle)

@@ -71,14 +71,14 @@ class RecordedCall:
         recorder.begin(self._recording, (function, programs.initializer), arguments)
         running.record_so_far = self._record_so_far
         if True in map(_MAY_HAVE_SAVED, running.metadata):
-            for earlier in filter(None, [job._saved.earlier_inputs() for job in running.jobs()]):
+            for earlier in filter(None, [job._saved.read_earlier_inputs() for job in running.jobs()]):
                 recorder.resume(self._recording, earlier)
 
-    def note_draws(self, drawn: Sequence[tuple[str, int]]) -> None:
-        """Record the result of `Draws.unseeded`, so that a later program with a seed is warned too."""
+    def record_draws(self, drawn: Sequence[tuple[str, int]]) -> None:
+        """Record the result of `Draws.find_unseeded`, so that a later program with a seed is warned too."""
         self._mark([f"{DRAWN}{package} {when}" for package, when in drawn])
 
-    def _note_doubts(self) -> None:
+    def _record_doubts(self) -> None:
         footprint = self._recording.footprint
         running = self._running
         asks_for_size = footprint is not None and (VARIABLE, JOB_SIZE) in footprint.inputs
@@ -90,7 +90,7 @@ class RecordedCall:
 
     def _mark(self, names: Sequence[str]) -> None:
         if marks := {(VARIABLE, name): (None, MISSING) for name in names}:
-            self._recording.earlier = {**(self._recording.earlier or {}), **marks}
+            self._recording.earlier_inputs = {**(self._recording.earlier_inputs or {}), **marks}
 
     def share(self, exchange: Callable[[bytes], Iterable[bytes]], is_batch: bool) -> None:
         """Add the inputs of the other ranks. `exchange` takes this rank's record, and returns every rank's record."""
@@ -101,10 +101,10 @@ class RecordedCall:
 
     def store(self, record: bytes) -> None:
         """Save a record with each job of the call."""
-        record = _fitted(record)
+        record = _fit_record(record)
         for job in self._running.jobs():
             if RECORDED in job._headers:
-                job._saved.keep_inputs(record, is_final=True)
+                job._saved.save_inputs(record, is_final=True)
 
     def _record_so_far(self, comm: Any = None) -> bytes:
         if comm is not None:
@@ -113,16 +113,19 @@ class RecordedCall:
                 self._recorder.resume(self._recording, other_record)
             return b""
 
-        self._note_doubts()
+        self._record_doubts()
         if self._recording.footprint is not None:
             self._recording.footprint.on_creation = self._renew_saved_record
-        return _fitted(self._recorder.record(self._recording, is_final=False))
+        return _fit_record(self._recorder.record(self._recording, is_final=False))
 
     def finish(self) -> bytes:
         """Return the packed record of a call that has returned, or b"" if it has used nothing."""
-        self._note_doubts()
+        self._record_doubts()
         if self._running.is_distrusted:
-            self._recording.earlier = {**(self._recording.earlier or {}), (READ, "a signal during the call"): UNKNOWN}
+            self._recording.earlier_inputs = {
+                **(self._recording.earlier_inputs or {}),
+                (READ, "a signal during the call"): UNKNOWN,
+            }
         if self._recording.footprint is not None:
             self._recording.footprint.on_creation = object
         return self._recorder.record(self._recording)
@@ -131,11 +134,11 @@ class RecordedCall:
         """Keep a path that the call creates after its last save from looking like a changed input."""
         with suppress(PenstockError):  # The next run then drops the checkpoint, and says why.
             for job in self._running.jobs():
-                if job._saved._kept_inputs:
-                    job._saved.keep_inputs(self._record_so_far() or Record((), "", "", "", False).pack())
+                if job._saved._saved_inputs:
+                    job._saved.save_inputs(self._record_so_far() or Record((), "", "", "", False).pack())
 
 
-def _fitted(record: bytes) -> bytes:
+def _fit_record(record: bytes) -> bytes:
     """Replace a record that is too large for a saved value with a record that lets the call run again."""
     if len(record) <= SAVED_BYTES:
         return record

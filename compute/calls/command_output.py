@@ -9,7 +9,7 @@ from contextlib import suppress
 from tempfile import TemporaryFile
 from typing import IO, Any, Final
 
-from ...client.jobs.commands import OUTPUT_MAX, WHOLE_OUTPUT, check_of, is_excerpt
+from ...client.jobs.commands import OUTPUT_MAX, WHOLE_OUTPUT, checksum_excerpt, is_excerpt
 from ...common.errors import PenstockError
 from ...protocol.large_values import PART_BYTES, InPieces, pack_stub
 from ...protocol.limits import SAVED_BYTES
@@ -18,8 +18,8 @@ from ..tasks.job_metadata import JobMetadata
 from ..tasks.progress import LINE_MAX
 from ..tasks.saved_values import JobOrigin
 
-KEPT_BYTES: Final = 30_000  # The bytes of an excerpt that come from the start, and again from the end.
-PATIENCE_S: Final = 60.0  # How long storing an output may take, apart from the time for its size.
+EXCERPT_BYTES: Final = 30_000  # The bytes of an excerpt that come from the start, and again from the end.
+SAVE_TIMEOUT_S: Final = 60.0  # How long storing an output may take, apart from the time for its size.
 SLOW_BYTES_PER_S: Final = 1 << 20
 
 
@@ -32,46 +32,46 @@ class Output:
     def __init__(self, log: Callable[[str], None], keeps_all: bool) -> None:
         self._log = log
         self._keeps_all = keeps_all
-        self._first = self._last = self._line = b""
+        self._head = self._tail = self._partial_line = b""
         self._size = 0
         self._file: IO[bytes] | None = None
-        self._lost = ""  # why the file is incomplete
+        self._lost_reason = ""  # why the file is incomplete
 
     def add(self, data: bytes) -> None:
         """Append a chunk of output. Pass `b""` at EOF to flush the last line."""
         self._size += len(data)
-        if self._keeps_all and self._size > 2 * KEPT_BYTES and not self._lost:
+        if self._keeps_all and self._size > 2 * EXCERPT_BYTES and not self._lost_reason:
             self._spool(data)
 
-        free_bytes = KEPT_BYTES - len(self._first)
-        self._first += data[:free_bytes]
-        self._last = (self._last + data[free_bytes:])[-KEPT_BYTES:]
+        free_bytes = EXCERPT_BYTES - len(self._head)
+        self._head += data[:free_bytes]
+        self._tail = (self._tail + data[free_bytes:])[-EXCERPT_BYTES:]
 
-        self._line += data
-        end = max(self._line.rfind(b"\n"), self._line.rfind(b"\r")) + 1  # progress bars use only \r
-        if not data or len(self._line) - end > LINE_MAX:
-            end = len(self._line)
-        lines = self._line[:end]
-        self._line = self._line[end:]
+        self._partial_line += data
+        end = max(self._partial_line.rfind(b"\n"), self._partial_line.rfind(b"\r")) + 1  # progress bars use only \r
+        if not data or len(self._partial_line) - end > LINE_MAX:
+            end = len(self._partial_line)
+        lines = self._partial_line[:end]
+        self._partial_line = self._partial_line[end:]
         if lines:
             self._log(lines.decode(errors="replace"))
 
     def _spool(self, data: bytes) -> None:
         try:
             if self._file is None:
-                self._file, data = TemporaryFile(), self._first + self._last + data  # noqa: SIM115  # see `close`
+                self._file, data = TemporaryFile(), self._head + self._tail + data  # noqa: SIM115  # see `close`
             self._file.write(data)
             self._file.flush()
         except OSError as error:
-            self._lost = f"the pool could not write it to its temporary directory: {error.strerror}"
+            self._lost_reason = f"the pool could not write it to its temporary directory: {error.strerror}"
             self.close()
 
     @property
     def text(self) -> str:
-        left_out = self._size - len(self._first) - len(self._last)
+        left_out = self._size - len(self._head) - len(self._tail)
         if not left_out:
-            return (self._first + self._last).decode(errors="replace")
-        first, last = (part.decode(errors="ignore") for part in (self._first, self._last))
+            return (self._head + self._tail).decode(errors="replace")
+        first, last = (part.decode(errors="ignore") for part in (self._head, self._tail))
         return f"{first}\n... {left_out} bytes left out ...\n{last}"
 
     def save(self, stream: str, origin: JobOrigin, job: JobMetadata, has_failed: bool, end_s: float) -> None:
@@ -84,27 +84,30 @@ class Output:
         from ...client.connection.operations import save_value  # Imported late to keep startup fast.
         from ...client.connection.steps import Deadline, within
         from ...client.large.files import files_of
-        from ...client.large.stubs import least_spread
-        from ..tasks.large_results import stored
+        from ...client.large.stubs import stub_threshold
+        from ..tasks.large_results import store_once
 
-        end_s = min(end_s, time.monotonic() + PATIENCE_S + self._size / SLOW_BYTES_PER_S)
-        blocks: Any = [self._first + self._last] if self._file is None else _Blocks(self._file, self._size)
+        end_s = min(end_s, time.monotonic() + SAVE_TIMEOUT_S + self._size / SLOW_BYTES_PER_S)
+        blocks: Any = [self._head + self._tail] if self._file is None else _Blocks(self._file, self._size)
         with suppress(PenstockError):
-            connection = origin.connected(min(PATIENCE_S, max(0.1, end_s - time.monotonic())))._connection
-            prefix = b"\x92" + pack(check_of(self.text))
+            connection = origin.get_client(min(SAVE_TIMEOUT_S, max(0.1, end_s - time.monotonic())))._connection
+            prefix = b"\x92" + pack(checksum_excerpt(self.text))
             value = None
             try:
-                if not self._lost and self._size < min(SAVED_BYTES, least_spread(connection)) - len(prefix) - 5:
+                if (
+                    not self._lost_reason
+                    and self._size < min(SAVED_BYTES, stub_threshold(connection)) - len(prefix) - 5
+                ):
                     value = prefix + pack(b"".join(blocks))
-                elif not self._lost:
-                    steps = stored(connection, job, blocks, self._size, files_of(connection))
+                elif not self._lost_reason:
+                    steps = store_once(connection, job, blocks, self._size, files_of(connection))
                     ref = connection.run(within(Deadline(max(0.0, end_s - time.monotonic() - 1)), steps))
-                    value = pack_stub([prefix + InPieces.of_size(self._size), ref])
+                    value = pack_stub([prefix + InPieces.pack_header(self._size), ref])
             except (PenstockError, OSError) as error:
-                self._lost = str(error)
+                self._lost_reason = str(error)
 
             name = WHOLE_OUTPUT + stream
-            save_steps = save_value(job.queue, job.offset, job.lease, name, value or prefix + pack(self._lost))
+            save_steps = save_value(job.queue, job.offset, job.lease, name, value or prefix + pack(self._lost_reason))
             connection.run(within(Deadline(max(0.1, end_s - time.monotonic())), save_steps))
 
     def close(self) -> None:

@@ -12,7 +12,7 @@ from typing import Any, Final
 from ...protocol.log_lines import NOTE
 from ..tasks.current_job import Running
 
-REST: Final = 200  # The globals are searched again after this many times the duration of a search.
+PAUSE_FACTOR: Final = 200  # The globals are searched again after this many times the duration of a search.
 WARNING: Final = "several workers draw the same numbers from copies of the generator {}: pass a seed to each call"
 Watched = list[tuple[str, Any, bytes]]
 
@@ -31,7 +31,7 @@ class CopiedGenerators:
             return []
         from ...capture.code import modules  # These modules are imported here because pools of tasks do not need them.
         from ...capture.objects.contents import is_generator
-        from ...capture.objects.generators import SETTING_STATE
+        from ...capture.objects.generators import STATE_SETTERS
         from ...capture.state.seeds import digest_of_generators
 
         watched = Watched()
@@ -47,11 +47,11 @@ class CopiedGenerators:
                 if is_generator(value) and (program, name) not in self._drawn:
                     uses = (item.__code__.co_names for item in namespace.values() if type(item) is FunctionType)
                     if not any(
-                        name.rpartition(".")[2] in names and SETTING_STATE.intersection(names) for names in uses
+                        name.rpartition(".")[2] in names and STATE_SETTERS.intersection(names) for names in uses
                     ):
                         watched.append((name, value, digest_of_generators([value])))
 
-        self._next_s[key] = start_s + REST * (time.monotonic() - start_s)
+        self._next_s[key] = start_s + PAUSE_FACTOR * (time.monotonic() - start_s)
         return watched
 
     def warn(self, running: Running, watched: Watched, program: str) -> None:

@@ -13,14 +13,14 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import cache
 from typing import Any, NoReturn
 
-from ...client.jobs.functions import EVERYTHING, PYTHON, VERSIONED_CALL, other_python
+from ...client.jobs.functions import EVERYTHING, PYTHON, VERSIONED_CALL, make_python_mismatch_error
 from ...common.errors import InvalidArgument
 from ...protocol.bundles import Reference, reference_in
 from ...protocol.headers import BUNDLED, CALL, FUNCTION, IN_BATCHES, ON_RANKS, PICKLED, without_suffix
 from ..process.lone_mpi import lone_mpi
 from ..tasks.task import Task
-from .call_loaders import BuiltInTask, load_bundled, load_pickled, named_loader
-from .import_faults import missing_module_hint, other_module
+from .call_loaders import BuiltInTask, load_bundled, load_pickled, make_named_loader
+from .import_faults import find_shadowing_error, missing_module_hint
 from .loaded_call import LoadedCall
 
 
@@ -54,7 +54,7 @@ class AllowedModules:
             target = getattr(target, part, None) if target is module or isinstance(target, type) else None
             if target is None:
                 error_if_missing = InvalidArgument(f"the module {module_name!r} has no function {path!r}")
-                raise other_module(module_name) or error_if_missing
+                raise find_shadowing_error(module_name) or error_if_missing
             if not self._defines(target):
                 raise InvalidArgument(
                     f"{name!r} is not defined in a module that this pool allows",
@@ -89,9 +89,14 @@ def function_tasks(queue: str, allow: Sequence[str]) -> dict[str, Task[..., Any]
     """Return the built-in tasks that call functions from the allowed modules, or none if `allow` is empty."""
     if not allow:
         return {}
-    loaders: dict[str, Callable[..., LoadedCall]] = {FUNCTION: named_loader(AllowedModules(allow).find)}
+    loaders: dict[str, Callable[..., LoadedCall]] = {FUNCTION: make_named_loader(AllowedModules(allow).find)}
     if EVERYTHING in allow:
-        loaders |= {PICKLED: load_pickled, CALL: load_bundled, VERSIONED_CALL: load_bundled, BUNDLED: _no_bundle}
+        loaders |= {
+            PICKLED: load_pickled,
+            CALL: load_bundled,
+            VERSIONED_CALL: load_bundled,
+            BUNDLED: _refuse_without_bundle,
+        }
     tasks = [BuiltInTask(name, load, name != FUNCTION, queue=queue) for name, load in loaders.items()]
     for name, load in loaders.items():
         tasks.append(BuiltInTask(name + ON_RANKS, load, name != FUNCTION, queue=queue, ranks="all"))
@@ -107,7 +112,7 @@ def bundle_to_enter(task: str | None, headers: Mapping[str, Any] | None) -> Refe
     return reference if reference is not None and reference.version else None
 
 
-def _no_bundle(**arguments: Any) -> NoReturn:
+def _refuse_without_bundle(**arguments: Any) -> NoReturn:
     """Fail a job of a task with `bundle=True` that arrives without its code bundle.
 
     If the job has its bundle, the worker process calls the real task instead of this placeholder.
@@ -130,7 +135,7 @@ def check_allowed(names: Sequence[str]) -> None:
             )
 
 
-def refused_function(name: str | None) -> InvalidArgument | None:
+def find_function_refusal(name: str | None) -> InvalidArgument | None:
     """Return the error for a function call that this pool does not allow, or None for any other job."""
     if (name := without_suffix(name)) == FUNCTION:
         return InvalidArgument(
@@ -138,7 +143,7 @@ def refused_function(name: str | None) -> InvalidArgument | None:
             "start a pool with `penstock pool start --allow MODULE`",
         )
     if name is not None and name.startswith(f"{CALL}.") and name != VERSIONED_CALL:
-        return other_python(name.removeprefix(f"{CALL}."), [PYTHON])
+        return make_python_mismatch_error(name.removeprefix(f"{CALL}."), [PYTHON])
     if name in (PICKLED, CALL, VERSIONED_CALL, BUNDLED):
         return InvalidArgument(
             "the job is a pickled function, which this pool does not run, since it could contain any code",

@@ -13,24 +13,25 @@ from types import FrameType
 
 from ...common.errors import InvalidArgument, NoQuorum, Timeout
 
-MAIN = '`if __name__ == "__main__":`'
-_OWN = __name__.partition(".")[0]
+MAIN_GUARD = '`if __name__ == "__main__":`'
+_PENSTOCK_PACKAGE = __name__.partition(".")[0]
 
 
-def import_error(module_name: str, error: BaseException) -> InvalidArgument:
+def explain_import_error(module_name: str, error: BaseException) -> InvalidArgument:
     """Return a helpful error for a tasks module whose import raised `error`."""
-    if (shadow_error := other_module(module_name)) is not None:
+    if (shadow_error := find_shadowing_error(module_name)) is not None:
         return shadow_error
     # Penstock's own errors, such as those from `@task`, already have a clear message.
     if isinstance(error, InvalidArgument):
-        return InvalidArgument(f"{error.message}{place_of(error)}", error.hint)
+        return InvalidArgument(f"{error.message}{format_error_location(error)}", error.hint)
     return InvalidArgument(
-        f"the tasks module {module_name!r} cannot be imported: {type(error).__name__}: {error}{place_of(error)}",
-        _hint(module_name, error),
+        f"the tasks module {module_name!r} cannot be imported: {type(error).__name__}: "
+        f"{error}{format_error_location(error)}",
+        _choose_hint(module_name, error),
     )
 
 
-def other_module(name: str) -> InvalidArgument | None:
+def find_shadowing_error(name: str) -> InvalidArgument | None:
     """Return an error if another module shadows the user's file of this name in the current directory, else None.
 
     The standard library comes first on the path, because other libraries depend on it.
@@ -58,12 +59,12 @@ def other_module(name: str) -> InvalidArgument | None:
     )
 
 
-def _hint(module_name: str, error: BaseException) -> str:
+def _choose_hint(module_name: str, error: BaseException) -> str:
     if module_name.endswith(".py"):
         parts = Path(module_name).with_suffix("").parts
         return f"give the name of the module: {'.'.join(parts) if all(map(str.isidentifier, parts)) else parts[-1]}"
     if isinstance(error, (Timeout, NoQuorum)):
-        return f"put what needs a broker under {MAIN}: the pool imports the module before it runs jobs"
+        return f"put what needs a broker under {MAIN_GUARD}: the pool imports the module before it runs jobs"
     if not isinstance(error, ModuleNotFoundError):
         return f"`python -c 'import {module_name}'` must work"
     if error.name != module_name.partition(".")[0]:
@@ -78,9 +79,13 @@ def missing_module_hint() -> str:
     )
 
 
-def place_of(error: BaseException) -> str:
+def format_error_location(error: BaseException) -> str:
     """Return " (FILE, line N)" for the user's code in which an import failed, or "" if it failed elsewhere."""
-    frames = [entry for entry in traceback.walk_tb(error.__traceback__) if root_of(entry[0]) not in ("importlib", _OWN)]
+    frames = [
+        entry
+        for entry in traceback.walk_tb(error.__traceback__)
+        if root_of(entry[0]) not in ("importlib", _PENSTOCK_PACKAGE)
+    ]
     return f" ({frames[-1][0].f_code.co_filename}, line {frames[-1][1]})" if frames else ""
 
 

@@ -13,10 +13,10 @@ from typing import Any, Final
 
 from ...client.code import rows
 from ...client.large import parts
-from ...client.large.files import files_of, private_buffer
+from ...client.large.files import files_of, load_private_buffer
 from ...common.errors import InvalidArgument, NotFound
 from ...protocol.bundles import Reference
-from ...protocol.large_values import FILES, listed_in, name_of
+from ...protocol.large_values import FILES, name_of, read_header_ids
 from ..tasks.job_metadata import JobMetadata
 from ..tasks.saved_values import JobOrigin
 from .value_cache import ValueCache
@@ -36,10 +36,10 @@ def buffer_of(
     _seen.add(name)
 
     if (path := _path_of(origin, reference, name)) is not None:
-        return private_buffer(path, is_shared)
+        return load_private_buffer(path, is_shared)
     fetch = partial(download, origin, reference, job, name)
     if directory is not None:
-        needed = () if job is None else {*map(name_of, listed_in(job.headers))}
+        needed = () if job is None else {*map(name_of, read_header_ids(job.headers))}
         try:
             return ValueCache(directory, origin.pool_directory, needed).buffer_of(name, is_shared, fetch)
         except OSError as error:
@@ -72,7 +72,7 @@ def download(
     if (path := _path_of(origin, reference, name)) is not None:
         write(Path(path).read_bytes())
         return
-    if job is None or id not in listed_in(job.headers):  # An earlier release has stored the value in a table.
+    if job is None or id not in read_header_ids(job.headers):  # An earlier release has stored the value in a table.
         announce(0)
         connection.run(rows.fetch(connection, reference, name, write))
         return
@@ -82,7 +82,7 @@ def download(
         write(part)
 
     try:
-        size, (first,) = connection.run(parts.read_some(job.queue, job.offset, id, 0, None))
+        size, (first,) = connection.run(parts.read_next_parts(job.queue, job.offset, id, 0, None))
         announce(size)
         write_part(first)
         connection.run(parts.read(job.queue, job.offset, id, size, write_part, len(first)))

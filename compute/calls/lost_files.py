@@ -26,7 +26,7 @@ class LostFiles:
 
     def warn(self, running: Running) -> None:
         """Add a warning to the log of a call that has ended, if there are such files. Each program gets only one."""
-        if self._clean and all(_changed_ns(path) == at_ns for path, at_ns in self._clean.items()):
+        if self._clean and all(_read_ctime_ns(path) == at_ns for path, at_ns in self._clean.items()):
             return
         if (reference := reference_in(running.headers)) is None or reference.program in self._warned:
             return
@@ -36,8 +36,8 @@ class LostFiles:
         self._clean = {}
         for directory, subdirectories, names in os.walk(self._tree):
             subdirectories[:] = [name for name in subdirectories if name != "__pycache__"]
-            directories[directory] = _changed_ns(directory)
-            files |= {path: _changed_ns(path) for path in (os.path.join(directory, name) for name in names)}
+            directories[directory] = _read_ctime_ns(directory)
+            files |= {path: _read_ctime_ns(path) for path in (os.path.join(directory, name) for name in names)}
 
         if len(files) > self._count or any(at_ns > self._unpacked_ns for at_ns in files.values()):
             self._warned.add(reference.program)
@@ -50,7 +50,7 @@ class LostFiles:
             self._clean = directories | {path: at_ns for path, at_ns in files.items() if not path.endswith(".py")}
 
 
-def _changed_ns(path: str) -> int:
+def _read_ctime_ns(path: str) -> int:
     with suppress(OSError):  # Another worker's call has just removed the file.
         return os.lstat(path).st_ctime_ns
     return 0

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any, Final
 from ...client.connection.queue_ref import QueueRef
 from ...client.connection.steps import AllOf, Deadline, Steps
 from ...client.jobs.array_reading import ArrayReading
-from ...client.jobs.decoders import as_parents
-from ...client.jobs.inputs import CLASSES, contains, replaced
+from ...client.jobs.decoders import attach_parent_decoders
+from ...client.jobs.inputs import CLASSES, contains, replace_instances
 from ...client.jobs.outcomes import JobOutcome, fetch_large
 from ...client.large.files import files_of
-from ...client.large.stubs import opened_pickle
+from ...client.large.stubs import open_pickle
 from ...client.session.request import Request
 from ...client.types.job_ids import spans_of
 from ...common.errors import InvalidArgument, NotFound, PermissionDenied
@@ -31,7 +31,9 @@ from ..tasks.saved_values import JobOrigin
 if TYPE_CHECKING:
     from ..tasks.signature import Signature
 
-FEW: Final = 16  # Up to this many parents of one queue are read with a request each, which saves a round trip.
+SINGLE_READS_MAX: Final = (
+    16  # Up to this many parents of one queue are read with a request each, which saves a round trip.
+)
 Job = tuple[str, int]
 
 
@@ -43,16 +45,16 @@ class ParentValues:
         self._starts = [*accumulate((count for _, _, count in self._parents), initial=0)]
         self._outcomes: dict[Job, JobOutcome] = {}
         self._values: dict[int, Any] = {}  # by the `id` of their references
-        needed_jobs = sorted({job for reference in references for job in self._jobs(reference)})
+        needed_jobs = sorted({job for reference in references for job in self._list_jobs(reference)})
         try:
             for queue, jobs in groupby(needed_jobs, lambda job: job[0]):
                 ref = QueueRef.of_parent(queue, (headers or {}).get(PARENT_QUEUES))
-                outcomes = origin.read(partial(_read, ref, [offset for _, offset in jobs]))
+                outcomes = origin.read(partial(_fetch_outcomes, ref, [offset for _, offset in jobs]))
                 self._outcomes |= {(queue, outcome.offset): outcome for outcome in outcomes}
         except (NotFound, PermissionDenied) as error:
             raise InvalidArgument(f"the pool cannot read the result of a parent: {error.message}", error.hint) from None
 
-    def _jobs(self, reference: ParentValue) -> Iterator[Job]:
+    def _list_jobs(self, reference: ParentValue) -> Iterator[Job]:
         first = self._starts[-1] + reference.place
         count = 1 if reference.number is None else reference.number
         if count and not 0 <= first <= self._starts[-1] - count:
@@ -64,16 +66,16 @@ class ParentValues:
     def value(self, reference: ParentValue, is_rebuilt: bool = False) -> Any:
         """Return what a reference stands for. With `is_rebuilt`, the caller converts it to an annotated type."""
         if id(reference) not in self._values:
-            outcomes = [self._outcomes[job] for job in self._jobs(reference)]
+            outcomes = [self._outcomes[job] for job in self._list_jobs(reference)]
             if not reference.is_pickled and outcomes:
-                self._origin.read(lambda client: client._run(_with_types(outcomes)))
+                self._origin.read(lambda client: client._run(_prepare_outcomes(outcomes)))
             for error in filter(None, (outcome.error for outcome in outcomes)):
                 raise InvalidArgument(f"an argument is the result of a job that has none: {error.message}") from error
-            loaded = [*map(self._unpickled if reference.is_pickled else partial(_unpacked, is_rebuilt), outcomes)]
+            loaded = [*map(self._unpickle if reference.is_pickled else partial(_unpack_value, is_rebuilt), outcomes)]
             self._values[id(reference)] = loaded[0] if reference.number is None else loaded
         return self._values[id(reference)]
 
-    def _unpickled(self, outcome: JobOutcome) -> Any:
+    def _unpickle(self, outcome: JobOutcome) -> Any:
         if outcome.data is None or not is_stub(outcome.data):
             return pickle.loads(outcome.value)
         files = files_of(self._origin.client._connection)
@@ -81,18 +83,18 @@ class ParentValues:
         def run(steps: Any) -> Any:
             return self._origin.read(lambda client: client._run(steps()))
 
-        with opened_pickle(run, files, outcome.queue, outcome.offset, outcome.data, is_old=True) as file:
+        with open_pickle(run, files, outcome.queue, outcome.offset, outcome.data, is_old=True) as file:
             return pickle.load(file)
 
 
-def _read(queue: QueueRef, offsets: list[int], client: Any) -> list[JobOutcome]:
-    outcomes: list[JobOutcome] = client._run(queue.tie(_outcomes(queue.name, offsets)))
+def _fetch_outcomes(queue: QueueRef, offsets: list[int], client: Any) -> list[JobOutcome]:
+    outcomes: list[JobOutcome] = client._run(queue.tie(_read_outcomes(queue.name, offsets)))
     return outcomes
 
 
-def _outcomes(queue: str, offsets: list[int]) -> Steps[list[JobOutcome]]:
+def _read_outcomes(queue: str, offsets: list[int]) -> Steps[list[JobOutcome]]:
     """Read the outcomes of finished jobs. Large results stay stubs."""
-    if len(offsets) <= FEW:
+    if len(offsets) <= SINGLE_READS_MAX:
         yield AllOf(requests := [Request("job_result", {"queue": queue, "offset": offset}) for offset in offsets])
         return [JobOutcome.from_answer(queue, *pair) for pair in zip(offsets, requests, strict=True)]
 
@@ -104,16 +106,16 @@ def _outcomes(queue: str, offsets: list[int]) -> Steps[list[JobOutcome]]:
     return outcomes
 
 
-def _with_types(outcomes: list[JobOutcome]) -> Steps[None]:
+def _prepare_outcomes(outcomes: list[JobOutcome]) -> Steps[None]:
     """Download the large results among the outcomes of one queue, and give the outcomes the decoders of their tasks."""
     yield from fetch_large(outcomes)
     done = sorted(
         (outcome for outcome in outcomes if outcome.status == JobStatus.DONE), key=lambda outcome: outcome.offset
     )
-    yield from as_parents(outcomes[0].queue, done, typed=True)
+    yield from attach_parent_decoders(outcomes[0].queue, done, typed=True)
 
 
-def _unpacked(is_rebuilt: bool, outcome: JobOutcome) -> Any:
+def _unpack_value(is_rebuilt: bool, outcome: JobOutcome) -> Any:
     try:
         return outcome.value
     except InvalidArgument as error:
@@ -123,14 +125,16 @@ def _unpacked(is_rebuilt: bool, outcome: JobOutcome) -> Any:
         raise
 
 
-def for_function(args: Any, kwargs: Mapping[str, Any], headers: Headers, may_unpickle: bool) -> tuple[Any, Any]:
+def fill_function_arguments(
+    args: Any, kwargs: Mapping[str, Any], headers: Headers, may_unpickle: bool
+) -> tuple[Any, Any]:
     """Return the arguments of an executor's call with the results of its parents in place of the references."""
     call = args, {name: value for name, value in kwargs.items() if name != CLASSES}
-    filled: tuple[Any, Any] = replaced(call, ParentValue, _parents_of(call, headers, may_unpickle).value)
+    filled: tuple[Any, Any] = replace_instances(call, ParentValue, _parents_of(call, headers, may_unpickle).value)
     return filled
 
 
-def for_task(
+def fill_task_arguments(
     arguments: Mapping[str, Any], headers: Headers, signature: Signature | None, origin: JobOrigin | None
 ) -> dict[str, Any]:
     """Return the arguments of a task that refer to its parents, with the results in place of the references."""
@@ -139,7 +143,7 @@ def for_task(
     for name, value in arguments.items():
         if contains(value, ParentValue):
             is_rebuilt = signature is not None and signature.conversion_of(name) is not None
-            filled[name] = replaced(value, ParentValue, partial(parents.value, is_rebuilt=is_rebuilt))
+            filled[name] = replace_instances(value, ParentValue, partial(parents.value, is_rebuilt=is_rebuilt))
     return filled if signature is None or not signature.converts else signature.from_plain(filled, is_json=False)
 
 
@@ -148,7 +152,7 @@ def _parents_of(value: Any, headers: Headers, may_unpickle: bool, origin: JobOri
     references = dict[int, ParentValue]()
     origin = origin if running is None else running.origin
     assert origin is not None
-    replaced(value, ParentValue, lambda reference: references.setdefault(id(reference), reference))
+    replace_instances(value, ParentValue, lambda reference: references.setdefault(id(reference), reference))
     if not may_unpickle and any(reference.is_pickled for reference in references.values()):
         raise InvalidArgument("an argument is a pickled result, but the call is not pickled")
     return ParentValues(origin, headers, [*references.values()])

@@ -21,7 +21,7 @@ from ..tasks.current_job import Running
 
 log = logging.getLogger("penstock")
 
-KEPT_MAX: Final = 100
+DESCRIPTIONS_MAX: Final = 100
 SHOWN_MAX: Final = 10
 WATCH_S: Final = 0.02  # Of the calls of one function within this time, only the first has its random numbers watched.
 
@@ -35,11 +35,11 @@ class ProgramStates:
     """
 
     def __init__(self) -> None:
-        self._described: dict[str, dict[str, Any]] = {}
+        self._descriptions: dict[str, dict[str, Any]] = {}
         self._comparisons: dict[str, Comparison] = {}
         self._receiver: Receiver | None = None
         self._fetch: Fetch = str
-        self._noted: set[tuple[str, str]] = set()
+        self._warned: set[tuple[str, str]] = set()
         self._draws: Draws | None = None
         self._seeded: dict[str, int] = {}  # when the program has seeded each global generator
         self._watched_s: dict[str, float] = {}  # by the name of a function
@@ -52,10 +52,10 @@ class ProgramStates:
         Return the dictionary that collects the values that could not be taken, or None if no values were sent.
         """
         directory, digest = os.path.split(header)
-        self._fetch = (lambda name: _read(Path(directory, name))) if directory else fetch
+        self._fetch = (lambda name: _read_file(Path(directory, name))) if directory else fetch
         if directory and not os.path.isdir(directory):
             log.warning("this call runs without sys.argv and without its program's changes to modules and os.environ")
-        elif "values" in (description := self._description(header, lambda: self._fetch(digest))):
+        elif "values" in (description := self._load_description(header, lambda: self._fetch(digest))):
             self._receiver = self._receiver or Receiver(space, lambda name: self._fetch(name), directory)
             if "seeded" in description and (description["reuses"] or is_on_ranks()):
                 self._draws = self._draws or Draws()
@@ -64,15 +64,18 @@ class ProgramStates:
                 self._draws.begin()
             self._receiver.take(description)
             if self._draws is not None:
-                self._draws.note_imports()
+                self._draws.record_import_seeds()
             while self._receiver.warnings:
-                self._note(running, text := self._receiver.warnings.pop(0))
+                self._warn_once(running, text := self._receiver.warnings.pop(0))
                 process_doubts[text] = None
             keep_state()
         return None if self._receiver is None else self._receiver.failures
 
     def watch_draws(self, running: Running, name: str, has_initializer: bool) -> Callable[[], list[tuple[str, int]]]:
-        """Return a function to call after the running call. It returns the result of `Draws.unseeded`, and may warn."""
+        """Return a function to call after the running call.
+
+        It returns the result of `Draws.find_unseeded`, and may warn.
+        """
         # A call that continues from a checkpoint may restore the state of a generator instead of seeding it.
         draws = None if any(job.may_have_saved for job in running.metadata) else self._draws
         now_s = time.monotonic()
@@ -82,12 +85,14 @@ class ProgramStates:
         draws.begin()
 
         def finish() -> list[tuple[str, int]]:
-            unseeded = [(package, when) for package, when in draws.unseeded() if when == NEVER or not has_initializer]
+            unseeded = [
+                (package, when) for package, when in draws.find_unseeded() if when == NEVER or not has_initializer
+            ]
             for package, when in unseeded:
                 if self._seeded.get(package, NEVER) > when:
-                    self._note(running, seed_warning(name, package))
+                    self._warn_once(running, seed_warning(name, package))
                 elif when != NEVER and is_on_ranks():
-                    self._note(running, text := repetition_warning(f"the global generator of {package}"))
+                    self._warn_once(running, text := repetition_warning(f"the global generator of {package}"))
                     running.doubts += (text,)
             return unseeded
 
@@ -102,46 +107,46 @@ class ProgramStates:
         if self._receiver is not None:
             names = self._receiver.failures
             for name, reason in [*names.items()]:
-                self._note(running, f"the workers cannot get {name} ({reason}), so calls do not see what this "
+                self._warn_once(running, f"the workers cannot get {name} ({reason}), so calls do not see what this "
                            "program has done to it: set it in an initializer")  # fmt: skip
         else:
             names = dict.fromkeys(self._compare(running, header, fetch, may_see_libraries), "")
             if names:
                 names_text = ", ".join([*names][:SHOWN_MAX]) + (" and more" if len(names) > SHOWN_MAX else "")
-                self._note(running, f"the pool on {socket.gethostname()} has other values than this program "
+                self._warn_once(running, f"the pool on {socket.gethostname()} has other values than this program "
                            f"for {names_text}: pass them as arguments, or write Executor(state=True) if the "
                            "pool's users may see them")  # fmt: skip
 
-        if names and self._described[header].get("reuses"):
-            self._note(running, "results are not kept for reuse while the workers have other values")
+        if names and self._descriptions[header].get("reuses"):
+            self._warn_once(running, "results are not kept for reuse while the workers have other values")
             running.first_job()._saved.forbid_reuse()
         return not names
 
     def _compare(self, running: Running, header: str, fetch: Fetch, may_see_libraries: bool) -> list[str]:
         if header not in self._comparisons:
             try:
-                description = self._description(header, lambda: fetch(header)) if header.isalnum() else {}
+                description = self._load_description(header, lambda: fetch(header)) if header.isalnum() else {}
             except (InvalidArgument, PermissionDenied) as error:
-                self._note(running, f"the pool cannot compare its values with the program's: {error.message}")
+                self._warn_once(running, f"the pool cannot compare its values with the program's: {error.message}")
                 description = {}
             self._comparisons[header] = Comparison({"digests": (), "modules": (), **description}, may_see_libraries)
         self._comparisons[header].advance()
         return self._comparisons[header].differing
 
-    def _description(self, header: str, read: Callable[[], Any]) -> dict[str, Any]:
-        if header not in self._described:
-            if len(self._described) >= KEPT_MAX:
-                self._described, self._comparisons, self._noted = {}, {}, set()
-            self._described[header] = read_description(read())
-        return self._described[header]
+    def _load_description(self, header: str, read: Callable[[], Any]) -> dict[str, Any]:
+        if header not in self._descriptions:
+            if len(self._descriptions) >= DESCRIPTIONS_MAX:
+                self._descriptions, self._comparisons, self._warned = {}, {}, set()
+            self._descriptions[header] = read_description(read())
+        return self._descriptions[header]
 
-    def _note(self, running: Running, text: str) -> None:
-        if (mark := (str(running.headers.get(BUNDLE)), text)) not in self._noted:
-            self._noted.add(mark)
+    def _warn_once(self, running: Running, text: str) -> None:
+        if (mark := (str(running.headers.get(BUNDLE)), text)) not in self._warned:
+            self._warned.add(mark)
             running.log([NOTE + text])
 
 
-def _read(path: Path) -> bytearray:
+def _read_file(path: Path) -> bytearray:
     data = bytearray(path.stat().st_size)
     with path.open("rb") as file:
         file.readinto(data)

@@ -20,7 +20,7 @@ from ...protocol.bundles import Reference, reference_in
 from ...protocol.headers import BUNDLE, STATE
 from ...protocol.log_lines import NOTE
 from ..tasks.current_job import Running, running_call
-from .bundles import fetch_bundle, may_import_script, place_of_script
+from .bundles import fetch_bundle, may_import_script, script_path_of
 from .listed_values import buffer_of
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 CALLS_USER_CODE = True  # `capture/inputs/origins.py` counts what the called code reads as an input.
 
 NAMESPACES_MAX: Final = 16  # A worker process keeps the global variables of this many submitting programs.
-MET_MAX: Final = 1_000
+PROGRAMS_MAX: Final = 1_000
 SHOWN_MAX: Final = 5
 
 
@@ -59,7 +59,7 @@ class Programs:
     """
 
     def __init__(self) -> None:
-        self._agreed: object = None  # the circumstances of the latest comparison, if it has found no difference
+        self._last_agreement: object = None  # the circumstances of the latest comparison, if it has found no difference
         self.is_pool = False
         self.entered: Entered | None = None
         self.lost_files: LostFiles | None = None  # This is set if the bundle had to be unpacked.
@@ -69,30 +69,30 @@ class Programs:
         self.latest = ""  # the namespace of the latest call
         self._namespaces: dict[str, Namespace] = {}  # the most recently used namespace is last
         # The bundle headers for which the submitter's code has already been compared with the pool's.
-        self._met: set[str] = set()
+        self._compared_headers: set[str] = set()
         # For each bundle whose executor initializer has run, the exception that it raised, or None.
-        self._started: dict[str, BaseException | None] = {}
+        self._initializer_errors: dict[str, BaseException | None] = {}
         # The submitter's library versions that have not yet been compared with the pool's.
         self._libraries: dict[str, str] = {}
         # len(sys.modules) when library versions were last compared. They are compared again after new imports.
-        self._modules = 0
+        self._module_count = 0
 
-    def meet(self, module: str = "") -> None:
+    def start_comparing(self, module: str = "") -> None:
         """Start comparing the submitter's code and library versions with the pool's, once per submitting program.
 
         `module` is the module of the function that the current job calls.
         """
         running = running_call()
         header = running.headers.get(BUNDLE) if running is not None and self.is_pool else None
-        if running is None or type(header) is not str or header in self._met:
+        if running is None or type(header) is not str or header in self._compared_headers:
             return
 
-        if len(self._met) >= MET_MAX:
-            self._met.clear()
-        self._met.add(header)
+        if len(self._compared_headers) >= PROGRAMS_MAX:
+            self._compared_headers.clear()
+        self._compared_headers.add(header)
         if self.entered is not None:
             self._libraries = dict(self.entered.bundle.libraries)
-            self._modules = 0
+            self._module_count = 0
         elif (reference := reference_in(running.headers)) is not None:
             _compare_files(running, reference, module)
 
@@ -110,9 +110,9 @@ class Programs:
         if running is not None and self.is_pool and type(header := running.headers.get(STATE)) is str:
             # Only an import can add values to a comparison.
             mark = header, len(sys.modules), self.entered
-            if mark != self._agreed or self._failures:
+            if mark != self._last_agreement or self._failures:
                 agrees = self._states.check(running, header, partial(self._fetch, running), self.entered is not None)
-                self._agreed = mark if agrees else None
+                self._last_agreement = mark if agrees else None
 
     def watch_draws(self, running: Running | None, function: Any) -> Callable[[], list[tuple[str, int]]]:
         """Call `ProgramStates.watch_draws` if this worker gets the values of its program."""
@@ -124,17 +124,17 @@ class Programs:
 
     def compare_libraries(self) -> None:
         """Write a warning to the job's log for each imported library whose version differs from the submitter's."""
-        if not self._libraries or self._modules == len(sys.modules) or (running := running_call()) is None:
+        if not self._libraries or self._module_count == len(sys.modules) or (running := running_call()) is None:
             return
         from ...capture.code.surroundings import library_versions
 
-        self._modules, pool_versions = len(sys.modules), library_versions()
+        self._module_count, pool_versions = len(sys.modules), library_versions()
         for name in sorted(self._libraries.keys() & pool_versions.keys()):
             if (program_version := self._libraries.pop(name)) != pool_versions[name]:
                 running.log(
                     [
                         f"{NOTE}the program has {name} {program_version}, "
-                        f"but {_this_pool()} has {name} {pool_versions[name]}"
+                        f"but {_describe_pool()} has {name} {pool_versions[name]}"
                     ]
                 )
 
@@ -145,7 +145,7 @@ class Programs:
         """
         running = running_call()
         assert running is not None
-        space = self._namespace(namespace)
+        space = self._get_namespace(namespace)
         self.latest = namespace
         fetch = partial(self._fetch, running)
 
@@ -156,21 +156,21 @@ class Programs:
             self._state = state
 
         if type(header) is str:
-            if header not in self._started:
-                self._started[header] = self._initialize(running, space, fetch)
-            if (error := self._started[header]) is not None:
+            if header not in self._initializer_errors:
+                self._initializer_errors[header] = self._initialize(running, space, fetch)
+            if (error := self._initializer_errors[header]) is not None:
                 raise InitializerFailed(f"the initializer has raised {type(error).__name__}: {error}") from error
 
         args, kwargs = space.load(arguments, fetch)
         return space.load(function, fetch), args, kwargs
 
-    def _namespace(self, name: str) -> Namespace:
+    def _get_namespace(self, name: str) -> Namespace:
         space = self._namespaces.pop(name, None)
         if space is None:
             from ...capture.objects.unpickling import Namespace
 
             space = Namespace()
-            if self.entered is not None and (path := place_of_script(self.entered.bundle, self.entered.cache)):
+            if self.entered is not None and (path := script_path_of(self.entered.bundle, self.entered.cache)):
                 space.module.__file__ = path
                 if may_import_script(self.entered.bundle, path):
                     space.module.__spec__ = None
@@ -189,8 +189,8 @@ class Programs:
             reference = reference_in(running.headers)
             packed = b"" if reference is None or self.is_pool else _bundle_of(running, reference).initializer
         if not packed:
-            if len(self._started) >= MET_MAX:
-                self._started.clear()
+            if len(self._initializer_errors) >= PROGRAMS_MAX:
+                self._initializer_errors.clear()
             return None
 
         initializer = self.initializer = space.load(values.unpack(packed), fetch)
@@ -229,11 +229,13 @@ def _compare_files(running: Running, reference: Reference, module: str) -> None:
     try:
         program_modules = _bundle_of(running, reference).modules
     except (InvalidArgument, PermissionDenied) as error:
-        running.log([f"{NOTE}{_this_pool()} runs its own files, and cannot compare them with the program's: {error}"])
+        running.log(
+            [f"{NOTE}{_describe_pool()} runs its own files, and cannot compare them with the program's: {error}"]
+        )
         return
 
     top = module.partition(".")[0]
-    pool_modules = modules.reachable({}, [module], also=top if top in program_modules else "")
+    pool_modules = modules.collect_reachable({}, [module], also=top if top in program_modules else "")
     names = [
         name
         for name in sorted(pool_modules.keys() & program_modules.keys())
@@ -242,10 +244,10 @@ def _compare_files(running: Running, reference: Reference, module: str) -> None:
     if names:
         names_text = ", ".join(names[:SHOWN_MAX]) + (" and others" if len(names) > SHOWN_MAX else "")
         running.log([
-            f"{NOTE}{_this_pool()} runs another version of {names_text} than this program has: restart the "
+            f"{NOTE}{_describe_pool()} runs another version of {names_text} than this program has: restart the "
             "pool with the same files, or with --allow '*', so that it runs the program's code"
         ])  # fmt: skip
 
 
-def _this_pool() -> str:
+def _describe_pool() -> str:
     return f"the pool on {socket.gethostname()}"

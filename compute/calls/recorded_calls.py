@@ -35,7 +35,7 @@ def holds_old_inputs() -> bool:
     return bool(_recorders) and _recorders[0].is_stale()
 
 
-def recorded_call(running: Running | None) -> RecordedCall | None:
+def start_recorded_call(running: Running | None) -> RecordedCall | None:
     """Start recording the running call if it runs in a pool, and the result of one of its jobs may be reused."""
     if running is not None and running.origin.pool_directory:
         for job in running.metadata:

@@ -86,7 +86,7 @@ class Encoder:
             name = self._task.name
         lost_zones.warn_since(zone_count, f"a result of {name}")
 
-    def note(self, error: BaseException, running: Running | None = None) -> None:
+    def attach_details(self, error: BaseException, running: Running | None = None) -> None:
         """Add to an exception whatever its receiver needs besides its text. `running` defaults to the running call."""
 
 
@@ -96,7 +96,7 @@ class PicklingEncoder(Encoder):
     is_pickled = True
 
     def pack(self, result: Any, record: bytes = b"") -> bytes | InPieces:
-        pieces = _pickled_result(result)
+        pieces = _pickle_result(result)
         trailer = b""
         if record:
             from ...capture.inputs.record import with_trailer  # Only a process that records has imported this module.
@@ -105,9 +105,9 @@ class PicklingEncoder(Encoder):
         return super().pack(pieces[0] + trailer if len(pieces) == 1 else InPieces.of_bytes(pieces, trailer))
 
     def pack_item(self, result: Any) -> bytes:
-        return b"".join(_pickled_result(result))
+        return b"".join(_pickle_result(result))
 
-    def note(self, error: BaseException, running: Running | None = None) -> None:
+    def attach_details(self, error: BaseException, running: Running | None = None) -> None:
         if isinstance(error, Exception) and not isinstance(error, ResultError):
             _attach_pickle(error, error, running or running_call())
 
@@ -119,11 +119,11 @@ _PICKLING: Final = PicklingEncoder()
 def encoder_of_calls(is_pickled: bool) -> Encoder:
     """Return the encoder for the calls of an executor."""
     if is_pickled:
-        _result_pickler()  # The import must not count as something that the call has done.
+        _load_result_pickler()  # The import must not count as something that the call has done.
     return _PICKLING if is_pickled else _PLAIN
 
 
-def sendable(data: bytes | InPieces, origin: JobOrigin, job: JobMetadata) -> bytes:
+def inline_or_store(data: bytes | InPieces, origin: JobOrigin, job: JobMetadata) -> bytes:
     """Return a packed result in its inline form, or store it and return its stub. Raises ResultError."""
     buffers, head, tail = data if isinstance(data, InPieces) else InPieces([data])
     size = len(head) + sum(map(len, buffers)) + len(tail)
@@ -148,16 +148,16 @@ def sendable(data: bytes | InPieces, origin: JobOrigin, job: JobMetadata) -> byt
 
 
 @cache
-def _result_pickler() -> Callable[[object], list[Any]]:
+def _load_result_pickler() -> Callable[[object], list[Any]]:
     from ...capture.objects.pickling import dump_result  # cloudpickle is a slow import
 
     return dump_result
 
 
-def _pickled_result(result: Any) -> list[Any]:
+def _pickle_result(result: Any) -> list[Any]:
     """Return the pieces of a result's pickle. Raises ResultError."""
     try:
-        return _result_pickler()(result)
+        return _load_result_pickler()(result)
     except Exception as error:  # The future raises pickle's own error, as with `ProcessPoolExecutor`.
         error.add_note(DID_RUN)
         _attach_pickle(error, failure := unsendable(error), running_call())
@@ -169,7 +169,7 @@ def _pickled_result(result: Any) -> list[Any]:
 def _attach_pickle(error: Exception, carrier: Exception, running: Running | None) -> None:
     """Send an exception as a pickle along with `carrier`. If it cannot be pickled, only its text is sent."""
     with suppress(Exception):
-        data = _pickled_error(error)
+        data = _pickle_error(error)
         if len(data) <= ARGUMENTS_MAX or running is None or running.call is not None:
             keep_pickle(carrier, data, has_room=running is not None)  # A block has its errors in its result.
             return
@@ -191,10 +191,10 @@ def _warn_of_enum(task: Task[..., Any], member: Any) -> None:
 
 
 def _dumps(value: Any) -> bytes:
-    return b"".join(_result_pickler()(value))
+    return b"".join(_load_result_pickler()(value))
 
 
-def _pickled_error(error: Exception) -> bytes:
+def _pickle_error(error: Exception) -> bytes:
     """Pickle an exception so that it can be loaded again.
 
     By default, unpickling calls the class with `error.args`, which fails if its `__init__` takes other arguments.

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from ...capture.fingerprint import Fingerprint, Scope, loaded_sources
+from ...capture.fingerprint import Fingerprint, Scope, read_loaded_sources
 from ...capture.objects.digests import Doubt
 from ...client.connection import operations
-from ...client.reuse.tasks import check_of, fingerprint_of
+from ...client.reuse.tasks import fingerprint_of, reuse_header_of
 from ...protocol.headers import REUSE
 from ...protocol.log_lines import NOTE
 from ...protocol.reuse import OTHER_CODE
@@ -17,7 +17,7 @@ from ..tasks.current_job import running_call
 from ..tasks.task import Task
 
 # The digests by task or function. Each is computed before the first job, because jobs may fill caches in globals.
-_own: dict[Any, str] = {}
+_local_digests: dict[Any, str] = {}
 
 
 def mark_other_code(function: Task[..., Any] | Callable[..., Any]) -> None:
@@ -36,11 +36,13 @@ def mark_other_code(function: Task[..., Any] | Callable[..., Any]) -> None:
 
 
 def _digest_of(function: Task[..., Any] | Callable[..., Any]) -> str:
-    if function not in _own:
+    if function not in _local_digests:
         try:
-            _own[function] = check_of(
-                fingerprint_of(function) if isinstance(function, Task) else Fingerprint(function, Scope(loaded_sources))
+            _local_digests[function] = reuse_header_of(
+                fingerprint_of(function)
+                if isinstance(function, Task)
+                else Fingerprint(function, Scope(read_loaded_sources))
             )
         except Doubt:
-            _own[function] = ""
-    return _own[function]
+            _local_digests[function] = ""
+    return _local_digests[function]

@@ -16,14 +16,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from ...client.large.files import private_buffer
+from ...client.large.files import load_private_buffer
 
 CACHE_BYTES: Final = 4 << 30  # The limit for all values that the current job does not need.
 SINGLE_BYTES: Final = 32 << 20  # The limit for the values among them that are not shared.
 DISK_SHARE: Final = 4  # They also get at most 1/DISK_SHARE of the space that other files leave.
 UNUSED_S: Final = 600.0
 SPARE_BYTES: Final = 4 << 20  # A download leaves this much space for the pool's other files.
-SHARED: Final = ".shared"
+SHARED_SUFFIX: Final = ".shared"
 
 # Downloads a value. It calls its second argument with the size, and then its first argument with each part.
 Fetch = Callable[[Callable[[bytes], object], Callable[[int], object]], None]
@@ -55,26 +55,26 @@ class ValueCache(NamedTuple):
             draft = self.directory.parent / f"draft-{os.urandom(8).hex()}"
             try:
                 with draft.open("wb") as file:
-                    fetch(file.write, self._make_room)
-                buffer = private_buffer(draft, is_shared=True)
-                draft.rename(self.directory / (name + SHARED * is_shared))
+                    fetch(file.write, self._free_space)
+                buffer = load_private_buffer(draft, is_shared=True)
+                draft.rename(self.directory / (name + SHARED_SUFFIX * is_shared))
             finally:
                 draft.unlink(missing_ok=True)
             return buffer
 
     def _open(self, name: str, is_shared: bool) -> Any:
         single_path = self.directory / name
-        shared_path = self.directory / (name + SHARED)
+        shared_path = self.directory / (name + SHARED_SUFFIX)
         with suppress(FileNotFoundError):
             if not is_shared:
-                return private_buffer(single_path, is_shared=True)
+                return load_private_buffer(single_path, is_shared=True)
             single_path.rename(shared_path)
         os.utime(shared_path)
-        return private_buffer(shared_path, is_shared=True)
+        return load_private_buffer(shared_path, is_shared=True)
 
-    def _make_room(self, size: int) -> None:
+    def _free_space(self, size: int) -> None:
         """Delete the least recently used values that exceed the limits. Raises OSError if `size` bytes do not fit."""
-        entries = self._others()
+        entries = self._list_unneeded()
         available_bytes = (
             shutil.disk_usage(self.directory).free + sum(entry[1] for entry in entries) - SPARE_BYTES - size
         )
@@ -83,14 +83,14 @@ class ValueCache(NamedTuple):
 
         budget_bytes = min(CACHE_BYTES, available_bytes // DISK_SHARE)
         oldest_s = time.time() - UNUSED_S
-        for used_s, length, path in sorted(entries, key=lambda entry: (entry[2].suffix != SHARED, -entry[0])):
-            budget_bytes = budget_bytes if path.suffix == SHARED else min(budget_bytes, SINGLE_BYTES)
+        for used_s, length, path in sorted(entries, key=lambda entry: (entry[2].suffix != SHARED_SUFFIX, -entry[0])):
+            budget_bytes = budget_bytes if path.suffix == SHARED_SUFFIX else min(budget_bytes, SINGLE_BYTES)
             if length <= budget_bytes and used_s >= oldest_s:
                 budget_bytes -= length
             else:
                 path.unlink(missing_ok=True)
 
-    def _others(self) -> list[tuple[float, int, Path]]:
+    def _list_unneeded(self) -> list[tuple[float, int, Path]]:
         """Return the time of the last use, the size and the path of each value that this job does not need."""
         entries = []
         directories = {self.directory}

@@ -25,7 +25,7 @@ from ...common.errors import InvalidArgument
 from ..calls.bundles import enter
 from ..calls.programs import Entered, programs
 from ..loading.pool_code import PoolCode
-from ..loading.task_module import choose_tasks, default_task, load_tasks, search_here
+from ..loading.task_module import add_cwd_to_path, choose_tasks, default_task, load_tasks
 from ..tasks import hooks
 from ..tasks.known import find_task, full_name, remembering_tasks
 from ..tasks.task import Task, refusing_jobs
@@ -34,7 +34,7 @@ log = logging.getLogger("penstock")
 
 
 @contextmanager
-def entered(bundle: Bundle, digest: str, is_current: bool) -> Iterator[None]:
+def use_bundle(bundle: Bundle, digest: str, is_current: bool) -> Iterator[None]:
     """Switch to a bundle's modules, directory and variables for the block. With `is_current`, read its files again."""
     if is_current:
         sources = {name: source.read_again() for name, source in bundle.modules.items()}
@@ -43,7 +43,7 @@ def entered(bundle: Bundle, digest: str, is_current: bool) -> Iterator[None]:
         bundle = bundle._replace(variables_file="")
 
     top_modules = {name.partition(".")[0] for name in bundle.modules} | {"__main__"}
-    with TemporaryDirectory(prefix="penstock-debug-") as cache, _restoring(top_modules), remembering_tasks():
+    with TemporaryDirectory(prefix="penstock-debug-") as cache, _restore_process(top_modules), remembering_tasks():
         hooks.registered.clear()
         enter(bundle, Path(cache), None)
         programs.entered = Entered(digest, bundle, Path(cache), lambda: None)
@@ -51,7 +51,7 @@ def entered(bundle: Bundle, digest: str, is_current: bool) -> Iterator[None]:
 
 
 @contextmanager
-def _restoring(top_modules: set[str]) -> Iterator[None]:
+def _restore_process(top_modules: set[str]) -> Iterator[None]:
     """Undo what entering a bundle changes. `top_modules` has the top-level modules that the bundle replaces."""
     lists: list[list[Any]] = [sys.path, sys.meta_path, sys.argv, hooks.registered]
     copies = [*map(list, lists)]
@@ -82,7 +82,7 @@ def _restoring(top_modules: set[str]) -> Iterator[None]:
         vars(programs).update(saved_state)
 
 
-def local_task(
+def find_local_task(
     queue: str, name: str | None, module: str | None, pool_modules: Sequence[str]
 ) -> tuple[Task[..., Any], str]:
     """Return the task for a job, and the module that a pool would import for it. Raises InvalidArgument.
@@ -95,9 +95,11 @@ def local_task(
             (candidate for candidate in pool_modules if sys.modules.keys() & candidate.split(",")), task.__module__
         )
 
-    search_here()
+    add_cwd_to_path()
     problem = ""
-    for candidate in [module] if module is not None else dict.fromkeys([*pool_modules, *_defining(name or queue)]):
+    for candidate in (
+        [module] if module is not None else dict.fromkeys([*pool_modules, *_find_defining_modules(name or queue)])
+    ):
         try:
             with refusing_jobs(candidate):
                 tasks = choose_tasks(load_tasks(candidate, [queue]).values(), queue, candidate)
@@ -115,7 +117,7 @@ def local_task(
     )
 
 
-def _defining(name: str) -> Iterator[str]:
+def _find_defining_modules(name: str) -> Iterator[str]:
     """Yield the modules in the current directory that define a task with this name."""
     pattern = re.compile(rf"(?ms)^@(penstock\.)?task\b.*?(def {re.escape(name)}\(|name=.{re.escape(name)}.)".encode())
     for path in sorted(Path().glob("*.py")):
@@ -139,13 +141,13 @@ def warn_of_other_code(job: str, version: str | None, module: str, allowed: Sequ
         )
 
 
-def from_script_of_today(function: Any, bundle: Bundle | None) -> Callable[..., Any]:
+def reload_from_script(function: Any, bundle: Bundle | None) -> Callable[..., Any]:
     """Replace a function of the script, and the script's other definitions, by those in its file now.
 
     The script is not run. Globals keep the values that they had, except those that the file sets to a literal once.
     """
     if isinstance(function, partial):
-        return partial(from_script_of_today(function.func, bundle), *function.args, **function.keywords)
+        return partial(reload_from_script(function.func, bundle), *function.args, **function.keywords)
 
     namespace = vars(sys.modules["__main__"])
     is_of_script = getattr(function, "__module__", None) == "__main__"
@@ -160,12 +162,12 @@ def from_script_of_today(function: Any, bundle: Bundle | None) -> Callable[..., 
         )
 
     show_in_tracebacks(source)
-    _define(source, namespace)
+    _run_definitions(source, namespace)
     is_named = is_of_script and isinstance(getattr(function, "__qualname__", None), str)
     return namespace.get(function.__qualname__, function) if is_named else function  # type: ignore[no-any-return]
 
 
-def _define(source: Source, namespace: dict[str, Any]) -> None:
+def _run_definitions(source: Source, namespace: dict[str, Any]) -> None:
     """Run the imports, definitions and constant assignments at the top level of a script."""
     tree = ast.parse(source.text, source.path)
     assignment_counts = Counter(
@@ -192,7 +194,7 @@ def _define(source: Source, namespace: dict[str, Any]) -> None:
                     compile(ast.Module([*future_imports, node], []), source.path, "exec", dont_inherit=True), namespace
                 )
                 if isinstance(old_class, type) and isinstance(node, ast.ClassDef):
-                    _update(old_class, namespace[node.name])
+                    _update_class(old_class, namespace[node.name])
                     namespace[node.name] = old_class
 
     if stale_names:
@@ -201,7 +203,7 @@ def _define(source: Source, namespace: dict[str, Any]) -> None:
         )
 
 
-def _update(old_class: type, new_class: type) -> None:
+def _update_class(old_class: type, new_class: type) -> None:
     """Give a class the methods of its new version, because the job's arguments may be instances of the old class."""
     for name, value in vars(new_class).items():
         if isinstance(value, FunctionType | property | staticmethod | classmethod):

@@ -10,9 +10,9 @@ from typing import Any
 
 from ...capture.code.bundle import Bundle
 from ...client import Client, Job
-from ...client.connection.operations import ask, job_message, pool_offers
-from ...client.jobs.functions import EVERYTHING, PYTHON, other_python
-from ...client.large.stubs import whole
+from ...client.connection.operations import ask, fetch_job_message, list_pool_offers
+from ...client.jobs.functions import EVERYTHING, PYTHON, make_python_mismatch_error
+from ...client.large.stubs import read_inline
 from ...common.errors import InvalidArgument, NotFound, PermissionDenied
 from ...protocol import values, wire
 from ...protocol.bundles import reference_in
@@ -34,13 +34,13 @@ from ...protocol.headers import (
 )
 from ...protocol.incarnations import INCARNATIONS
 from ...protocol.log_lines import STDERR
-from ..calls.bundles import bundled_task, fetch_bundle
+from ..calls.bundles import fetch_bundle, import_bundled_task
 from ..calls.call_loaders import BuiltInTask, loader_of
 from ..calls.commands import command_tasks
 from ..calls.functions import function_tasks
 from ..calls.loaded_call import FinalError, LoadedCall
-from ..calls.task_loader import arguments_of, checked_arguments
-from ..loading.task_module import search_here
+from ..calls.task_loader import arguments_of, load_arguments
+from ..loading.task_module import add_cwd_to_path
 from ..process.lone_mpi import lone_mpi
 from ..rank.call_scope import CallScope, Ranks
 from ..rank.calling import Calling
@@ -50,7 +50,7 @@ from ..tasks.job_metadata import JobMetadata
 from ..tasks.retry_later import OtherVersion
 from ..tasks.saved_values import JobOrigin
 from ..tasks.task import Task
-from .code import entered, from_script_of_today, local_task, warn_of_other_code
+from .code import find_local_task, reload_from_script, use_bundle, warn_of_other_code
 
 log = logging.getLogger("penstock")
 
@@ -60,7 +60,7 @@ class _Origin(JobOrigin):
 
     def __init__(self, job: Job[Any]) -> None:
         super().__init__(tuple(job._connection._endpoints), result_max=sys.maxsize)
-        self.saved_here = {}
+        self.local_values = {}
         self._borrowed = Client(job._connection)  # The connection belongs to the caller, so it is never closed here.
 
     @property
@@ -77,18 +77,18 @@ class _Printer:
     def log(self, index: int, lines: Sequence[str]) -> None:
         sys.stderr.write("".join(f"{line.removeprefix(STDERR)}\n" for line in lines))
 
-    def cancelled(self, index: int) -> bool:
+    def is_cancelled(self, index: int) -> bool:
         return False
 
 
 def run_here(job: Job[Any], current: bool, trust: bool, tasks: str | None) -> Any:
     """Run a job, and return its result. The job's own exception propagates."""
-    with prepared(job, current, lambda user: trust, tasks) as call:
+    with prepare_job(job, current, lambda user: trust, tasks) as call:
         return call()
 
 
 @contextmanager
-def prepared(
+def prepare_job(
     job: Job[Any], is_current: bool, trusts: Callable[[str], bool], module: str | None
 ) -> Iterator[Callable[[], Any]]:
     """Load a job's code, and yield a function that runs the job. The process is restored when the block ends.
@@ -115,10 +115,10 @@ def prepared(
         bundle = None
         if reference is not None and reference.version:
             bundle = fetch_bundle(origin, reference, metadata)
-            stack.enter_context(entered(bundle, reference.digest, is_current))
+            stack.enter_context(use_bundle(bundle, reference.digest, is_current))
 
         if name == BUNDLED:
-            task = bundled_task(headers.get(TARGET))
+            task = import_bundled_task(headers.get(TARGET))
         elif name == COMMAND:
             task = command_tasks(job.queue, True)[COMMAND]
         elif pool_option(name):
@@ -126,10 +126,10 @@ def prepared(
                 _use_local_files(job, name, body, None if is_current else info["code"])
             if (function_task := function_tasks(job.queue, [EVERYTHING]).get(str(name))) is None:
                 # Loading the bytecode could crash this process.
-                raise other_python(str(name).removeprefix(f"{CALL}."), [PYTHON])
+                raise make_python_mismatch_error(str(name).removeprefix(f"{CALL}."), [PYTHON])
             task = function_task
         else:
-            task = _task_of_pool(job, name, module, None if is_current else info["code"])
+            task = _import_pool_task(job, name, module, None if is_current else info["code"])
 
         hooks = Hooks()
         stack.callback(hooks.close)
@@ -158,7 +158,7 @@ def prepared(
 
 def _fetch(job: Job[Any]) -> tuple[Mapping[str, Any], bytes, dict[str, Any]]:
     """Return a job's details, its body, and the headers to run it with."""
-    reply = job._run(job_message(job.queue, job.offset))
+    reply = job._run(fetch_job_message(job.queue, job.offset))
     if reply.body["status"] == "unknown":
         raise NotFound(f"job {job.id} does not exist")
     if not reply.data:
@@ -176,7 +176,7 @@ def _fetch(job: Job[Any]) -> tuple[Mapping[str, Any], bytes, dict[str, Any]]:
     if "scheduled" in reply.body:
         job_headers[SCHEDULED] = reply.body["scheduled"]
     job_headers[PARENT_QUEUES] = reply.body.get(INCARNATIONS)
-    body = job._run(whole(job.queue, job.offset, body))
+    body = job._run(read_inline(job.queue, job.offset, body))
     return (
         reply.body,
         body,
@@ -184,10 +184,10 @@ def _fetch(job: Job[Any]) -> tuple[Mapping[str, Any], bytes, dict[str, Any]]:
     )  # With FIRST_JOB, the job finds the steps that it has saved.
 
 
-def _task_of_pool(job: Job[Any], name: str | None, module: str | None, version: str | None) -> Task[..., Any]:
+def _import_pool_task(job: Job[Any], name: str | None, module: str | None, version: str | None) -> Task[..., Any]:
     """Import the local task for a job. `version` is the code that ran the job, or None to skip the comparison."""
-    pool_modules = _modules_of_pools(job)
-    task, module = local_task(job.queue, name, module, pool_modules[:1])
+    pool_modules = _fetch_pool_modules(job)
+    task, module = find_local_task(job.queue, name, module, pool_modules[:1])
     if version is not None:
         warn_of_other_code(job.id, version, module, pool_modules[1:])
     if task.collective:
@@ -196,15 +196,15 @@ def _task_of_pool(job: Job[Any], name: str | None, module: str | None, version: 
 
 
 def _use_local_files(job: Job[Any], name: str | None, body: bytes, version: str | None) -> None:
-    search_here()
+    add_cwd_to_path()
     if version is not None:
         module = str(arguments_of(body).get("function")).partition(":")[0] if name == FUNCTION else ""
-        warn_of_other_code(job.id, version, module, _modules_of_pools(job))
+        warn_of_other_code(job.id, version, module, _fetch_pool_modules(job))
 
 
-def _modules_of_pools(job: Job[Any]) -> list[str]:
+def _fetch_pool_modules(job: Job[Any]) -> list[str]:
     """Return the tasks modules, as one item, and the allowed modules of the pools that work on a job's queue."""
-    offers = job._run(pool_offers(job.queue))
+    offers = job._run(list_pool_offers(job.queue))
     entries = (entry for offer in offers for entry in offer.info.tasks.split())
     return [entry for entry in dict.fromkeys(entries) if all(map(str.isidentifier, entry.replace(",", ".").split(".")))]
 
@@ -221,14 +221,14 @@ def _call_function(
 
     def load() -> LoadedCall:
         call = loader.load(body, headers)
-        call.function = call.function if edited is None else from_script_of_today(call.function, edited)
+        call.function = call.function if edited is None else reload_from_script(call.function, edited)
         return call
 
-    ranks = Ranks(_lone_comm()) if AS_TASK in headers and task.name != headers[TASK] else None
+    ranks = Ranks(_get_single_rank_comm()) if AS_TASK in headers and task.name != headers[TASK] else None
     return calling.run(CallScope(loader, ranks), load).value
 
 
-def _lone_comm() -> Any:
+def _get_single_rank_comm() -> Any:
     with lone_mpi.importing():
         from mpi4py import MPI
 
@@ -236,10 +236,10 @@ def _lone_comm() -> Any:
 
 
 def _call_task(calling: Calling, task: Task[..., Any], body: bytes, headers: Mapping[str, Any]) -> Any:
-    ranks = Ranks(_lone_comm()) if task.collective else None
+    ranks = Ranks(_get_single_rank_comm()) if task.collective else None
     if not task.batch:
         return (task._unpack or values.unpack)(calling.call(task, body, headers, ranks))
-    (result,) = calling.call_batch(task, [checked_arguments(task, body, headers)], ranks).value
+    (result,) = calling.call_batch(task, [load_arguments(task, body, headers)], ranks).value
     if isinstance(result, BaseException):
         raise result
     return result

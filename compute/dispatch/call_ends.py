@@ -16,12 +16,12 @@ from ..protocol.job_errors import as_shared
 from .batch_sizes import BatchSizer
 from .pool_jobs import PoolJobs
 from .rank_load import Assignment
-from .verdicts import How, Sizing, Verdict, decide, have_all_failed
+from .verdicts import EndKind, Sizing, Verdict, decide, have_all_failed
 
 log = logging.getLogger("penstock")
 
-LOG_S = 10.0  # The minimum interval between log lines about failed calls.
-MISCOUNTED = (
+LOG_INTERVAL_S = 10.0  # The minimum interval between log lines about failed calls.
+WRONG_COUNT_WARNING = (
     "the batch task {task} did not return one result for each of {size} jobs, so they run again and its calls stay "
     "small: return a list as long as the input, or set a limit such as batch={proven}"
 )
@@ -30,7 +30,7 @@ MISCOUNTED = (
 class CallEnd(NamedTuple):
     """How a call of the `size` jobs from index `first` has ended. It may also stand for several calls that returned."""
 
-    how: How
+    kind: EndKind
     chunk: Assignment
     first: int
     size: int
@@ -43,7 +43,7 @@ class CallEnd(NamedTuple):
     earlier: Sequence[Assignment] = ()  # Further chunks of concurrent jobs that ran in the same process.
 
     @property
-    def jobs_each(self) -> int:
+    def jobs_per_process(self) -> int:
         return math.ceil(self.size / len(self.chunk.processes))
 
 
@@ -61,14 +61,14 @@ class CallEnds:
         chunk = end.chunk
         sizer = self._find_sizer(end)
         seconds = end.seconds
-        if end.how is not How.RETURNED:  # This includes the wait for a new process, which failures make necessary.
-            seconds = max(seconds, self._scheduler.uncounted_s(chunk.chunk, self._jobs.clock.now_s()))
+        if end.kind is not EndKind.RETURNED:  # This includes the wait for a new process, which failures make necessary.
+            seconds = max(seconds, self._scheduler.get_uncounted_s(chunk.chunk, self._jobs.clock.now_s()))
         self._charge(chunk, end.size, seconds / (1 + len(end.earlier)))
         for earlier_chunk in end.earlier:
-            shared_s = self._scheduler.uncounted_s(earlier_chunk.chunk, self._jobs.clock.now_s())
+            shared_s = self._scheduler.get_uncounted_s(earlier_chunk.chunk, self._jobs.clock.now_s())
             self._charge(earlier_chunk, earlier_chunk.size, shared_s / (1 + len(end.earlier)))
 
-        match decide(end.how, end.size, end.faults, end.seconds, self._describe_size(end, sizer)):
+        match decide(end.kind, end.size, end.faults, end.seconds, self._describe_size(end, sizer)):
             case Verdict.ACCEPT:
                 self._accept(end, sizer)
             case Verdict.FAIL:
@@ -76,18 +76,18 @@ class CallEnds:
             case Verdict.REPEAT:
                 self._jobs.requeue([*end.earlier, chunk])
             case Verdict.HALVE:
-                self._note_failure(end, sizer)
+                self._record_failure(end, sizer)
                 unfinished = [
                     (assignment.chunk, *span)
                     for assignment in (*end.earlier, chunk)
-                    for span in self._jobs.find_left(assignment)
+                    for span in self._jobs.find_unfinished(assignment)
                 ]
-                self._scheduler.requeue_halves(unfinished, is_suspect=end.how is How.SUSPECTED)
+                self._scheduler.requeue_halves(unfinished, is_suspect=end.kind is EndKind.SUSPECTED)
             case Verdict.RUN_SINGLY:
-                self._note_failure(end, sizer)
-                self._scheduler.requeue(chunk.chunk, self._jobs.find_left(chunk), single=True)
+                self._record_failure(end, sizer)
+                self._scheduler.requeue(chunk.chunk, self._jobs.find_unfinished(chunk), single=True)
             case Verdict.SHRINK:
-                self._note_failure(end, sizer)
+                self._record_failure(end, sizer)
                 self._jobs.requeue([chunk])
             case Verdict.STOP_GROWING:
                 assert sizer is not None
@@ -101,16 +101,16 @@ class CallEnds:
         for job, result in zip(ended_jobs, results, strict=True):
             if result is not None:
                 group = self._in_flight.group(job.batch)
-                self._jobs.time_left.ran(group.task, job.seconds * self._scheduler.concurrency[group.task])
-                self._jobs.renewals.note_success(group)
+                self._jobs.time_left.record_run(group.task, job.seconds * self._scheduler.concurrency[group.task])
+                self._jobs.renewals.record_success(group)
 
         for chunk, chunk_jobs in groupby(ended_jobs, attrgetter("chunk")):
             times = [job.seconds for job in chunk_jobs]
             self._charge(self._scheduler.assignment(chunk), len(times), sum(times))
             for seconds in times:
-                self._scheduler.ended(chunk, 1, seconds)
+                self._scheduler.record_end(chunk, 1, seconds)
 
-        messages = [self._in_flight.settle(job.batch, job.place, 1)[0] for job in ended_jobs]
+        messages = [self._in_flight.settle(job.batch, job.job_index, 1)[0] for job in ended_jobs]
         self._jobs.settlement.settle(messages, results, faults, 0)
 
     def _charge(self, chunk: Assignment, count: int, seconds: float) -> None:
@@ -118,39 +118,43 @@ class CallEnds:
         work_s = seconds * len(chunk.ranks)
         queue = self._in_flight.group(chunk.batch).queue
         self._jobs.shares.add(queue, count, work_s, now_s)
-        self._jobs.next_lease.ended(queue, work_s / count)
-        self._jobs.ahead.ended(work_s / count)
-        self._jobs.renewals.note_call(chunk.ranks[0], self._scheduler.began_ms(chunk.chunk) / 1000, seconds, now_s)
+        self._jobs.next_lease.record_run(queue, work_s / count)
+        self._jobs.ahead.record_run(work_s / count)
+        self._jobs.renewals.record_call(
+            chunk.ranks[0], self._scheduler.assigned_at_ms(chunk.chunk) / 1000, seconds, now_s
+        )
 
     def _find_sizer(self, end: CallEnd) -> BatchSizer | None:
         """Return the sizer of a batch task, unless the report is not about one call of a size that it could choose."""
-        if end.chunk.single or (end.how is How.RETURNED and end.size < end.chunk.size):
+        if end.chunk.single or (end.kind is EndKind.RETURNED and end.size < end.chunk.size):
             return None
         return self._scheduler.batches.sizer_of(end.chunk.chunk)
 
     def _describe_size(self, end: CallEnd, sizer: BatchSizer | None) -> Sizing:
         if sizer is None:
             return Sizing()
-        per_process = end.jobs_each
+        per_process = end.jobs_per_process
         is_on_mpi = self._scheduler.is_on_mpi(end.chunk.chunk)
-        return Sizing(sizer.is_grown(per_process), per_process <= sizer.ceiling.proven, sizer.shortest_s, is_on_mpi)
+        return Sizing(
+            sizer.is_grown(per_process), per_process <= sizer.ceiling.proven_size, sizer.shortest_s, is_on_mpi
+        )
 
     def _accept(self, end: CallEnd, sizer: BatchSizer | None) -> None:
         chunk = end.chunk
         faults = end.faults
         group = self._in_flight.group(end.chunk.batch)
         if len(faults) < end.size:
-            self._jobs.renewals.note_success(group)
+            self._jobs.renewals.record_success(group)
         if not faults:
-            self._jobs.time_left.ran(group.task, end.seconds)
+            self._jobs.time_left.record_run(group.task, end.seconds)
 
         if sizer is not None:
-            self._jobs.ahead.found_short(end.seconds * len(chunk.ranks) / end.size)
+            self._jobs.ahead.lower_estimate(end.seconds * len(chunk.ranks) / end.size)
             if results := [*filter(None, end.results)]:
                 sizer.result_bytes = max(total_inline_size(results) / len(results), sizer.result_bytes / 2)
             # If the shares differ, the failures may be all jobs of the larger shares.
-            if len(faults) < (end.jobs_each if end.size % len(chunk.processes) else end.size):
-                sizer.note_success(end.jobs_each, end.seconds + end.transfer_s, end.wait_s)
+            if len(faults) < (end.jobs_per_process if end.size % len(chunk.processes) else end.size):
+                sizer.record_success(end.jobs_per_process, end.seconds + end.transfer_s, end.wait_s)
             # MPI ranks that fail together may have just one job each, so that no rank has seen a whole list fail.
             if len(chunk.processes) > 1 and have_all_failed(faults, end.size):
                 faults = [*map(as_shared, faults)]
@@ -161,9 +165,9 @@ class CallEnds:
         (fault,) = end.faults
         chunk = end.chunk
         is_culprit = bool(self._in_flight.group(chunk.batch).batch_max) and not fault.interrupted
-        faults = [fault._replace(place=end.first + offset, is_culprit=is_culprit) for offset in range(end.size)]
+        faults = [fault._replace(job_index=end.first + offset, is_culprit=is_culprit) for offset in range(end.size)]
         self._settle(end, seconds, [None] * end.size, faults)
-        if self._jobs.find_left(chunk):
+        if self._jobs.find_unfinished(chunk):
             self._jobs.requeue([chunk])
 
     def _settle(self, end: CallEnd, seconds: float, results: Sequence[bytes | None], faults: Sequence[Fault]) -> None:
@@ -176,16 +180,16 @@ class CallEnds:
         culprits = [fault for fault in faults if fault.is_culprit]
         end.record()
         if is_last_failure and not culprits:
-            self._scheduler.batches.note_last_failure(end.chunk.chunk)
+            self._scheduler.batches.record_last_failure(end.chunk.chunk)
         else:
-            self._scheduler.batches.note_end(end.chunk.chunk, end.size, bool(culprits))
-        self._scheduler.ended(end.chunk.chunk, end.size, seconds)
+            self._scheduler.batches.record_end(end.chunk.chunk, end.size, bool(culprits))
+        self._scheduler.record_end(end.chunk.chunk, end.size, seconds)
 
-        in_delivery_order = self._in_flight.find_first_order(end.chunk.batch, end.first, end.size)
+        in_delivery_order = self._in_flight.find_delivery_order(end.chunk.batch, end.first, end.size)
         messages = self._in_flight.settle(end.chunk.batch, end.first, end.size)
         for fault in culprits:
             if not fault.final:
-                self._jobs.culprits.add(messages[fault.place - end.first])
+                self._jobs.culprits.add(messages[fault.job_index - end.first])
         if in_delivery_order and not faults:  # In their order of delivery, the jobs form few ranges.
             by_job = dict(zip(map(id, messages), results, strict=True))
             messages = in_delivery_order
@@ -198,10 +202,10 @@ class CallEnds:
         is_cancelled = self._jobs.settlement.cancelled.holds
         if end.chunk.is_alone:
             return []
-        if end.how is How.RETURNED:
+        if end.kind is EndKind.RETURNED:
             faults = [fault for fault in faults if fault.is_of_task]
         failed_indexes = (
-            fault.place for fault in faults if not (fault.interrupted or fault.is_put_back or fault.is_cancelled)
+            fault.job_index for fault in faults if not (fault.interrupted or fault.is_put_back or fault.is_cancelled)
         )
         return [index for index in failed_indexes if not is_cancelled(group.messages[index])]
 
@@ -216,22 +220,22 @@ class CallEnds:
 
         spared_group = group._replace(messages=[in_flight.settle(batch, index, 1)[0] for index in spared])
         self._scheduler.search_among(chunk, in_flight.add(spared_group), len(spared))
-        if unsettled := in_flight.left(batch, end.first, end.size):
+        if unsettled := in_flight.find_unfinished(batch, end.first, end.size):
             end.record()
-        self._scheduler.ended(chunk, end.size, seconds)
+        self._scheduler.record_end(chunk, end.size, seconds)
 
-        fault_by_index = {fault.place: fault for fault in faults}
+        fault_by_index = {fault.job_index: fault for fault in faults}
         for first, size in unsettled:
             range_faults = [fault_by_index[index] for index in range(first, first + size) if index in fault_by_index]
             range_results = results[first - end.first : first - end.first + size]
             self._jobs.settlement.settle(in_flight.settle(batch, first, size), range_results, range_faults, first)
 
-    def _note_failure(self, end: CallEnd, sizer: BatchSizer | None) -> None:
+    def _record_failure(self, end: CallEnd, sizer: BatchSizer | None) -> None:
         """Learn from a batch whose jobs run again, and log its error, which no job records if they then succeed."""
-        if sizer is None or end.how in (How.CANCELLED, How.SUSPECTED):
+        if sizer is None or end.kind in (EndKind.CANCELLED, EndKind.SUSPECTED):
             return
-        sizer.ceiling.note_failure(end.jobs_each)
-        if self._jobs.clock.now_s() - self._logged_s >= LOG_S:
+        sizer.ceiling.record_failure(end.jobs_per_process)
+        if self._jobs.clock.now_s() - self._logged_s >= LOG_INTERVAL_S:
             self._logged_s = self._jobs.clock.now_s()
             log.warning(
                 "a call of the task %s with %d jobs has failed, so they run again in smaller batches: %s",
@@ -243,7 +247,9 @@ class CallEnds:
     def _stop_growing(self, end: CallEnd, sizer: BatchSizer) -> None:
         if sizer.may_grow:
             group = self._in_flight.group(end.chunk.batch)
-            line = MISCOUNTED.format(task=group.task, size=end.jobs_each, proven=sizer.ceiling.proven)
+            line = WRONG_COUNT_WARNING.format(
+                task=group.task, size=end.jobs_per_process, proven=sizer.ceiling.proven_size
+            )
             log.warning("%s", line)
-            self._jobs.settlement.note(group.messages[end.first + end.size - 1], line)
+            self._jobs.settlement.log_to_job(group.messages[end.first + end.size - 1], line)
         sizer.stop_growing()

@@ -13,14 +13,14 @@ from typing import Any
 from ...protocol.job_needs import Needs
 from ..process.job_meter import Used
 from ..protocol.frames import Fault, Frame, Jobs, Kind, pack, unpack_results
-from ..protocol.job_errors import job_cancelled
+from ..protocol.job_errors import make_cancelled_fault
 from ..tasks.task import Task
 from .call_ends import CallEnd
 from .in_flight import Call, Group
-from .mpi_calls import MEMBERS_END_S, MpiCall, MpiStrategy
+from .mpi_calls import MEMBER_GRACE_S, MpiCall, MpiStrategy
 from .processes import Team
 from .rank_load import Assignment
-from .verdicts import How
+from .verdicts import EndKind
 
 
 @dataclass(slots=True, eq=False)
@@ -30,14 +30,16 @@ class _Job(MpiCall):
 
 class CollectiveJobs(MpiStrategy):
     @staticmethod
-    def runs(task: Task[..., Any], needs: Needs) -> bool:
+    def can_run(task: Task[..., Any], needs: Needs) -> bool:
         return task.collective
 
     def _send(self, assignment: Assignment, group: Group, jobs: Jobs, team: Team) -> None:
         chunk, ranks, batch, first, size, *_ = assignment
         if self._jobs.settlement.cancelled.holds(group.messages[first]):
             # Handle the cancellation here, because the job's ranks could each see the cancel flag at a different time.
-            self._ends.report(CallEnd(How.CANCELLED, assignment, first, 1, faults=[job_cancelled(first, ranks[0])]))
+            self._ends.report(
+                CallEnd(EndKind.CANCELLED, assignment, first, 1, faults=[make_cancelled_fault(first, ranks[0])])
+            )
             return
 
         members = [*team.ranks]
@@ -47,17 +49,19 @@ class CollectiveJobs(MpiStrategy):
         for rank in members:
             team.world.send(Frame(Kind.COLLECTIVE, chunk, batch, first, size, rank, payload=payload))
 
-    def ended(self, frame: Frame) -> None:
+    def handle_frame(self, frame: Frame) -> None:
         """Handle the frame in which one rank of a collective job reports its result, its error or the leftovers."""
         job = self._calls[frame.chunk]
         assert isinstance(job, _Job)
         if frame.kind is Kind.CHECKED:
-            self._checked(job, frame)
+            self._on_checked(job, frame)
         else:
             results, faults, runs = unpack_results(frame.payload)
             used = Used(runs[0].cpu_us, runs[0].memory_bytes) if runs else Used()
             # If only the first rank's value is at fault, the other ranks are not waiting for it, and may finish.
-            self._answered(job, frame, faults, used, math.inf if faults and faults[0].has_returned else MEMBERS_END_S)
+            self._record_reply(
+                job, frame, faults, used, math.inf if faults and faults[0].has_returned else MEMBER_GRACE_S
+            )
             job.result = job.result or results[0]  # Only the first rank sends one.
 
         if job.is_over:
@@ -70,24 +74,24 @@ class CollectiveJobs(MpiStrategy):
         fault = job.fault
         self._jobs.spans.end(batch, first, fault)
         if fault is None:
-            self._ends.report(self._describe_end(job, How.RETURNED, [])._replace(results=[job.result]))
+            self._ends.report(self._describe_end(job, EndKind.RETURNED, [])._replace(results=[job.result]))
         else:
-            self._ends.report(self._describe_end(job, How.RAISED, [fault]))
+            self._ends.report(self._describe_end(job, EndKind.RAISED, [fault]))
 
-    def running(self) -> Iterator[Call]:
-        for job in self._own():
+    def list_running(self) -> Iterator[Call]:
+        for job in self._list_calls():
             if self._jobs.in_flight.holds(job.assignment.batch, job.assignment.first):
                 yield from job.parts()
 
     def stop(self, batch: int, index: int) -> None:
-        for job in self._own():
+        for job in self._list_calls():
             if (job.assignment.batch, job.assignment.first) == (batch, index):
                 job.cancel()
 
     def take_back(self) -> None:
         """Do nothing, because collective jobs are never queued on a rank."""
 
-    def broken_off(self, call: MpiCall, fault: Fault | None, cause: str, is_suspect: bool) -> None:
+    def handle_aborted(self, call: MpiCall, fault: Fault | None, cause: str, is_suspect: bool) -> None:
         assert isinstance(call, _Job)
         if not call.waiting:  # The task had finished on all ranks.
             self._end(call)

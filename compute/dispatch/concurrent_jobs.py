@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 
 from ...protocol.job_needs import NOTHING, Needs
 from ..protocol.frames import EndedJob, Fault, Frame, Jobs, Kind, unpack, unpack_ended
-from ..protocol.job_errors import over_time
+from ..protocol.job_errors import format_timeout
 from ..protocol.running_slots import CONCURRENT, Running
 from ..tasks.task import Task
 from .call_ends import CallEnd, CallEnds
@@ -28,16 +28,19 @@ from .pool_jobs import PoolJobs
 from .processes import Death
 from .rank_load import Assignment
 from .strategy import DispatchStrategy
-from .verdicts import How
+from .verdicts import EndKind
 
 LATE_S = 2.0  # How long a job may continue past its time limit, so that a coroutine can clean up.
 
 
 class _Chunk(NamedTuple):
-    """A chunk of concurrent jobs that has started. `left` lists the unfinished jobs as (first index, count) ranges."""
+    """A chunk of concurrent jobs that has started.
+
+    `unfinished` lists the unfinished jobs as (first index, count) ranges.
+    """
 
     assignment: Assignment
-    left: list[tuple[int, int]]
+    unfinished: list[tuple[int, int]]
     since_s: float
     process: Running  # The status that the chunk's worker process has published in shared memory.
 
@@ -49,41 +52,43 @@ class _Chunk(NamedTuple):
 class ConcurrentJobs(DispatchStrategy):
     def __init__(self, jobs: PoolJobs, ends: CallEnds) -> None:
         super().__init__(jobs, ends)
-        self._long: set[int] = set()  # The chunks that had long-running jobs at the last call of `look`.
+        self._long_chunks: set[int] = (
+            set()
+        )  # The chunks that had long-running jobs at the last call of `check_running`.
         # For each rank that is being killed because of a time limit, the jobs that it had when that was decided.
-        self._accused: dict[int, tuple[Running, list[tuple[Assignment, tuple[int, int]]]]] = {}
+        self._jobs_at_kill: dict[int, tuple[Running, list[tuple[Assignment, tuple[int, int]]]]] = {}
         # For each rank, the jobs whose threads have exceeded their time limits. They keep their leases until the
         # process is dead, so that they can save while they clean up.
         self._stuck: dict[int, list[tuple[EndedJob, Fault]]] = {}
 
     @staticmethod
-    def runs(task: Task[..., Any], needs: Needs) -> bool:
+    def can_run(task: Task[..., Any], needs: Needs) -> bool:
         return task.concurrency > 1 and needs == NOTHING  # A job that declares resource needs runs alone.
 
     def start(self, assignment: Assignment, group: Group, jobs: Jobs) -> None:
         self._jobs.send(Kind.CONCURRENT, assignment, group, jobs)
 
-    def ended(self, frame: Frame) -> None:
+    def handle_frame(self, frame: Frame) -> None:
         ended_jobs, results, faults, runs = unpack_ended(frame.payload)
         if (doubt := self._jobs.scheduler.doubts.get(frame.rank)) is not None:
             for job, result in zip(ended_jobs, results, strict=True):
                 task = self._jobs.in_flight.group(job.batch).task
-                doubt.note_call(task, job.seconds * self._jobs.scheduler.concurrency[task], result is not None)
+                doubt.record_call(task, job.seconds * self._jobs.scheduler.concurrency[task], result is not None)
 
         for batch, run in runs:
             self._jobs.record(batch, run, (frame.rank,))
 
-        if stuck := [(ended_jobs[fault.place], fault) for fault in faults if ended_jobs[fault.place].stuck_s]:
+        if stuck := [(ended_jobs[fault.job_index], fault) for fault in faults if ended_jobs[fault.job_index].stuck_s]:
             self._stuck.setdefault(frame.rank, []).extend(stuck)
             for job, fault in stuck:
-                call = Call((frame.rank,), job.batch, job.place, 1, self._jobs.clock.now_s() - job.stuck_s)
-                self._jobs.spans.broken_off([call], fault.error)
+                call = Call((frame.rank,), job.batch, job.job_index, 1, self._jobs.clock.now_s() - job.stuck_s)
+                self._jobs.spans.record_aborted([call], fault.error)
             self._jobs.workers.restart(frame.rank)
             unstuck_indexes = [index for index, job in enumerate(ended_jobs) if not job.stuck_s]
             faults = [
-                fault._replace(place=unstuck_indexes.index(fault.place))
+                fault._replace(job_index=unstuck_indexes.index(fault.job_index))
                 for fault in faults
-                if fault.place in unstuck_indexes
+                if fault.job_index in unstuck_indexes
             ]
             ended_jobs = [ended_jobs[index] for index in unstuck_indexes]
             results = [results[index] for index in unstuck_indexes]
@@ -91,7 +96,7 @@ class ConcurrentJobs(DispatchStrategy):
         if ended_jobs:
             self._ends.report_concurrent(ended_jobs, results, faults)
 
-    def note_doubts(self, frame: Frame) -> None:
+    def record_doubts(self, frame: Frame) -> None:
         """Record the tasks whose last attempts a process refuses, and take back the jobs that it has just refused."""
         doubts = self._jobs.scheduler.doubts
         tasks = unpack(frame.payload)
@@ -103,14 +108,14 @@ class ConcurrentJobs(DispatchStrategy):
         else:
             del doubts[frame.rank]
 
-    def running(self) -> Iterator[Call]:
-        for chunk in self._chunks():
-            yield from self._calls(chunk.assignment, chunk.since_s)
+    def list_running(self) -> Iterator[Call]:
+        for chunk in self._iter_started_chunks():
+            yield from self._iter_calls(chunk.assignment, chunk.since_s)
 
-    def look(self, now_s: float, long_s: float) -> int:
-        chunks = [*self._chunks()]
+    def check_running(self, now_s: float, long_s: float) -> int:
+        chunks = [*self._iter_started_chunks()]
         if chunks:
-            self._jobs.look_again(long_s)
+            self._jobs.schedule_check(long_s)
         # For each rank, the time at which it last started new jobs.
         last_start_s = {chunk.rank: chunk.since_s for chunk in chunks}
 
@@ -120,19 +125,21 @@ class ConcurrentJobs(DispatchStrategy):
             if limit_s is not None and now_s - chunk.since_s > limit_s + LATE_S:
                 overdue[chunk.rank] = chunk.process, limit_s
         for rank, (process, limit_s) in overdue.items():
-            if rank not in self._accused or self._accused[rank][0] != process:
-                unfinished = [(chunk.assignment, span) for chunk in chunks if chunk.rank == rank for span in chunk.left]
-                self._accused[rank] = process, unfinished
-            self._jobs.workers.kill(rank, process, "Timeout", over_time(limit_s))
+            if rank not in self._jobs_at_kill or self._jobs_at_kill[rank][0] != process:
+                unfinished = [
+                    (chunk.assignment, span) for chunk in chunks if chunk.rank == rank for span in chunk.unfinished
+                ]
+                self._jobs_at_kill[rank] = process, unfinished
+            self._jobs.workers.kill(rank, process, "Timeout", format_timeout(limit_s))
 
-        already_long = self._long
-        self._long = {chunk.assignment.chunk for chunk in chunks if now_s - chunk.since_s >= long_s}
+        already_long = self._long_chunks
+        self._long_chunks = {chunk.assignment.chunk for chunk in chunks if now_s - chunk.since_s >= long_s}
         jobs_by_rank: Counter[int] = Counter()
         for chunk in chunks:
-            jobs_by_rank[chunk.rank] += sum(size for _, size in chunk.left)
+            jobs_by_rank[chunk.rank] += sum(size for _, size in chunk.unfinished)
         for chunk in chunks:
-            if chunk.assignment.chunk in self._long and chunk.assignment.chunk not in already_long:
-                self._jobs.report_running(self._calls(chunk.assignment, chunk.since_s), jobs_by_rank[chunk.rank])
+            if chunk.assignment.chunk in self._long_chunks and chunk.assignment.chunk not in already_long:
+                self._jobs.report_running(self._iter_calls(chunk.assignment, chunk.since_s), jobs_by_rank[chunk.rank])
 
         # A rank counts as full if it has started no job for `long_s` although jobs are waiting.
         full_ranks = [
@@ -140,15 +147,15 @@ class ConcurrentJobs(DispatchStrategy):
         ]
         if full_ranks:
             # The ranks cannot keep up, so raise the estimated run time to stop the pool from leasing jobs in advance.
-            self._jobs.ahead.found_long(self._jobs.scheduler.ranks)
+            self._jobs.ahead.raise_estimate(self._jobs.scheduler.ranks)
         return len(full_ranks)
 
     def stop(self, batch: int, index: int) -> None:
-        for chunk in self._chunks():
-            if chunk.assignment.batch == batch and any(0 <= index - first < size for first, size in chunk.left):
+        for chunk in self._iter_started_chunks():
+            if chunk.assignment.batch == batch and any(0 <= index - first < size for first, size in chunk.unfinished):
                 self._jobs.workers.restart(chunk.rank)
 
-    def died(self, death: Death, chunks: Sequence[Assignment]) -> bool:
+    def handle_death(self, death: Death, chunks: Sequence[Assignment]) -> bool:
         """Handle the death of a worker process, and return whether it was running jobs.
 
         If it was running several jobs, none of them fails. They run again in halves until the crashing job is found.
@@ -157,30 +164,30 @@ class ConcurrentJobs(DispatchStrategy):
         scheduler = self._jobs.scheduler
         if stuck := self._stuck.pop(death.rank, None):
             for job, timeout in stuck:
-                (fault,) = self._jobs.in_flight.take_failures(job.batch, job.place, 1) or [timeout]
-                self._ends.report_concurrent([job], [None], [fault._replace(place=0)])
+                (fault,) = self._jobs.in_flight.take_failures(job.batch, job.job_index, 1) or [timeout]
+                self._ends.report_concurrent([job], [None], [fault._replace(job_index=0)])
             chunks = [*scheduler.chunks_of(death.rank)]
 
         since_s = 0.0 if running is None else running.started_ns / 1e9
         if has_failed_jobs := self._settle_failed(chunks, since_s):
             chunks = [*scheduler.chunks_of(death.rank)]
-        calls = (call for chunk in chunks for call in self._calls(chunk, since_s))
-        self._jobs.spans.broken_off(calls, death.error)
+        calls = (call for chunk in chunks for call in self._iter_calls(chunk, since_s))
+        self._jobs.spans.record_aborted(calls, death.error)
 
-        unfinished = [(chunk, span) for chunk in chunks for span in self._jobs.find_left(chunk)]
+        unfinished = [(chunk, span) for chunk in chunks for span in self._jobs.find_unfinished(chunk)]
         has_crashed = running is not None and running.batch == CONCURRENT
         if not unfinished:
             return has_crashed
 
         chunk, (index, _) = unfinished[-1]
-        end = CallEnd(How.SUSPECTED, chunk, index, sum(size for _, (_, size) in unfinished), earlier=chunks[:-1])
+        end = CallEnd(EndKind.SUSPECTED, chunk, index, sum(size for _, (_, size) in unfinished), earlier=chunks[:-1])
         # The job that caused a kill may have finished since, and left an innocent job behind.
-        process, jobs_at_kill = self._accused.pop(death.rank, (None, unfinished))
+        process, jobs_at_kill = self._jobs_at_kill.pop(death.rank, (None, unfinished))
         if not has_crashed:
-            end = end._replace(how=How.STOPPED)
+            end = end._replace(kind=EndKind.STOPPED)
         elif end.size == 1 and not has_failed_jobs and (process != running or jobs_at_kill == unfinished):
-            record = partial(self._jobs.record_aborted, next(self._calls(chunk, since_s)))
-            end = end._replace(how=How.CRASHED, faults=[Fault(index, death.error)], record=record)
+            record = partial(self._jobs.record_aborted, next(self._iter_calls(chunk, since_s)))
+            end = end._replace(kind=EndKind.CRASHED, faults=[Fault(index, death.error)], record=record)
         self._ends.report(end)
         return has_crashed
 
@@ -193,34 +200,34 @@ class ConcurrentJobs(DispatchStrategy):
             for fault in in_flight.take_failures(chunk.batch, chunk.first, chunk.size)
         ]
         for chunk, fault in failed:
-            call = Call(chunk.ranks, chunk.batch, fault.place, 1, self._began_s(chunk, process_s))
-            self._jobs.spans.broken_off([call], fault.error)
+            call = Call(chunk.ranks, chunk.batch, fault.job_index, 1, self._get_start_s(chunk, process_s))
+            self._jobs.spans.record_aborted([call], fault.error)
             self._jobs.record_aborted(call)
 
             concurrency = self._jobs.scheduler.concurrency[in_flight.group(chunk.batch).task]
             seconds = (self._jobs.clock.now_s() - call.since_s) / concurrency
-            job = EndedJob(chunk.chunk, chunk.batch, fault.place, seconds, 0.0)
-            self._ends.report_concurrent([job], [None], [fault._replace(place=0)])
+            job = EndedJob(chunk.chunk, chunk.batch, fault.job_index, seconds, 0.0)
+            self._ends.report_concurrent([job], [None], [fault._replace(job_index=0)])
         return bool(failed)
 
     def take_back(self) -> None:
         """Do nothing, because concurrent jobs start immediately and are never queued on a rank."""
 
-    def _chunks(self) -> Iterator[_Chunk]:
+    def _iter_started_chunks(self) -> Iterator[_Chunk]:
         """Yield the chunks that have started, in the order in which they were assigned to each rank."""
-        for rank in self._jobs.scheduler.places:
+        for rank in self._jobs.scheduler.all_ranks:
             process = self._jobs.slots.read(rank)
             if process is not None and process.batch == CONCURRENT:
                 for chunk in self._jobs.scheduler.chunks_of(rank):
-                    if unfinished := self._jobs.find_left(chunk):
-                        yield _Chunk(chunk, unfinished, self._began_s(chunk, process.started_ns / 1e9), process)
+                    if unfinished := self._jobs.find_unfinished(chunk):
+                        yield _Chunk(chunk, unfinished, self._get_start_s(chunk, process.started_ns / 1e9), process)
 
-    def _began_s(self, chunk: Assignment, process_s: float) -> float:
+    def _get_start_s(self, chunk: Assignment, process_s: float) -> float:
         """Return when the chunk started. `process_s` is when its process became ready for concurrent jobs."""
-        return max(process_s, self._jobs.scheduler.began_ms(chunk.chunk) / 1e3)
+        return max(process_s, self._jobs.scheduler.assigned_at_ms(chunk.chunk) / 1e3)
 
-    def _calls(self, chunk: Assignment, process_s: float) -> Iterator[Call]:
-        since_s = self._began_s(chunk, process_s)
-        for first, size in self._jobs.find_left(chunk):
+    def _iter_calls(self, chunk: Assignment, process_s: float) -> Iterator[Call]:
+        since_s = self._get_start_s(chunk, process_s)
+        for first, size in self._jobs.find_unfinished(chunk):
             for index in range(first, first + size):
                 yield Call(chunk.ranks, chunk.batch, index, 1, since_s)

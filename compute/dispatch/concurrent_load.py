@@ -49,7 +49,7 @@ class Doubt:
     probe_ms: int = 0  # The time at which the next single job may start.
     interval_ms: int = PROBE_MIN_MS
 
-    def note_call(self, task: str, seconds: float, has_succeeded: bool) -> None:
+    def record_call(self, task: str, seconds: float, has_succeeded: bool) -> None:
         self.calls += 1
         self.longest_s = max(self.longest_s, seconds)
         if has_succeeded and task in self.tasks:
@@ -57,11 +57,11 @@ class Doubt:
             self.probe_ms = 0
             self.interval_ms = PROBE_MIN_MS
 
-    def note_start(self, task: str, now_ms: int) -> None:
+    def record_start(self, task: str, now_ms: int) -> None:
         if self.is_probing(task):
             self.probe_ms, self.interval_ms = now_ms + self.interval_ms, min(2 * self.interval_ms, PROBE_MAX_MS)
 
-    def limit_room(self, task: str, free_slots: int, now_ms: int) -> int:
+    def limit_slots(self, task: str, free_slots: int, now_ms: int) -> int:
         """Return how many jobs may start now, if the process has free slots for `free_slots` jobs."""
         return min(free_slots, int(now_ms >= self.probe_ms)) if self.is_probing(task) else free_slots
 
@@ -85,7 +85,7 @@ class ConcurrentLoad:
         """Return whether this rank is running concurrent jobs."""
         return rank in self._ranks
 
-    def room(self, task: str, suspects: int, ranks: Iterable[int]) -> dict[int, int]:
+    def count_free_slots(self, task: str, suspects: int, ranks: Iterable[int]) -> dict[int, int]:
         """Return how many more jobs of this task each rank can take, omitting ranks that can take none.
 
         Each rank in `ranks` must be idle or running concurrent jobs.
@@ -98,7 +98,7 @@ class ConcurrentLoad:
                 slots_by_rank[rank] = free_slots
         return slots_by_rank
 
-    def share(self, task: str, count: int, free_slots: Mapping[int, int]) -> tuple[int, int]:
+    def choose_rank(self, task: str, count: int, free_slots: Mapping[int, int]) -> tuple[int, int]:
         """Return the rank that gets the next jobs, and how many of the `count` jobs it gets to balance the ranks."""
         limit = self.limits[task]
         rank = max(free_slots, key=lambda rank: (free_slots[rank], rank))

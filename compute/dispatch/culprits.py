@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from .in_flight import Group
 from .job_source import JobSource
-from .leasing import IN_HAND_MAX
+from .leasing import HELD_JOBS_MAX
 
 CULPRITS_MAX: Final = 64  # An outage makes every job look guilty, and must not put an end to batching.
 
@@ -31,11 +31,11 @@ class Culprits:
         self._earlier: OrderedDict[tuple[str, int], None] = OrderedDict()
 
     def add(self, message: Any) -> None:
-        job = next(self._source.metadata_of([message]).each())
+        job = next(self._source.metadata_of([message]).iter_jobs())
         if (key := (job.queue, job.offset)) not in self._latest:
             self._latest.append(key)
         self._earlier[key] = None
-        if len(self._earlier) > IN_HAND_MAX:
+        if len(self._earlier) > HELD_JOBS_MAX:
             self._earlier.popitem(last=False)
 
     def separate(self, group: Group) -> list[Group]:
@@ -52,7 +52,7 @@ class Culprits:
         single_jobs = []
         last_attempts = []
         other_jobs = []
-        for message, job in zip(group.messages, metadata.each(), strict=True):
+        for message, job in zip(group.messages, metadata.iter_jobs(), strict=True):
             culprits = self._earlier if job.offset in last_retries else self._latest
             if job.failures and (job.queue, job.offset) in culprits:
                 single_jobs.append(message)
@@ -77,7 +77,7 @@ class Culprits:
         if not (last_retries or only_attempts or is_probing):
             return [group]
 
-        jobs = self._source.metadata_of(group.messages).each()
+        jobs = self._source.metadata_of(group.messages).iter_jobs()
         are_last = (
             (is_probing or job.offset in last_retries) if job.failures else job.offset in only_attempts for job in jobs
         )

@@ -7,9 +7,9 @@ from collections.abc import Iterable
 from typing import Final
 
 from ..tasks.job_metadata import BatchMetadata, Harmless
-from .leasing import IN_HAND_MAX
+from .leasing import HELD_JOBS_MAX
 
-EACH_MAX: Final = 8  # A job whose error differs each time must not fill the memory.
+PER_JOB_MAX: Final = 8  # A job whose error differs each time must not fill the memory.
 LATEST_MAX: Final = 64
 
 
@@ -25,10 +25,10 @@ class HarmlessFailures:
             _, queue, offset, _ = failure
             job_failures = self._by_job.pop((queue, offset), [])
             self._by_job[queue, offset] = (
-                job_failures if failure in job_failures else [failure, *job_failures[: EACH_MAX - 1]]
+                job_failures if failure in job_failures else [failure, *job_failures[: PER_JOB_MAX - 1]]
             )
             self._latest.append(failure)
-            if len(self._by_job) > IN_HAND_MAX:
+            if len(self._by_job) > HELD_JOBS_MAX:
                 self._by_job.popitem(last=False)
 
     def list_for(self, jobs: BatchMetadata) -> list[Harmless]:
@@ -36,5 +36,7 @@ class HarmlessFailures:
 
         Last attempts also bring the latest findings, which may concern retries that the process has already run.
         """
-        job_failures = (failure for job in jobs.each() for failure in self._by_job.get((job.queue, job.offset), ()))
+        job_failures = (
+            failure for job in jobs.iter_jobs() for failure in self._by_job.get((job.queue, job.offset), ())
+        )
         return [*job_failures, *self._latest] if jobs.last else [*job_failures]

@@ -36,7 +36,7 @@ class JobSpans:
 
         Return a copy of `metadata` that makes this span the parent of the spans that those processes create.
         """
-        span = None if self._tracing is None else self._tracing.begin([*metadata.each()], rank)
+        span = None if self._tracing is None else self._tracing.begin([*metadata.iter_jobs()], rank)
         if span is None:
             return metadata
         self._begun[batch, index] = span
@@ -51,12 +51,12 @@ class JobSpans:
         if span is None:
             return
         if fault is not None:
-            _fail(span, fault.error)
+            _fail_span(span, fault.error)
         elif abort_reason:
             span.fail("Interrupted", abort_reason)
         span.end()
 
-    def broken_off(self, calls: Iterable[Call], error: bytes) -> None:
+    def record_aborted(self, calls: Iterable[Call], error: bytes) -> None:
         """Record a failed tracing span for each task call whose process has died.
 
         Call this before the jobs are removed from `InFlightJobs`.
@@ -68,12 +68,12 @@ class JobSpans:
                     assert self._tracing is not None
                     messages = self._in_flight.group(batch).messages[first : first + size]
                     started_ns = 1000 * self._clock.wall_us(since_s)
-                    span = self._tracing.begin([*self._source.metadata_of(messages).each()], ranks[0], started_ns)
+                    span = self._tracing.begin([*self._source.metadata_of(messages).iter_jobs()], ranks[0], started_ns)
                 if span is not None:
-                    _fail(span, error)
+                    _fail_span(span, error)
                     span.end()
 
 
-def _fail(span: ProcessSpan, error: bytes) -> None:
+def _fail_span(span: ProcessSpan, error: bytes) -> None:
     details = unpack(error)
     span.fail(details["type"], details["message"])

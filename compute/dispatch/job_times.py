@@ -26,41 +26,41 @@ FIRST_CHUNK = 4  # The maximum number of jobs sent to a rank at once while the r
 @dataclass(slots=True)
 class JobTimes:
     # The moving average of the run time of a job, by task and resource needs.
-    _lately_s: dict[str, float] = field(default_factory=dict)
+    _recent_s: dict[str, float] = field(default_factory=dict)
     # The longest run time of a finished job, by task and resource needs.
     _longest_s: dict[str, float] = field(default_factory=dict)
 
-    def lately_s(self, kind: str) -> float | None:
+    def recent_average_s(self, kind: str) -> float | None:
         """Return the recent average run time for this `kind` of job (task and needs), or None if it is unknown."""
-        return self._lately_s.get(kind)
+        return self._recent_s.get(kind)
 
     def longest_s(self, kind: str) -> float | None:
         """Return the longest run time so far for this `kind` of job (task and needs), or None if it is unknown."""
         return self._longest_s.get(kind)
 
-    def expected_s(self, kind: str, limit_s: float) -> float:
+    def estimate_s(self, kind: str, limit_s: float) -> float:
         """Return the expected run time of a job with this time limit, or 0 if it is unknown."""
         if kind in self._longest_s:
-            return self._lately_s.get(kind, 0.0)
+            return self._recent_s.get(kind, 0.0)
         return 0.0 if limit_s == inf else limit_s
 
-    def ended(self, kind: str, count: int, seconds: float) -> None:
+    def record_jobs(self, kind: str, count: int, seconds: float) -> None:
         """Record that `count` jobs finished in a total of `seconds`."""
         if seconds > count * self._longest_s.get(kind, 0.0):
             self._longest_s[kind] = seconds / count
 
-    def chunk_ended(self, kind: str, per_job_s: float) -> None:
+    def record_chunk(self, kind: str, per_job_s: float) -> None:
         # The old average and the new time count equally, so the average follows a change quickly and soon forgets an
         # outlier.
-        average_s = self._lately_s.get(kind)
-        self._lately_s[kind] = per_job_s if average_s is None else 0.5 * average_s + 0.5 * per_job_s
+        average_s = self._recent_s.get(kind)
+        self._recent_s[kind] = per_job_s if average_s is None else 0.5 * average_s + 0.5 * per_job_s
 
-    def found_long(self, kind: str, per_job_s: float) -> None:
+    def raise_estimate(self, kind: str, per_job_s: float) -> None:
         """Raise the estimated run time for this `kind` of job (task and needs) to at least `per_job_s`."""
-        self._lately_s[kind] = max(per_job_s, self._lately_s.get(kind, 0.0))
+        self._recent_s[kind] = max(per_job_s, self._recent_s.get(kind, 0.0))
 
 
-def chunk_size(waiting: int, ranks: int, per_job_s: float | None, bytes_per_job: float) -> int:
+def compute_chunk_size(waiting: int, ranks: int, per_job_s: float | None, bytes_per_job: float) -> int:
     """Return how many jobs to send to a rank at once.
 
     `waiting` is the number of waiting jobs with the same task and resource needs. `per_job_s` is the run time of one
@@ -72,10 +72,10 @@ def chunk_size(waiting: int, ranks: int, per_job_s: float | None, bytes_per_job:
     elif per_job_s > 0:
         size = max(size, int(CHUNK_SECONDS_MIN / per_job_s))
         size = min(size, int(CHUNK_SECONDS / per_job_s))
-    return max(1, min(size, CHUNK_MAX, most_by_size(bytes_per_job)))
+    return max(1, min(size, CHUNK_MAX, max_jobs_by_bytes(bytes_per_job)))
 
 
-def mpi_batch_size(
+def compute_mpi_batch_size(
     available: int, processes: int, per_job_s: float | None, bytes_per_job: float, limit_s: float
 ) -> int:
     """Return how many of the `available` jobs to put in the next MPI batch.
@@ -88,9 +88,9 @@ def mpi_batch_size(
     """
     min_size = min(processes, max(1, int(MPI_BATCH_BYTES_MAX / max(bytes_per_job, 1))))
     max_by_time = 0 if per_job_s is None else int(min(MPI_BATCH_SECONDS, limit_s / 4) / max(per_job_s, 1e-9))
-    size = min(available, max(min_size, min(max_by_time, CHUNK_MAX, most_by_size(bytes_per_job))))
+    size = min(available, max(min_size, min(max_by_time, CHUNK_MAX, max_jobs_by_bytes(bytes_per_job))))
     return size - size % processes if size > processes else size
 
 
-def most_by_size(bytes_per_job: float) -> int:
+def max_jobs_by_bytes(bytes_per_job: float) -> int:
     return int(CHUNK_BYTES_MAX / max(bytes_per_job, 1))

@@ -13,15 +13,15 @@ from ..tasks.ending import Ending
 # The maximum number of jobs per lease. It limits the frame size, and how long the ranks wait for the first job.
 TAKE_MAX = 4096
 AHEAD_S = 0.2  # The seconds of work to lease in advance. This is several times as long as a lease request takes.
-IN_HAND_MAX = 4 * TAKE_MAX  # The maximum number of jobs that a pool holds.
-IN_HAND_BYTES_MAX = 64 << 20  # Limits the memory for held jobs. Above it, the pool holds only one job per rank.
+HELD_JOBS_MAX = 4 * TAKE_MAX  # The maximum number of jobs that a pool holds.
+HELD_BYTES_MAX = 64 << 20  # Limits the memory for held jobs. Above it, the pool holds only one job per rank.
 # After a lease of so few jobs that are expected to take no time, the pool asks for more only when they have finished or
 # after BRIEF_S. An earlier request would delay their results, in the pool and in the broker.
 FEW_JOBS = 2
 BRIEF_S = 0.003
 HALF_LIFE_S = 600.0
 RECENT_S = 30.0  # A queue counts as having work for this long after its latest job.
-FIRST_S = 1.0  # The assumed run time of a job until the first job from its queue has finished.
+INITIAL_ESTIMATE_S = 1.0  # The assumed run time of a job until the first job from its queue has finished.
 CHANCES = 2  # The first lease that passes over a queue may have been requested in an earlier order.
 MARGIN = 1.2  # A job is assumed to take up to this multiple of its task's longest run so far.
 
@@ -34,50 +34,50 @@ class LeaseAhead:
     other pools would run out of work. So the pool leases as many jobs as its ranks finish in `AHEAD_S`, based on recent
     run times.
 
-    `bytes_each` is the average size of the most recently leased jobs. `seconds_each` is the estimated run time of a
+    `bytes_per_job` is the average size of the most recently leased jobs. `per_job_s` is the estimated run time of a
     job, or None if it is unknown.
     """
 
-    bytes_each: float = 0.0
-    seconds_each: float | None = None
+    bytes_per_job: float = 0.0
+    per_job_s: float | None = None
 
     @property
-    def most(self) -> int:
+    def max_jobs(self) -> int:
         """Return the maximum number of jobs that the pool may hold."""
-        return int(min(IN_HAND_MAX, IN_HAND_BYTES_MAX / max(self.bytes_each, 1.0)))
+        return int(min(HELD_JOBS_MAX, HELD_BYTES_MAX / max(self.bytes_per_job, 1.0)))
 
-    def jobs(self, ranks: int) -> int:
+    def count_jobs(self, ranks: int) -> int:
         """Return how many jobs this number of ranks finishes in AHEAD_S, or 0 if the run time is unknown."""
-        if self.seconds_each is None:
+        if self.per_job_s is None:
             return 0
-        return int(min(self.most, AHEAD_S * ranks / max(self.seconds_each, 1e-9)))
+        return int(min(self.max_jobs, AHEAD_S * ranks / max(self.per_job_s, 1e-9)))
 
     def are_brief(self, jobs: int) -> bool:
         """Return whether these are at most FEW_JOBS jobs, which will probably finish well within BRIEF_S."""
-        return jobs <= FEW_JOBS and self.seconds_each is not None and self.seconds_each < BRIEF_S / 4
+        return jobs <= FEW_JOBS and self.per_job_s is not None and self.per_job_s < BRIEF_S / 4
 
-    def ended(self, per_job_s: float) -> None:
+    def record_run(self, per_job_s: float) -> None:
         """Update the average run time of a job, after jobs have finished in `per_job_s` seconds each."""
-        average_s = self.seconds_each
-        self.seconds_each = per_job_s if average_s is None else 0.8 * average_s + 0.2 * per_job_s
+        average_s = self.per_job_s
+        self.per_job_s = per_job_s if average_s is None else 0.8 * average_s + 0.2 * per_job_s
 
-    def found_short(self, per_job_s: float) -> None:
+    def lower_estimate(self, per_job_s: float) -> None:
         """Lower the estimated run time of a job to at most `per_job_s`, after a call of a batch task.
 
         These calls finish too rarely for the moving average to adapt by itself.
         """
-        self.seconds_each = min(self.seconds_each or per_job_s, per_job_s)
+        self.per_job_s = min(self.per_job_s or per_job_s, per_job_s)
 
-    def found_long(self, per_job_s: float) -> None:
+    def raise_estimate(self, per_job_s: float) -> None:
         """Raise the estimated run time of a job to at least `per_job_s`, because a job has already run that long."""
-        self.seconds_each = max(self.seconds_each or 0.0, per_job_s)
+        self.per_job_s = max(self.per_job_s or 0.0, per_job_s)
 
-    def was_idle(self) -> None:
+    def forget_estimate(self) -> None:
         """Forget the estimated run time of a job, because the queue is empty and all jobs have finished.
 
         The next jobs may take much longer. With the old estimate, the first pool to ask could lease all of them.
         """
-        self.seconds_each = None
+        self.per_job_s = None
 
 
 class QueueShares:
@@ -91,9 +91,9 @@ class QueueShares:
     def __init__(self, weights: Mapping[str, float]) -> None:
         self._weights = dict(weights)
         self._used_s = dict.fromkeys(weights, 0.0)
-        self._seconds_each = dict.fromkeys(weights, FIRST_S)
+        self._per_job_s = dict.fromkeys(weights, INITIAL_ESTIMATE_S)
         self._latest_s = dict.fromkeys(weights, -math.inf)
-        self._faded_s = 0.0  # When the totals in `_used_s` were last scaled down so that old usage counts less.
+        self._decayed_at_s = 0.0  # When the totals in `_used_s` were last scaled down so that old usage counts less.
 
     @property
     def queues(self) -> Collection[str]:
@@ -101,12 +101,12 @@ class QueueShares:
 
     def add(self, queue: str, jobs: int, seconds: float, now_s: float) -> None:
         """Record that `jobs` jobs from this queue used a total of `seconds` of rank time."""
-        factor = 0.5 ** ((now_s - self._faded_s) / HALF_LIFE_S)
-        self._faded_s = self._latest_s[queue] = now_s
+        factor = 0.5 ** ((now_s - self._decayed_at_s) / HALF_LIFE_S)
+        self._decayed_at_s = self._latest_s[queue] = now_s
         for name in self._used_s:
             self._used_s[name] *= factor
         self._used_s[queue] += seconds
-        self._seconds_each[queue] += 0.2 * (seconds / jobs - self._seconds_each[queue])
+        self._per_job_s[queue] += 0.2 * (seconds / jobs - self._per_job_s[queue])
 
     def count_busy(self, jobs_by_queue: Mapping[str, int], now_s: float) -> int:
         """Return how many queues have work. `jobs_by_queue` counts the pool's jobs by queue."""
@@ -116,9 +116,7 @@ class QueueShares:
         """Return the queues in the order in which they should get ranks. `jobs_by_queue` counts the pool's jobs."""
 
         def compute_usage(queue: str) -> float:
-            return (self._used_s[queue] + jobs_by_queue.get(queue, 0) * self._seconds_each[queue]) / self._weights[
-                queue
-            ]
+            return (self._used_s[queue] + jobs_by_queue.get(queue, 0) * self._per_job_s[queue]) / self._weights[queue]
 
         return sorted(self._weights, key=compute_usage)
 
@@ -131,17 +129,17 @@ class NextLease:
     """
 
     def __init__(self, queues: Collection[str]) -> None:
-        self._seconds_each: dict[str, float] = {}
+        self._per_job_s: dict[str, float] = {}
         # How often each queue may be passed over before it counts as empty.
         self._chances = Counter(dict.fromkeys(queues, CHANCES))
         self.untried = {*queues}  # These queues have neither delivered jobs nor been found empty.
         self._last: str | None = None  # The queue of the latest lease.
 
-    def ended(self, queue: str, per_job_s: float) -> None:
+    def record_run(self, queue: str, per_job_s: float) -> None:
         """Update the average run time of a queue's jobs."""
-        self._seconds_each[queue] = (self._seconds_each.get(queue, per_job_s) + per_job_s) / 2
+        self._per_job_s[queue] = (self._per_job_s.get(queue, per_job_s) + per_job_s) / 2
 
-    def note_lease(self, queue: str, order: Sequence[str], has_more: bool) -> None:
+    def record_lease(self, queue: str, order: Sequence[str], has_more: bool) -> None:
         """Record that a request for the queues in `order` has brought jobs of `queue`."""
         self._chances.subtract(takewhile(queue.__ne__, order))
         self._chances[queue] = CHANCES if has_more else 0
@@ -149,7 +147,7 @@ class NextLease:
         if self.untried:
             self.untried = {name for name in self.untried if name != queue and self._chances[name] > 0}
 
-    def note_return(self, queue: str) -> None:
+    def record_return(self, queue: str) -> None:
         """Record that the pool has returned jobs to a queue, which is therefore not empty."""
         self._chances[queue] = CHANCES
 
@@ -166,10 +164,10 @@ class NextLease:
         `jobs_by_queue` counts the pool's jobs by queue.
         """
         pending_s = sum(
-            count * min(self._seconds_each.get(name, FIRST_S), AHEAD_S) for name, count in jobs_by_queue.items()
+            count * min(self._per_job_s.get(name, INITIAL_ESTIMATE_S), AHEAD_S) for name, count in jobs_by_queue.items()
         )
         ahead_s = AHEAD_S * ranks
-        per_job_s = max(self._seconds_each.get(queue, FIRST_S), 1e-9)
+        per_job_s = max(self._per_job_s.get(queue, INITIAL_ESTIMATE_S), 1e-9)
         return int(max(0.0, ahead_s - pending_s) / per_job_s), int(ahead_s / per_job_s)
 
 
@@ -188,20 +186,20 @@ class TimeLeft:
 
     def __init__(self, ending: Ending, started_s: float) -> None:
         self._save_s = ending.save_s
-        self._half_s = (ending.save_s - started_s) / 2
+        self._half_lifetime_s = (ending.save_s - started_s) / 2
         self._longest_s: dict[str, float] = {}  # The longest run time so far, by task.
 
-    def ran(self, task: str, seconds: float) -> None:
+    def record_run(self, task: str, seconds: float) -> None:
         """Record that a job of this task succeeded after `seconds`."""
         if seconds > self._longest_s.get(task, 0.0):
             self._longest_s[task] = seconds
 
     def is_enough(self, task: str, limit_s: float | None, now_s: float) -> bool:
         """Return whether there is enough time left for a job of this task. `limit_s` is the task's time limit."""
-        return self._expected_s(task, limit_s) <= self._save_s - now_s
+        return self._estimate_s(task, limit_s) <= self._save_s - now_s
 
-    def _expected_s(self, task: str, limit_s: float | None) -> float:
+    def _estimate_s(self, task: str, limit_s: float | None) -> float:
         longest_s = self._longest_s.get(task)
         if longest_s is None:
-            return self._half_s if limit_s is None else limit_s
+            return self._half_lifetime_s if limit_s is None else limit_s
         return min(MARGIN * longest_s, math.inf if limit_s is None else limit_s)

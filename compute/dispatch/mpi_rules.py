@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from math import ceil
 
-from .job_times import CHUNK_SECONDS, JobTimes, mpi_batch_size
+from .job_times import CHUNK_SECONDS, JobTimes, compute_mpi_batch_size
 from .placement import Shape
 from .rank_load import RankLoad
 from .waiting_jobs import Waiting, WaitingJobs
@@ -21,37 +21,39 @@ class MpiRules:
         self._ranks = ranks
         self._waiting = waiting
         self._times = times
-        self._used: dict[int, list[tuple[int, ...]]] = {}  # The sets of ranks that were chosen lately, by their size.
+        self._recent_rank_sets: dict[
+            int, list[tuple[int, ...]]
+        ] = {}  # The sets of ranks that were chosen lately, by their size.
 
-    def choose(self, free_ranks: Sequence[int], shape: Shape) -> tuple[int, ...]:
+    def choose_ranks(self, free_ranks: Sequence[int], shape: Shape) -> tuple[int, ...]:
         """Choose ranks among the free ones, preferring ranks that have worked together before.
 
         If the ranks differ in their hosts or GPUs, only those ranks have a world that is still running.
         """
-        recent_sets = self._used.setdefault(shape.ranks, [])
+        recent_sets = self._recent_rank_sets.setdefault(shape.ranks, [])
         ranks = min(filter({*free_ranks}.issuperset, recent_sets), default=None)
         if ranks is None:
             ranks = tuple(free_ranks[: shape.ranks])
             recent_sets[:] = [ranks, *recent_sets[: self._ranks.count // shape.ranks]]
         return ranks
 
-    def gives_way(self, jobs: Waiting) -> bool:
+    def must_yield(self, jobs: Waiting) -> bool:
         """Return whether these jobs form a batch that must let older jobs go first."""
         return jobs.shape.is_batch and self._waiting.has_older(jobs)
 
-    def behind(self, jobs: Waiting) -> tuple[int, ...]:
+    def find_ranks_to_queue_on(self, jobs: Waiting) -> tuple[int, ...]:
         """Return the ranks of a short, running MPI batch, so that `jobs` can be queued there as the next batch.
 
         Return () if no running batch is suitable.
         """
-        per_job_s = self._times.lately_s(jobs.kind)
+        per_job_s = self._times.recent_average_s(jobs.kind)
         shape = jobs.shape
         if not shape.is_batch or per_job_s is None:
             return ()
         if per_job_s * shape.jobs >= CHUNK_SECONDS or self._waiting.count_of(jobs.kind) < shape.jobs:
             return ()
 
-        for running in self._ranks.of_mpi.values():
+        for running in self._ranks.mpi_chunks.values():
             ranks = running.assignment.ranks
             is_alike = (running.waiting.kind, running.waiting.shape) == (jobs.kind, shape)
             is_alone = self._ranks.load[ranks[0]] == running.weight
@@ -59,14 +61,16 @@ class MpiRules:
                 return ranks
         return ()
 
-    def batch_size(self, jobs: Waiting) -> int:
+    def compute_batch_size(self, jobs: Waiting) -> int:
         shape = jobs.shape
         # Leave a fair share of the jobs for other sets of ranks that can run a batch at the same time.
         fair_size = (
             ceil(self._waiting.count_of(jobs.kind) / (self._ranks.count // shape.ranks * shape.jobs)) * shape.jobs
         )
-        per_job_s = self._times.lately_s(jobs.kind)
-        return mpi_batch_size(min(jobs.count, fair_size), shape.jobs, per_job_s, jobs.bytes_each, jobs.limit_s)
+        per_job_s = self._times.recent_average_s(jobs.kind)
+        return compute_mpi_batch_size(
+            min(jobs.count, fair_size), shape.jobs, per_job_s, jobs.bytes_per_job, jobs.limit_s
+        )
 
     def has_suspects(self) -> bool:
         """Return whether a job is suspected of having crashed an MPI world that it shared with other jobs.
@@ -74,5 +78,5 @@ class MpiRules:
         If so, MPI jobs run one at a time, to identify the job that causes the crash.
         """
         return any(jobs.suspects and jobs.shape.is_collective for jobs in self._waiting.wide) or any(
-            running.waiting.suspects for running in self._ranks.of_mpi.values()
+            running.waiting.suspects for running in self._ranks.mpi_chunks.values()
         )

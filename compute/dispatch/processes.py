@@ -77,7 +77,7 @@ class VisibleGpus:
     def __init__(self, resources: Resources, scheduler: ChunkScheduler) -> None:
         self._resources = resources
         self._scheduler = scheduler
-        self._with_more: set[int] = set()  # The ranks whose worker processes also see other ranks' GPUs.
+        self._borrowing_ranks: set[int] = set()  # The ranks whose worker processes also see other ranks' GPUs.
 
     def show(self, workers: WorkerProcesses, assignment: Assignment, needs: Needs) -> None:
         """Set the GPUs that a worker process sees, before it starts the jobs of `assignment`.
@@ -86,15 +86,15 @@ class VisibleGpus:
         """
         ranks = assignment.ranks
         if self._resources.gpus and len(self._scheduler.chunks_of(ranks[0])) == 1:
-            needs_more = needs.gpus > self._resources.gpus_each(self._scheduler.ranks)
+            needs_more = needs.gpus > self._resources.gpus_per_rank(self._scheduler.ranks)
             self._show(workers, ranks if needs_more else ranks[:1])
 
     def take_back(self, workers: WorkerProcesses) -> None:
         """Hide other ranks' GPUs from the worker processes that have become idle."""
-        for rank in [*self._with_more]:
+        for rank in [*self._borrowing_ranks]:
             if not self._scheduler.chunks_of(rank):
                 self._show(workers, (rank,))
 
     def _show(self, workers: WorkerProcesses, ranks: tuple[int, ...]) -> None:
         workers.show_gpus(ranks[0], self._resources.gpus_of(ranks, self._scheduler.ranks))
-        (self._with_more.add if len(ranks) > 1 else self._with_more.discard)(ranks[0])
+        (self._borrowing_ranks.add if len(ranks) > 1 else self._borrowing_ranks.discard)(ranks[0])

@@ -25,12 +25,12 @@ class Assignment(NamedTuple):
     first: int
     size: int
     single: bool = False
-    each: int = 1
+    ranks_per_process: int = 1
 
     @property
     def processes(self) -> tuple[int, ...]:
         """Return the ranks whose processes call the task."""
-        return self.ranks[:: self.each]
+        return self.ranks[:: self.ranks_per_process]
 
     @property
     def is_alone(self) -> bool:
@@ -38,7 +38,7 @@ class Assignment(NamedTuple):
         return self.single or self.size == 1
 
     @property
-    def jobs_each(self) -> int:
+    def jobs_per_process(self) -> int:
         """Return the most jobs that one process gets."""
         return ceil(self.size / len(self.processes))
 
@@ -47,10 +47,10 @@ class Assignment(NamedTuple):
 class RunningChunk:
     assignment: Assignment
     waiting: Waiting  # The entry of the scheduler's list of waiting jobs from which this chunk was taken.
-    left: int
+    unfinished_count: int
     since_ms: int
     weight: int  # A rank holds up to CHUNKS_IN_FLIGHT chunks. This chunk counts as `weight` of them.
-    ended: int = 0
+    finished_count: int = 0
     seconds: float = 0.0
     is_long: bool = False
 
@@ -60,8 +60,8 @@ class RankLoad:
 
     def __init__(self, count: int) -> None:
         self.running: dict[int, RunningChunk] = {}  # All chunks, by their number.
-        self.of_mpi: dict[int, RunningChunk] = {}  # The chunks that run on MPI processes.
-        self.of_worker: list[list[RunningChunk]] = []  # The chunks of each worker process, oldest first.
+        self.mpi_chunks: dict[int, RunningChunk] = {}  # The chunks that run on MPI processes.
+        self.worker_chunks: list[list[RunningChunk]] = []  # The chunks of each worker process, oldest first.
         # For each rank, how many chunks it holds. A chunk that needs its rank to itself counts as CHUNKS_IN_FLIGHT.
         self.load: list[int] = []
         self.busy_ms: list[float] = []  # The time until which each rank is expected to be busy.
@@ -70,7 +70,7 @@ class RankLoad:
     def resize(self, count: int) -> None:
         self.count = count
         for _ in range(len(self.load), count):
-            self.of_worker.append([])
+            self.worker_chunks.append([])
             self.load.append(0)
             self.busy_ms.append(0.0)
 
@@ -79,9 +79,9 @@ class RankLoad:
         chunk, ranks, *_ = running.assignment
         self.running[chunk] = running
         if running.waiting.shape.is_collective:
-            self.of_mpi[chunk] = running
+            self.mpi_chunks[chunk] = running
         else:
-            self.of_worker[ranks[0]].append(running)
+            self.worker_chunks[ranks[0]].append(running)
         for rank in ranks:
             self.busy_ms[rank] = max(running.since_ms, self.busy_ms[rank] if self.load[rank] else 0.0) + work_ms
             self.load[rank] += running.weight
@@ -89,7 +89,7 @@ class RankLoad:
     def remove(self, running: RunningChunk) -> None:
         chunk, ranks, *_ = running.assignment
         del self.running[chunk]
-        if self.of_mpi.pop(chunk, None) is None:
-            self.of_worker[ranks[0]].remove(running)
+        if self.mpi_chunks.pop(chunk, None) is None:
+            self.worker_chunks[ranks[0]].remove(running)
         for rank in ranks:
             self.load[rank] -= running.weight

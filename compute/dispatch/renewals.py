@@ -36,7 +36,7 @@ class _Account:
 class _Replacement:
     queue: str
     account: _Account
-    began_s: float
+    started_s: float
     drained_s: float  # When the last call of the old process ended.
 
 
@@ -48,7 +48,7 @@ class Renewals:
         self._accounts: dict[tuple[str, str], _Account] = {}
         self._by_rank: dict[int, _Replacement] = {}
 
-    def note_success(self, group: Group) -> None:
+    def record_success(self, group: Group) -> None:
         if (group.queue, group.task) not in self._accounts:
             self._accounts[group.queue, group.task] = _Account()
 
@@ -76,7 +76,7 @@ class Renewals:
         save jobs, so the first such replacement of each rank is free.
         """
         if earlier := self._by_rank.get(rank):  # A process may ask before it has reported its first call.
-            self.note_call(rank, earlier.drained_s, 0.0, now_s)
+            self.record_call(rank, earlier.drained_s, 0.0, now_s)
 
         account = self._accounts[group.queue, group.task]
         if is_after_sharing and rank not in account.excused:
@@ -85,20 +85,20 @@ class Renewals:
         account.repaid_s.append(max(now_s, account.repaid_s[-1]) + COST_MIN_S / TIME_SHARE)
         self._by_rank[rank] = _Replacement(group.queue, account, now_s, now_s)
 
-    def note_call(self, rank: int, assigned_s: float, run_s: float, now_s: float) -> None:
+    def record_call(self, rank: int, assigned_s: float, run_s: float, now_s: float) -> None:
         """Record the end of a call. The first call of a new process belongs to its cost, since it may load a model.
 
         The time for which that call has waited is charged to the queue that has caused the replacement.
         """
         if (replacement := self._by_rank.get(rank)) is None:
             return
-        if assigned_s < replacement.began_s:
+        if assigned_s < replacement.started_s:
             replacement.drained_s = now_s
             return
 
         account = self._by_rank.pop(rank).account
         idle_s = max(0.0, assigned_s - replacement.drained_s)
-        cost_s = min(now_s - replacement.began_s - idle_s, now_s - account.counted_s)
+        cost_s = min(now_s - replacement.started_s - idle_s, now_s - account.counted_s)
         account.repaid_s[-1] += max(0.0, cost_s - COST_MIN_S) / TIME_SHARE
         account.counted_s = now_s
         self._shares.add(replacement.queue, 1, max(0.0, now_s - assigned_s - run_s), now_s)

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from .waiting_jobs import Waiting, WaitingJobs
 
 TURN_MS: Final = 200  # Quick steps share a turn of this length, because each pause costs a request.
-ANSWER_MS: Final = 1_000  # A search continues if the broker has not answered for this long.
+REPLY_TIMEOUT_MS: Final = 1_000  # A search continues if the broker has not answered for this long.
 
 
 class Standing(NamedTuple):
@@ -33,18 +33,18 @@ class SearchTurns:
         self._waiting = waiting
         self._turn_ms: int | None = 0  # When the latest turn began, or None if the next step begins a turn.
         self.is_due = False  # Whether a step could start but for the end of its turn.
-        self._gives_way = False  # Whether the pause has found jobs that outrank the suspects.
+        self._is_outranked = False  # Whether the pause has found jobs that outrank the suspects.
         self._until_ms = 0  # The end of the pause.
 
     @property
-    def paused(self) -> int:
+    def paused_count(self) -> int:
         """The number of jobs that are set aside."""
         return sum(jobs.count for jobs in self._waiting.paused) if self._waiting.paused else 0
 
     @property
     def is_next(self) -> bool:
         """Whether a search is paused although nothing outranks it. The pool then leases only one job."""
-        return bool(self._waiting.paused) and not self._gives_way
+        return bool(self._waiting.paused) and not self._is_outranked
 
     def claim(self, jobs: Waiting, now_ms: int) -> bool:
         """Return whether these jobs may take the ranks that are free for them, and set `is_due` if not."""
@@ -58,7 +58,7 @@ class SearchTurns:
     def pause(self, standing_of: Callable[[Waiting], Standing], now_ms: int) -> None:
         """Put the waiting jobs in order, and set them aside from the first suspects on."""
         self.is_due = False
-        self._until_ms = now_ms + ANSWER_MS
+        self._until_ms = now_ms + REPLY_TIMEOUT_MS
         standings = {jobs: standing_of(jobs) for jobs in self._waiting.take_all()}
 
         def sort_key(jobs: Waiting) -> tuple[tuple[int, int], bool]:
@@ -71,11 +71,11 @@ class SearchTurns:
                 paused.append(jobs)
             else:
                 self._waiting.add(jobs)
-        self._gives_way = any(standings[jobs].order < standings[paused[0]].order for jobs in self._waiting)
+        self._is_outranked = any(standings[jobs].order < standings[paused[0]].order for jobs in self._waiting)
 
     def end_pause(self) -> None:
         """Let the search continue, because the broker has nothing that outranks it."""
-        self._gives_way = False
+        self._is_outranked = False
         self._until_ms = 0
 
     def resume_if_due(self, now_ms: int) -> bool:
@@ -84,6 +84,6 @@ class SearchTurns:
             return False
         while self._waiting.paused:
             self._waiting.add(self._waiting.paused.popleft())
-        if not self._gives_way:  # Otherwise long jobs have the ranks, and the next step has to ask again.
+        if not self._is_outranked:  # Otherwise long jobs have the ranks, and the next step has to ask again.
             self._turn_ms = None
         return True

@@ -31,7 +31,7 @@ class DispatchStrategy(ABC):
 
     @staticmethod
     @abstractmethod
-    def runs(task: Task[..., Any], needs: Needs) -> bool:
+    def can_run(task: Task[..., Any], needs: Needs) -> bool:
         """Return whether this strategy runs jobs with this task and these needs.
 
         The first matching strategy is used.
@@ -42,19 +42,19 @@ class DispatchStrategy(ABC):
         """Send these jobs, which belong to `group`, to the processes that will run them."""
 
     @abstractmethod
-    def ended(self, frame: Frame) -> None:
+    def handle_frame(self, frame: Frame) -> None:
         """Handle a frame with the results of this strategy's jobs."""
 
     @abstractmethod
-    def running(self) -> Iterable[Call]:
+    def list_running(self) -> Iterable[Call]:
         """Return the running calls. The calls of each rank are in the order in which they started."""
 
     @abstractmethod
-    def look(self, now_s: float, long_s: float) -> int:
+    def check_running(self, now_s: float, long_s: float) -> int:
         """Check on the running jobs, and return how many ranks are running long jobs.
 
         Kill jobs that exceed their time limit, and make sure that no job is queued behind a job that has run for
-        `long_s`. Schedule the next check with `PoolJobs.look_again`.
+        `long_s`. Schedule the next check with `PoolJobs.schedule_check`.
         """
 
     @abstractmethod
@@ -65,6 +65,6 @@ class DispatchStrategy(ABC):
     def take_back(self) -> None:
         """Reclaim the jobs that were sent to a process but have not started."""
 
-    def died(self, death: Death, chunks: Sequence[Assignment]) -> bool:
+    def handle_death(self, death: Death, chunks: Sequence[Assignment]) -> bool:
         """Handle the death of a worker process that held these chunks. Return whether a job may have caused it."""
         raise AssertionError(f"worker processes run no such jobs: {chunks}")

@@ -11,7 +11,7 @@ from ..protocol.frames import Fault
 from .batch_sizes import CALL_S
 
 
-class How(Enum):
+class EndKind(Enum):
     """The ways in which a call ends."""
 
     RETURNED = auto()  # Each job has a result or an error of its own.
@@ -43,13 +43,13 @@ class Sizing(NamedTuple):
     is_on_mpi: bool = False
 
 
-def decide(end_kind: How, jobs: int, faults: Sequence[Fault], seconds: float, sizing: Sizing) -> Verdict:
+def decide(end_kind: EndKind, jobs: int, faults: Sequence[Fault], seconds: float, sizing: Sizing) -> Verdict:
     """Return the verdict on a call of `jobs` jobs. `faults` has the errors of its jobs, or the error of the call."""
-    if end_kind is How.STOPPED:
+    if end_kind is EndKind.STOPPED:
         return Verdict.REPEAT
-    if end_kind is How.SUSPECTED:
+    if end_kind is EndKind.SUSPECTED:
         return Verdict.HALVE
-    if end_kind is How.RETURNED:
+    if end_kind is EndKind.RETURNED:
         # If all jobs have failed at a new size, the task may have caught an error that the size has caused.
         if sizing.is_grown and not sizing.is_proven and have_all_failed(faults, jobs):
             return Verdict.SHRINK
@@ -60,7 +60,7 @@ def decide(end_kind: How, jobs: int, faults: Sequence[Fault], seconds: float, si
         return Verdict.STOP_GROWING
     if jobs == 1 or fault.interrupted or fault.has_returned:
         return Verdict.FAIL
-    if end_kind is How.RAISED or sizing.is_on_mpi:
+    if end_kind is EndKind.RAISED or sizing.is_on_mpi:
         return Verdict.HALVE
     # Halving repeats the crash several times, and single calls pay the fixed cost for every job.
     if jobs * sizing.single_s > max(CALL_S, log2(jobs) * seconds):

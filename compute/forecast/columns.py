@@ -38,8 +38,8 @@ def series_of(table: TableFile) -> tuple[TableFile, list[int]]:
     has_index = _has_index(table)
     for index, name in enumerate(table.header.cells):
         column = table.column(index)
-        dates = [*_dates(column)] if column else []
-        numbers = _numbers(column) if TIME_NAME.fullmatch(name) or (not name and not index) else []
+        dates = [*_parse_dates(column)] if column else []
+        numbers = _parse_numbers(column) if TIME_NAME.fullmatch(name) or (not name and not index) else []
 
         if not is_ordered and (dates or numbers):
             if _is_newest_first(dates or numbers, table, index, must_know=bool(dates or DATE_NAME.fullmatch(name))):
@@ -64,13 +64,13 @@ def _has_index(table: TableFile) -> bool:
     return all(int(a[:20]) < int(b[:20]) for a, b in pairwise(column))
 
 
-def _numbers(column: list[str]) -> list[list[Moment]]:
+def _parse_numbers(column: list[str]) -> list[list[Moment]]:
     with suppress(ValueError):
         return [[(float(cell.replace(",", ".")),) for cell in column]] if column else []
     return []
 
 
-def _dates(column: list[str]) -> Iterator[list[Moment]]:
+def _parse_dates(column: list[str]) -> Iterator[list[Moment]]:
     """Yield the column as sortable moments, once for each way in which all its cells can be read as dates."""
     for pattern, orders in (
         (YEAR_FIRST, [(0, 1, 2)]), (YEAR_LAST, [(2, 0, 1), (2, 1, 0)]), (PERIOD, [(0, 1)]), (MONTH_FIRST, [(1, 0)]),
@@ -78,26 +78,26 @@ def _dates(column: list[str]) -> Iterator[list[Moment]]:
         matches = [match.groups() for match in map(pattern.fullmatch, column) if match]
         if len(matches) == len(column):
             for order in orders:
-                moments = [_moment([parts[index] for index in order], parts[3:]) for parts in matches]
+                moments = [_make_moment([parts[index] for index in order], parts[3:]) for parts in matches]
                 if len(order) == 2 or all(moment[1] <= 12 for moment in moments):
                     yield moments
-    month_moments = [moment for moment in map(_named_month, column) if moment]
+    month_moments = [moment for moment in map(_parse_named_month, column) if moment]
     if len(month_moments) == len(column):
         yield month_moments
 
 
-def _moment(date: list[str], time: tuple[str | None, ...]) -> Moment:
+def _make_moment(date: list[str], time: tuple[str | None, ...]) -> Moment:
     hour, minute, second, am_pm = time or (None,) * 4
     hours = int(hour or 0) if am_pm is None else int(hour or 0) % 12 + 12 * (am_pm.lower() == "p")
-    return _year(date[0]), *map(int, date[1:]), hours, int(minute or 0), float(second or 0)
+    return _parse_year(date[0]), *map(int, date[1:]), hours, int(minute or 0), float(second or 0)
 
 
-def _year(text: str) -> int:
+def _parse_year(text: str) -> int:
     year = int(text)
     return year if len(text) > 2 else year + (1900 if year >= CENTURY_STARTS else 2000)
 
 
-def _named_month(cell: str) -> Moment | None:
+def _parse_named_month(cell: str) -> Moment | None:
     """Read a date such as "Mar-26", "March 2026", "3 Mar 2026" or "Mar 3, 2026"."""
     names = re.findall(r"[^\W\d]+", cell[:40])
     numbers = re.findall(r"\d+", cell[:40])
@@ -106,7 +106,7 @@ def _named_month(cell: str) -> Moment | None:
     month = next((index for index, name in enumerate(MONTHS) if re.match(name, names[0], re.IGNORECASE)), None)
     if len(numbers[0]) == 4:
         numbers.reverse()
-    return None if month is None else (_year(numbers[-1]), month, *map(int, numbers[:-1]))
+    return None if month is None else (_parse_year(numbers[-1]), month, *map(int, numbers[:-1]))
 
 
 def _is_newest_first(readings: list[list[Moment]], table: TableFile, column_index: int, must_know: bool) -> bool:
@@ -127,7 +127,7 @@ def _is_newest_first(readings: list[list[Moment]], table: TableFile, column_inde
     )
     line = [*table.lines][row]
     raise InvalidArgument(
-        f"{table.where(line.number, column_index)}: {line.cells[column_index]!r} is out of order",
+        f"{table.describe_position(line.number, column_index)}: {line.cells[column_index]!r} is out of order",
         "sort the rows by date, and write dates as 2026-03-01",
     )
 

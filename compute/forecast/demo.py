@@ -25,12 +25,12 @@ QUEUE = "forecast"
 MACRO = Path(__file__).with_name("us_macro.csv")
 MACRO_DATES = ("year", "quarter")  # The date columns of us_macro.csv. The demo does not forecast them.
 SEED = 7
-ASSETS_EACH = 10
+ASSETS_PER_JOB = 10
 # The range from which a job's window (how many past values it fits) is drawn. The upper bound is exclusive.
 WINDOWS = (20, 100)
 HORIZONS = (1, 6)
 ROWS = 10
-LOOK_S = 0.05
+POLL_INTERVAL_S = 0.05
 STUCK_S = 60.0  # The demo gives up if no job finishes for this long.
 
 Progress = Callable[[int, int, int], None]
@@ -96,13 +96,13 @@ def run_demo(
             try:
                 initial_info = client.describe(QUEUE)
                 submitted = client.submit_many(QUEUE, arguments)
-                results = _results(client, pool, log, submitted, initial_info, progress)
-                state = _last_state(pool, sum(result is not None for result in results.values()))
+                results = _wait_for_results(client, pool, log, submitted, initial_info, progress)
+                state = _wait_for_final_state(pool, sum(result is not None for result in results.values()))
                 past_error = demo_tasks.backtest.submit(client).result(timeout=STUCK_S)
                 jobs_by_rank = demo_tasks.count_forecasts.submit(client).result(timeout=STUCK_S)
             finally:
                 pool.stop()
-    return _report(dataset, submitted, arguments, results, state, past_error, jobs_by_rank)
+    return _build_report(dataset, submitted, arguments, results, state, past_error, jobs_by_rank)
 
 
 def random_jobs(dataset: Series, count: int, skipped: int = 0) -> list[dict[str, Any]]:
@@ -111,7 +111,7 @@ def random_jobs(dataset: Series, count: int, skipped: int = 0) -> list[dict[str,
     low = min(WINDOWS[0], dataset.steps)
     high = min(WINDOWS[1], dataset.steps + 1)
     all_assets = np.tile(np.arange(skipped, len(dataset.names)), (count, 1))
-    assets = random.permuted(all_assets, axis=1)[:, :ASSETS_EACH].tolist()
+    assets = random.permuted(all_assets, axis=1)[:, :ASSETS_PER_JOB].tolist()
     windows = random.integers(low, high, count).tolist()
     horizons = random.integers(*HORIZONS, count).tolist()
     return [
@@ -136,7 +136,7 @@ def largest_error(dataset: Series, arguments: list[dict[str, Any]], results: lis
     return max_error
 
 
-def _results(
+def _wait_for_results(
     client: Client,
     pool: PoolProcess,
     log: Path,
@@ -152,7 +152,9 @@ def _results(
     last_change_s = time.monotonic()
     while done + failed < len(submitted):
         if pool.poll() is not None:
-            raise PenstockError("the pool exited before the jobs finished; its last output follows", _tail(log))
+            raise PenstockError(
+                "the pool exited before the jobs finished; its last output follows", _read_log_tail(log)
+            )
 
         info = client.describe(QUEUE)
         counts = (info.done - initial_info.done, info.dead - initial_info.dead)
@@ -161,14 +163,14 @@ def _results(
         if progress is not None:
             progress(done, failed, len(submitted))
         if time.monotonic() - last_change_s > STUCK_S:
-            raise PenstockError(f"no job finished for {STUCK_S:g} s", _tail(log))
-        time.sleep(LOOK_S)
+            raise PenstockError(f"no job finished for {STUCK_S:g} s", _read_log_tail(log))
+        time.sleep(POLL_INTERVAL_S)
 
     outcomes = {outcome.offset: outcome for outcome in client.drain(QUEUE, timeout=STUCK_S)}
     return {job.offset: outcomes[job.offset].value for job in submitted}
 
 
-def _last_state(pool: PoolProcess, done: int) -> PoolState:
+def _wait_for_final_state(pool: PoolProcess, done: int) -> PoolState:
     """Wait until the pool has counted all `done` results, and return its state."""
     states: list[PoolState] = []
 
@@ -182,7 +184,7 @@ def _last_state(pool: PoolProcess, done: int) -> PoolState:
     return states[0]
 
 
-def _report(
+def _build_report(
     dataset: Series,
     submitted: Sequence[Job],
     arguments: list[dict[str, Any]],
@@ -249,5 +251,5 @@ def _draw(axes: Any, dataset: Series, row: SampleRow) -> None:
     )
 
 
-def _tail(log: Path) -> str:
+def _read_log_tail(log: Path) -> str:
     return "; ".join(log.read_text(errors="replace").splitlines()[-3:]) if log.exists() else ""

@@ -10,7 +10,7 @@ from pathlib import Path
 import numpy as np
 
 from ...common.errors import InvalidArgument, NotFound
-from ...common.spreadsheets.numerals import number
+from ...common.spreadsheets.numerals import parse_number
 from ...common.spreadsheets.table_file import read_table
 from .columns import series_of
 from .line import Floats, Lines
@@ -40,7 +40,7 @@ class Series:
         """Return the index of an asset, given its index or name. Raises InvalidArgument if there is no such asset."""
         if isinstance(asset, str):
             if asset not in self.index:
-                raise InvalidArgument(f"no asset is called {asset!r}", f"there are {_list(self.names)}")
+                raise InvalidArgument(f"no asset is called {asset!r}", f"there are {_format_names(self.names)}")
             return self.index[asset]
         if not isinstance(asset, int) or isinstance(asset, bool):
             raise InvalidArgument(f"asset {asset!r} is neither an index nor a name", "give numbers or column names")
@@ -66,12 +66,15 @@ def read_csv(path: Path) -> Series:
         raise NotFound(f"there is no file {path}", "give a CSV file with one column for each asset") from error
 
     numbers = ((line.number, index, line.cells[index]) for index in indexes for line in table.lines)
-    decimal_mark = table.decimal_mark(
+    decimal_mark = table.find_decimal_mark(
         numbers, "save the numbers without thousands separators, and with a decimal point"
     )
     names = [table.header.cells[index] for index in indexes]
     values = [
-        [_number(path, line, name, cells[index], decimal_mark) for name, index in zip(names, indexes, strict=True)]
+        [
+            _parse_number(path, line, name, cells[index], decimal_mark)
+            for name, index in zip(names, indexes, strict=True)
+        ]
         for line, cells in table.lines
     ]
 
@@ -90,11 +93,11 @@ def load_series(path: Path | str | None) -> Series:
 
 def series() -> Series:
     """Return the series in the file that PENSTOCK_FORECAST_SERIES names, or the random series if it is unset."""
-    return _for_variable(os.environ.get(VARIABLE) or None)
+    return _load_cached(os.environ.get(VARIABLE) or None)
 
 
 @lru_cache(maxsize=4)
-def _for_variable(path: str | None) -> Series:
+def _load_cached(path: str | None) -> Series:
     return load_series(path)
 
 
@@ -103,8 +106,8 @@ def _read_once(path: Path) -> Series:
     return read_csv(path)
 
 
-def _number(path: Path, line: int, name: str, text: str, decimal_mark: str) -> float:
-    value = number(text, decimal_mark)
+def _parse_number(path: Path, line: int, name: str, text: str, decimal_mark: str) -> float:
+    value = parse_number(text, decimal_mark)
     if not math.isfinite(value):
         problem = "is empty" if not text else f"is {text!r}"
         raise InvalidArgument(
@@ -113,5 +116,5 @@ def _number(path: Path, line: int, name: str, text: str, decimal_mark: str) -> f
     return value
 
 
-def _list(names: list[str]) -> str:
+def _format_names(names: list[str]) -> str:
     return ", ".join(names[:20]) + (", ..." if len(names) > 20 else "")

@@ -22,7 +22,7 @@ from .store import Series, series
 
 WINDOW = 10
 HORIZON = 1
-KNOWN = {"assets", "window", "horizon"}
+ARGUMENT_NAMES = {"assets", "window", "horizon"}
 HORIZON_MAX = 1_000_000  # The most time steps to forecast ahead. More would make the floating-point arithmetic inexact.
 
 Arguments = dict[str, Any]
@@ -60,7 +60,7 @@ def forecast(comm: Any = None, jobs: list[Arguments] | None = None) -> list[Any]
         computed += len(jobs)
 
     dataset = series()
-    faults = [_fault(job) for job in jobs] if _doubtful(jobs, dataset) else [None] * len(jobs)
+    faults = [_find_error(job) for job in jobs] if _needs_validation(jobs, dataset) else [None] * len(jobs)
     valid_jobs = [job for job, fault in zip(jobs, faults, strict=True) if fault is None]
     values = iter(forecast_all(valid_jobs, dataset))
     return [next(values) if fault is None else fault for fault in faults]
@@ -89,11 +89,11 @@ def forecast_all(jobs: list[Arguments], dataset: Series) -> list[list[float]]:
     sizes = [len(job["assets"]) for job in jobs]
     windows = np.repeat(np.array([job.get("window", WINDOW) for job in jobs], dtype=np.int64), sizes)
     horizons = np.repeat(np.array([job.get("horizon", HORIZON) for job in jobs], dtype=np.int64), sizes)
-    values = dataset.lines.read(_assets(jobs, dataset), windows, horizons)
-    return _cut(values, sizes)
+    values = dataset.lines.read(_collect_asset_indexes(jobs, dataset), windows, horizons)
+    return _split_values(values, sizes)
 
 
-def _doubtful(jobs: list[Arguments], dataset: Series) -> bool:
+def _needs_validation(jobs: list[Arguments], dataset: Series) -> bool:
     """Return whether the jobs must be validated individually, because a fast check of the whole batch failed."""
     try:
         assets = list(chain.from_iterable(job["assets"] for job in jobs))
@@ -110,10 +110,10 @@ def _doubtful(jobs: list[Arguments], dataset: Series) -> bool:
         )
     except (KeyError, TypeError):
         return True
-    return not is_valid or not all(job["assets"] and job.keys() <= KNOWN for job in jobs)
+    return not is_valid or not all(job["assets"] and job.keys() <= ARGUMENT_NAMES for job in jobs)
 
 
-def _fault(job: Arguments) -> InvalidArgument | None:
+def _find_error(job: Arguments) -> InvalidArgument | None:
     try:
         forecast.check(job)
     except InvalidArgument as error:
@@ -121,14 +121,14 @@ def _fault(job: Arguments) -> InvalidArgument | None:
     return None
 
 
-def _assets(jobs: list[Arguments], dataset: Series) -> Ints:
+def _collect_asset_indexes(jobs: list[Arguments], dataset: Series) -> Ints:
     assets = list(chain.from_iterable(job["assets"] for job in jobs))
     if set(map(type, assets)) != {int}:
         assets = [dataset.asset(asset) for asset in assets]
     return np.array(assets, dtype=np.int64)
 
 
-def _cut(values: Floats, sizes: list[int]) -> list[list[float]]:
+def _split_values(values: Floats, sizes: list[int]) -> list[list[float]]:
     flat = values.tolist()
     parts = []
     first = 0

@@ -14,20 +14,20 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from types import CodeType, FrameType
 
-from ..calls.import_faults import MAIN, root_of
+from ..calls.import_faults import MAIN_GUARD, root_of
 
 log = logging.getLogger("penstock")
 
 # The seconds between checks of a running import. A warning is logged if two checks find it on the same line.
-LOOK_S = 1.0
-_OWN = __name__.partition(".")[0]
-_CLIENT = (f"{_OWN}.client.", f"{_OWN}.executor.")
+POLL_INTERVAL_S = 1.0
+_PACKAGE = __name__.partition(".")[0]
+_CLIENT = (f"{_PACKAGE}.client.", f"{_PACKAGE}.executor.")
 # The packages whose code is on the stack while a program waits for a future or a coroutine.
 _FUTURES = ("asyncio", "concurrent")
 
 
 @contextmanager
-def watched_import(module_name: str) -> Iterator[None]:
+def watch_import(module_name: str) -> Iterator[None]:
     """Log a warning if this thread blocks on a Penstock client inside the `with` block."""
     finished = threading.Event()
     caller = sys._getframe(2).f_code  # skip the frame of `contextmanager`
@@ -41,22 +41,22 @@ def watched_import(module_name: str) -> Iterator[None]:
 
 def _watch(module_name: str, thread: int, caller: CodeType, finished: threading.Event) -> None:
     previous = None
-    while not finished.wait(LOOK_S):
+    while not finished.wait(POLL_INTERVAL_S):
         frame = sys._current_frames().get(thread)
-        location = None if frame is None else _waits_at(frame, caller)
+        location = None if frame is None else _find_waiting_line(frame, caller)
         if location is not None and location == previous:
             log.warning(
                 "%s, line %d waits for Penstock while the tasks of %r are imported, and this pool starts only after "
                 "that: put this line under %s",
                 *location,
                 module_name,
-                MAIN,
+                MAIN_GUARD,
             )
             return
         previous = location
 
 
-def _waits_at(frame: FrameType | None, caller: CodeType) -> tuple[str, int] | None:
+def _find_waiting_line(frame: FrameType | None, caller: CodeType) -> tuple[str, int] | None:
     """Return the file and line of the user's code that is calling a client, or None if no client is being called."""
     in_client = False
     while frame is not None and frame.f_code is not caller:
@@ -69,7 +69,7 @@ def _waits_at(frame: FrameType | None, caller: CodeType) -> tuple[str, int] | No
             )
 
             in_client = in_client or has_connections()  # Without a client, the program waits for something else.
-        elif root == _OWN:
+        elif root == _PACKAGE:
             in_client = in_client or str(frame.f_globals["__name__"]).startswith(_CLIENT)
         elif in_client:
             return frame.f_code.co_filename, frame.f_lineno

@@ -16,7 +16,7 @@ from .task_module import imported_with, module_names
 
 # This environment variable names a file or file descriptor from which a pool reads its code instead of from disk.
 VARIABLE: Final = "PENSTOCK_POOL_CODE"
-BESIDE_BYTES: Final = 16 << 20
+SIBLING_BYTES_MAX: Final = 16 << 20
 
 
 class PoolCode(NamedTuple):
@@ -41,14 +41,14 @@ class PoolCode(NamedTuple):
             imported = imported_with.get(module_name, frozenset())
             loaded = {
                 name: source
-                for name, module in modules.loaded_modules(package).items()
+                for name, module in modules.find_user_modules(package).items()
                 if name in imported and (source := modules.read_source(name, str(module.__file__)))
             }
-            sources |= modules.reachable(loaded, [module_name, *allow], sources, package)
+            sources |= modules.collect_reachable(loaded, [module_name, *allow], sources, package)
 
         roots = {root_of(name, source.path) for name, source in sources.items()} & {*modules.own_path()}
         siblings = Sources()
-        free_bytes = BESIDE_BYTES
+        free_bytes = SIBLING_BYTES_MAX
         for name, path in (entry for root in sorted(roots) for entry in modules.files_below(root, is_recursive=False)):
             if name not in sources and free_bytes > 0 and (source := modules.read_source(name, path)):
                 siblings[name] = source
@@ -56,7 +56,7 @@ class PoolCode(NamedTuple):
         return cls(sources, siblings)
 
     @classmethod
-    def inherited(cls) -> PoolCode | None:
+    def read_inherited(cls) -> PoolCode | None:
         """Return the code that was passed to this pool through PENSTOCK_POOL_CODE, or None if that is unset."""
         location = os.environ.pop(VARIABLE, "")
         if not location:

@@ -25,7 +25,7 @@ SPARE_RANKS = 16  # The number of ranks has not been checked yet, so only this m
 _UNBUFFERED = 2  # This is _IONBF of the C library.
 _WORKER = "..rank.worker_process"
 # These are the modules that the first call of an executor would import.
-_OF_CALLS = (
+_CALL_MODULES = (
     "..tasks.large_results", "..calls.call_record", "..calls.program_state", "...capture.code.bundle",
     "...capture.objects.pickling", "...client.client", "...client.connection.connection",
 )  # fmt: skip
@@ -36,13 +36,13 @@ def fork_workers(count: int, is_for_calls: bool = False, closes: Sequence[int] =
     if count and can_fork():
         raise_file_limit()
         with lasting_imports():
-            for name in (_WORKER, *_OF_CALLS * is_for_calls):
+            for name in (_WORKER, *_CALL_MODULES * is_for_calls):
                 importlib.import_module(name, __package__)
         for _ in range(min(count, cores_of() + SPARE_RANKS)):
-            fork_ahead(TITLE, lambda: _work, closes)
+            fork_ahead(TITLE, lambda: _run_worker, closes)
 
 
-def _work(stream: socket.socket, arguments: list[str]) -> None:
+def _run_worker(stream: socket.socket, arguments: list[str]) -> None:
     """Do what Python does at the start of a worker, and then run the worker."""
     from ..rank import worker_process
 

@@ -34,16 +34,16 @@ class HostOutage:
         self._hosts = hosts
         self._probe = probe
         self._probe_s = PROBE_S + start_s
-        self._due: list[str] = []
+        self._hosts_to_probe: list[str] = []
         self._running: dict[str, tuple[subprocess.Popen[bytes], float]] = {}
         self._failed: list[str] = []
         self._since_s = math.inf
-        self._next_s = 0.0
+        self._next_round_s = 0.0
         self.missing = ""  # The names of the unreachable hosts.
 
     @property
     def is_suspected(self) -> bool:
-        return bool(self._due or self._running)
+        return bool(self._hosts_to_probe or self._running)
 
     @property
     def error(self) -> str:
@@ -53,16 +53,16 @@ class HostOutage:
 
     def suspect(self) -> None:
         if not self.is_suspected:
-            self._due = [*self._hosts]
-            self._next_s = 0.0
+            self._hosts_to_probe = [*self._hosts]
+            self._next_round_s = 0.0
 
     def check(self) -> None:
         now_s = time.monotonic()
-        if not self.is_suspected or now_s < self._next_s:
+        if not self.is_suspected or now_s < self._next_round_s:
             return
 
-        while self._due and len(self._running) < PROBES_MAX:
-            host = self._due.pop()
+        while self._hosts_to_probe and len(self._running) < PROBES_MAX:
+            host = self._hosts_to_probe.pop()
             self._running[host] = self._probe(host), now_s + self._probe_s
         for host, (process, end_s) in [*self._running.items()]:
             if process.poll() is not None or now_s > end_s:
@@ -86,9 +86,9 @@ class HostOutage:
             log.info("%s can be reached again", self.missing)
 
         self.missing, self._since_s = ", ".join(failed_hosts), min(self._since_s, now_s) if failed_hosts else math.inf
-        self._due = failed_hosts
+        self._hosts_to_probe = failed_hosts
         self._failed = []
-        self._next_s = now_s + PAUSE_S
+        self._next_round_s = now_s + PAUSE_S
 
     def close(self) -> None:
         for process, _ in self._running.values():

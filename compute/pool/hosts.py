@@ -39,7 +39,7 @@ def count_of(hosts: str, environment: Mapping[str, str]) -> int:
     return max(1, len({*names_of(hosts)}))
 
 
-def placement(hosts: str, directory: Path) -> dict[str, str]:
+def write_host_files(hosts: str, directory: Path) -> dict[str, str]:
     """Write host files to a directory, and return the environment variables that make MPICH or Open MPI use them."""
     if hosts == ALLOCATED:
         return {}
@@ -54,7 +54,7 @@ def placement(hosts: str, directory: Path) -> dict[str, str]:
     return mpich | over_ssh | {"OMPI_MCA_orte_default_hostfile": str(open_mpi_file)}
 
 
-def placement_on(names: Sequence[str], directory: Path, command: Sequence[str]) -> dict[str, str]:
+def write_rank_host_files(names: Sequence[str], directory: Path, command: Sequence[str]) -> dict[str, str]:
     """Write host files, and return the variables that put one rank on each of these hosts. Equal names are adjacent."""
     counts_file = directory / "ranks-by-host"
     hosts_file = directory / "host-of-each-rank"

@@ -13,7 +13,7 @@ from ...protocol import version
 
 POLL_S: Final = 0.05
 INSTALL_S: Final = 60.0  # How long a pool waits for pip to finish.
-GONE_S: Final = 5.0  # If the files are missing for this long, the pool goes on with the processes that it has.
+MISSING_S: Final = 5.0  # If the files are missing for this long, the pool goes on with the processes that it has.
 
 
 class Installation:
@@ -49,7 +49,7 @@ class Installation:
 
     def is_gone(self) -> bool:
         """Return whether Penstock has been missing for longer than an upgrade usually takes."""
-        return not self.release and self._replaced_s is not None and time.monotonic() >= self._replaced_s + GONE_S
+        return not self.release and self._replaced_s is not None and time.monotonic() >= self._replaced_s + MISSING_S
 
     def is_still_replaced(self) -> bool:
         """Like `is_replaced`, but forget the replacement if the running release is on the disk again."""

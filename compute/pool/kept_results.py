@@ -55,12 +55,12 @@ LOG_MS = 60_000
 TAKEN_AWAY = "the job was cancelled or has finished, or another consumer has had it since the lease ended"
 
 
-def unstorable(error: PenstockError) -> dict[str, str]:
+def make_unstorable_error(error: PenstockError) -> dict[str, str]:
     """Return the final error of a job whose result the broker will never accept."""
     return {"type": error.code, "message": f"{DID_RUN}, but the broker refused its result: {error}"}
 
 
-def _described(queue: str, settlement: Settlement) -> str:
+def _describe_settlement(queue: str, settlement: Settlement) -> str:
     """Name the job with the largest result in a settlement, and the size of that result."""
     offsets = [job_offset for first, count in settlement.ranges for job_offset in range(first, first + count)]
     suffix = f" and {len(offsets) - 1} more" if len(offsets) > 1 else ""
@@ -86,7 +86,7 @@ class KeepingSender(AckSender):
         self.unconfirmed: dict[Settlement, Delivery] = {}
         self.refusals: dict[Settlement, PenstockError] = {}  # Why the broker has put off some of them.
         self._counts: Counter[Delivery] = Counter()
-        self._held: list[Settlement] = []
+        self._postponed: list[Settlement] = []
         self._reclaiming: dict[Delivery, list[Settlement]] = {}  # These settlements wait for their lease.
         self._log_ms = 0
         self._is_abandoned = False
@@ -100,14 +100,14 @@ class KeepingSender(AckSender):
         """Offer one held settlement again. Each acceptance makes the next one due."""
         if now_ms >= self.due_ms:
             self.due_ms = NEVER_MS
-            if self._held:
-                self._send(self._held.pop(0))
+            if self._postponed:
+                self._send(self._postponed.pop(0))
 
     def reclaim(self, delivery: Delivery) -> list[Settlement]:
         """Ask for a lease that may have ended, and return the list of the settlements that wait for the answer."""
         if delivery not in self._reclaiming:
             self._reclaiming[delivery] = []
-            self._ask_back(delivery)
+            self._request_reclaim(delivery)
         return self._reclaiming.get(delivery, [])
 
     def abandon(self) -> int:
@@ -115,7 +115,7 @@ class KeepingSender(AckSender):
         count = sum(settlement.count for settlement in self.unconfirmed if settlement.op == "complete")
         at_exit.unfinished.discard(self)
         self._is_abandoned = True
-        self._held.clear()
+        self._postponed.clear()
         self._reclaiming.clear()
         return count
 
@@ -133,20 +133,20 @@ class KeepingSender(AckSender):
         delivery = self.unconfirmed.get(settlement)
         if delivery is None:
             super()._send(settlement)
-        elif delivery.lost_why:
+        elif delivery.lost_reason:
             self._end(settlement, LeaseLost(TAKEN_AWAY))
         elif delivery in self._reclaiming:
             self._reclaiming[delivery].append(settlement)
-            self._offer_in(0)
+            self._schedule_offer(0)
         elif self.connection.session.id is None:  # The next session has to reclaim the lease first.
-            self._hold(settlement)
+            self._postpone(settlement)
         elif "refused" in settlement.args:
-            on_reply = partial(self._refusal_answered, settlement)
+            on_reply = partial(self._on_refusal_reply, settlement)
             self.connection.ask(KeptRequest(settlement.op, settlement.request_args(), then=on_reply))
         else:
             super()._send(settlement)
 
-    def _refusal_answered(self, settlement: Settlement, request: Request) -> None:
+    def _on_refusal_reply(self, settlement: Settlement, request: Request) -> None:
         if isinstance(request.error, InvalidArgument) and not self._is_abandoned:
             # A broker before 0.10.0 knows no refusals. The next primary may be newer, so this is not remembered.
             settlement.args = {name: value for name, value in settlement.args.items() if name != "refused"}
@@ -154,31 +154,37 @@ class KeepingSender(AckSender):
             return
         if request.error is None and "dead" not in request.body:  # The broker has left the jobs to other pools.
             settlement.root.op = "release"
-        self._answered(settlement, request.error)
+        self._on_reply(settlement, request.error)
 
-    def _answered(self, settlement: Settlement, error: PenstockError | None) -> None:
+    def _on_reply(self, settlement: Settlement, error: PenstockError | None) -> None:
         if self._is_abandoned:
             return
         delivery = self.unconfirmed.get(settlement)
-        if error is None or delivery is None or delivery.lost_why or self.connection.dead is not None:
+        if error is None or delivery is None or delivery.lost_reason or self.connection.dead is not None:
             self._end(settlement, error)
         elif isinstance(error, (LeaseLost, SessionExpired)):
             if self.can_reclaim:
                 self.reclaim(delivery).append(settlement)
             else:
-                super()._answered(settlement, error)
+                super()._on_reply(settlement, error)
         elif isinstance(error, (TooLarge, InvalidArgument)) and settlement.op == "complete":
             if isinstance(error, TooLarge) and settlement.count > 1:
                 self._split(settlement)
                 return
             log.error("the broker refused %d results of %r: %s", settlement.count, delivery.queue, error)
-            settlement.op, settlement.args, settlement.bodies = "reject", reject_args("", unstorable(error)), None
+            settlement.op, settlement.args, settlement.bodies = (
+                "reject",
+                reject_args("", make_unstorable_error(error)),
+                None,
+            )
             self._send(settlement)
         elif error.message.startswith(MISSING) and settlement.op == "complete":
             if settlement.count > 1:
                 self._split(settlement)
                 return
-            log.warning("%s has to be computed again: %s", _described(delivery.queue, settlement), error.message)
+            log.warning(
+                "%s has to be computed again: %s", _describe_settlement(delivery.queue, settlement), error.message
+            )
             settlement.op = "release"
             settlement.args = {}
             settlement.bodies = None
@@ -189,34 +195,38 @@ class KeepingSender(AckSender):
                 log.warning(
                     "the pool holds its results of %r, and leases no further jobs: the broker refused %s: %s",
                     delivery.queue,
-                    _described(delivery.queue, settlement),
+                    _describe_settlement(delivery.queue, settlement),
                     error,
                 )
-            for part in self._halves(settlement) if settlement.count > 1 else (settlement,):  # A part may fit.
+            for part in (
+                self._replace_with_halves(settlement) if settlement.count > 1 else (settlement,)
+            ):  # A part may fit.
                 self.refusals[part] = error
-                self._hold(part)
+                self._postpone(part)
         else:
             self._end(settlement, error)
 
-    def _hold(self, settlement: Settlement) -> None:
-        self._held.append(settlement)
-        self._offer_in(min(RETRY_MAX_MS, RETRY_MS + sum(map(len, settlement.bodies or ())) // BYTES_PER_MS))
+    def _postpone(self, settlement: Settlement) -> None:
+        self._postponed.append(settlement)
+        self._schedule_offer(min(RETRY_MAX_MS, RETRY_MS + sum(map(len, settlement.bodies or ())) // BYTES_PER_MS))
 
-    def _offer_in(self, delay_ms: int) -> None:
-        if self._held:
+    def _schedule_offer(self, delay_ms: int) -> None:
+        if self._postponed:
             self.due_ms = min(self.due_ms, self.connection.now_ms() + delay_ms)
             self.connection.hurry(self.due_ms)
 
-    def _ask_back(self, delivery: Delivery) -> None:
+    def _request_reclaim(self, delivery: Delivery) -> None:
         jobs = [(first, count, attempt, failures) for first, count, attempt, _, failures in delivery.ranges]
         args = {"queue": delivery.queue, "lease": delivery.lease, "jobs": jobs, "lease_ms": self._lease_ms}
-        self.connection.ask(KeptRequest("reclaim", args, then=lambda request: self._reclaimed(delivery, request)))
+        self.connection.ask(
+            KeptRequest("reclaim", args, then=lambda request: self._on_reclaim_reply(delivery, request))
+        )
 
-    def _reclaimed(self, delivery: Delivery, request: Request) -> None:
+    def _on_reclaim_reply(self, delivery: Delivery, request: Request) -> None:
         if self._is_abandoned:
             return
         if isinstance(request.error, SessionExpired):
-            self._ask_back(delivery)
+            self._request_reclaim(delivery)
             return
 
         reclaimed = {
@@ -225,14 +235,14 @@ class KeepingSender(AckSender):
         for lease, first, count in request.body.get("cancelled", ()):
             if lease == delivery.lease:
                 delivery.consumer.cancel(delivery, first, count)
-        if not reclaimed and not delivery.lost_why:
+        if not reclaimed and not delivery.lost_reason:
             self._on_lost(delivery.lease)
         # The broker has taken the other jobs away, so a new delivery of them is no longer a duplicate.
-        if reclaimed and delivery.left:
+        if reclaimed and delivery.unsettled_count:
             for index in range(len(delivery.settled)):
                 if delivery.offset_of(index) not in reclaimed and delivery.settle(index, index + 1):
                     log.warning("job %s/%d is lost: %s", delivery.queue, delivery.offset_of(index), TAKEN_AWAY)
-        if not delivery.left and not delivery.lost_why:
+        if not delivery.unsettled_count and not delivery.lost_reason:
             delivery.consumer.drop(delivery)
 
         settlements = self._reclaiming.pop(delivery, [])
@@ -244,14 +254,14 @@ class KeepingSender(AckSender):
             elif reclaimed.isdisjoint(offsets):
                 self._end(settlement, request.error or LeaseLost(TAKEN_AWAY))
             else:
-                settlements += self._halves(settlement)
+                settlements += self._replace_with_halves(settlement)
 
     def _split(self, settlement: Settlement) -> None:
-        for half in self._halves(settlement):
+        for half in self._replace_with_halves(settlement):
             self._send(half)
 
-    def _halves(self, settlement: Settlement) -> Sequence[Settlement]:
-        halves = settlement.halves()
+    def _replace_with_halves(self, settlement: Settlement) -> Sequence[Settlement]:
+        halves = settlement.split_in_halves()
         delivery = self.unconfirmed.pop(settlement)
         self.refusals.pop(settlement, None)
         self.unconfirmed |= dict.fromkeys(halves, delivery)
@@ -262,8 +272,8 @@ class KeepingSender(AckSender):
     def push_if_due(self) -> None:
         if self.gathers:
             return
-        if self._held:  # Held settlements count as requests in flight, but must not delay the others.
-            self.send_open()
+        if self._postponed:  # Held settlements count as requests in flight, but must not delay the others.
+            self.send_gathered()
         else:
             super().push_if_due()
 
@@ -272,10 +282,10 @@ class KeepingSender(AckSender):
             self._counts[delivery] -= 1
             if not self._counts[delivery]:
                 del self._counts[delivery]
-                if not delivery.left and not delivery.lost_why:
+                if not delivery.unsettled_count and not delivery.lost_reason:
                     delivery.consumer.drop(delivery)
         was_refused = self.refusals.pop(settlement, None) is not None
-        self._offer_in(0 if was_refused else RETRY_MS)
+        self._schedule_offer(0 if was_refused else RETRY_MS)
         super()._end(settlement, error)
         self.refused.clear()  # Each refusal has been logged, and a pool never flushes.
 
@@ -303,21 +313,21 @@ class KeepingPrefetcher(Prefetcher):
         if lease in self.open:
             super().lose(self.open[lease], TAKEN_AWAY)
 
-    def _renewed(self, request: Request) -> None:
+    def _on_renewed(self, request: Request) -> None:
         if not isinstance(request.error, (Closed, Timeout)):  # The pool reports an outage and its own exit once.
-            super()._renewed(request)
+            super()._on_renewed(request)
 
-    def _pulled(self, request: Request, credit: int, requested_ms: int) -> None:
+    def _on_pulled(self, request: Request, credit: int, requested_ms: int) -> None:
         if (lease := request.body.get("lease")) is not None:
             self.give_up(lease)  # Only a broker with other data, such as a restored one, grants the same id again.
-            if earlier_deliveries := self._earlier_deliveries(request.body):
+            if earlier_deliveries := self._find_earlier_deliveries(request.body):
                 for delivery in earlier_deliveries:
                     self._ack_sender.reclaim(delivery)
                 self._connection.ask(KeptRequest("release", {"lease": lease}))  # This returns any other jobs in it.
                 request.body = {"lease": None}
-        super()._pulled(request, credit, requested_ms)
+        super()._on_pulled(request, credit, requested_ms)
 
-    def _earlier_deliveries(self, body: Mapping[str, Any]) -> list[Delivery]:
+    def _find_earlier_deliveries(self, body: Mapping[str, Any]) -> list[Delivery]:
         """Return the deliveries with jobs that have come again although the pool is running or holding them."""
         redelivered = {
             offset
@@ -344,7 +354,7 @@ class KeepingPrefetcher(Prefetcher):
         return [
             candidate
             for candidate in deliveries
-            if candidate.queue == body.get("queue", candidate.queue) and not candidate.lost_why
+            if candidate.queue == body.get("queue", candidate.queue) and not candidate.lost_reason
         ]
 
 
@@ -388,9 +398,9 @@ class PoolConsumer(Consumer):
 
     def report_start(self, delivery: Delivery, runs: Sequence[RunFields]) -> None:
         """Tell the broker that the jobs of these runs have started. After a refusal, they still show as leased."""
-        self._check()
+        self._check_open()
         with self._lock:
-            if not delivery.lost_why:
+            if not delivery.lost_reason:
                 self._connection.ask(KeptRequest("job_start", {"lease": delivery.lease, "runs": runs}))
 
     def cancel_before(self, index: int, queue: str, first: int, count: int) -> None:
@@ -400,7 +410,7 @@ class PoolConsumer(Consumer):
                 if delivery.queue == queue and delivery.lease < index:
                     self.cancel(delivery, first, count)
 
-    def without_room(self, queues: Sequence[str]) -> set[str]:
+    def find_full_queues(self, queues: Sequence[str]) -> set[str]:
         """Return the queues for whose results the broker has no room at present."""
         with self._lock:
             refusals = self._ack_sender.refusals

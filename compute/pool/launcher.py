@@ -36,7 +36,7 @@ UNBOUND = {
 }
 # Matches host-specific environment variables, which are not forwarded to other hosts. Open MPI forwards only the
 # variables that are listed explicitly, whereas MPICH forwards all of them.
-OF_A_HOST = re.compile("OMPI_|OPAL_|PMI|PRTE_|SLURM|HOSTNAME$|PWD$|_$|BASH_FUNC")
+HOST_SPECIFIC = re.compile("OMPI_|OPAL_|PMI|PRTE_|SLURM|HOSTNAME$|PWD$|_$|BASH_FUNC")
 # If this environment variable is set, a pool without working MPI still runs its other tasks.
 MPI_IS_OPTIONAL = "PENSTOCK_MPI_IS_OPTIONAL"
 WORKER_PROGRAM = "penstock.compute.rank.worker_process"
@@ -51,7 +51,7 @@ class NoMpi(NotFound):
     def code(self) -> str:
         return NotFound.__name__
 
-    def note(self, tasks: Iterable[str]) -> str:
+    def format_warning(self, tasks: Iterable[str]) -> str:
         """Return a warning that the pool runs without MPI, and so cannot run the given `tasks`."""
         return f"{self.message}, so no pool runs the task {', '.join(tasks)}: {self.hint}"
 
@@ -77,7 +77,7 @@ def command_of(template: str | None, ranks: int) -> list[str]:
 
     placeholders = {"ranks": str(ranks), "python": sys.executable}
     if "{bin}" in template:
-        placeholders["bin"] = str(Path(_program("mpiexec")).parent)
+        placeholders["bin"] = str(Path(_find_program("mpiexec")).parent)
     try:
         argv = [argument.format_map(placeholders) for argument in shlex.split(template)]
     except (KeyError, ValueError, IndexError) as error:
@@ -86,7 +86,7 @@ def command_of(template: str | None, ranks: int) -> list[str]:
         ) from error
 
     arguments = ([argument, *_OPTIONS] if argument == sys.executable else [argument] for argument in argv[1:])
-    return [_program(argv[0]), *itertools.chain.from_iterable(arguments)]
+    return [_find_program(argv[0]), *itertools.chain.from_iterable(arguments)]
 
 
 def pass_on_options() -> None:
@@ -102,14 +102,14 @@ def has_mpi(template: str | None) -> bool:
         return False
 
 
-def refused(command: Sequence[str], reason: str) -> NoMpi:
+def make_launch_error(command: Sequence[str], reason: str) -> NoMpi:
     """Return the error for a launcher that fails to start any ranks."""
     launcher = shlex.join(itertools.takewhile(lambda argument: argument != sys.executable, command))
     hint = f"`{launcher} true` shows its full output; --launcher sets another command"
     return NoMpi(f"{command[0]} cannot start MPI: {reason.rstrip('.')}", hint)
 
 
-def no_common_world(command: Sequence[str], ranks: int, library: str) -> NoMpi:
+def make_library_mismatch_error(command: Sequence[str], ranks: int, library: str) -> NoMpi:
     """Return the error for a launcher that belongs to a different MPI library than the one that mpi4py uses."""
     message = f"{command[0]} did not join the {ranks} ranks into one MPI world, because mpi4py uses {library}"
     hint = "use the mpiexec of that library: `penstock pool start --launcher '/path/to/mpiexec -n {ranks}'`"
@@ -168,7 +168,7 @@ def start_mpi(
     before_exec = None
 
     if remote:
-        env.setdefault("OMPI_MCA_mca_base_env_list", ";".join(name for name in env if not OF_A_HOST.match(name)))
+        env.setdefault("OMPI_MCA_mca_base_env_list", ";".join(name for name in env if not HOST_SPECIFIC.match(name)))
     if remote or not system.HAS_PRCTL:
         runner = [sys.executable, "-I", "-S", program_runner.__file__, program_runner.PATIENT, str(os.getpid())]
         command = [*runner, command[0], *command]
@@ -202,7 +202,7 @@ def environment(extra: Mapping[str, str], ranks: int | None) -> dict[str, str]:
     return {**defaults, "PYTHONUNBUFFERED": "1", "PYTHONSAFEPATH": OWN_SAFE_PATH, **variables}
 
 
-def _program(name: str) -> str:
+def _find_program(name: str) -> str:
     if os.sep in name:
         path = shutil.which(name)
     else:

@@ -23,7 +23,7 @@ from ..process.process_table import started_ticks
 from ..process.stacks import fatal_signal, give_notice, take_stacks
 from ..protocol.frame_stream import FrameStream
 from ..protocol.frames import Frame, Kind
-from ..protocol.job_errors import how_it_ended
+from ..protocol.job_errors import describe_status
 from ..protocol.pool_settings import PoolSettings
 from .mpi_world import Cause
 from .output import Output
@@ -56,7 +56,7 @@ class LocalRanks:
         self._ranks: dict[int, _Rank] = {}
         self._hangups = system.Hangups()
         # The first rank that exited, and the time at which that was noticed.
-        self._lost: tuple[int, float] | None = None
+        self._first_exit: tuple[int, float] | None = None
         self._has_begun = False  # Whether MPI has started in at least one rank.
         # Hold back the launcher's output until a rank connects, because a failing launcher repeats its error each time.
         output.hold()
@@ -77,8 +77,8 @@ class LocalRanks:
 
     def alive(self) -> bool:
         """Return False once a rank has exited and the launcher has had time to report how."""
-        self._look_who_ended()
-        return self._lost is None or time.monotonic() - self._lost[1] <= REPORT_S
+        self._detect_first_exit()
+        return self._first_exit is None or time.monotonic() - self._first_exit[1] <= REPORT_S
 
     def stop(self) -> None:
         for process in self._ranks.values():
@@ -89,31 +89,31 @@ class LocalRanks:
         self._ranks.clear()
 
     def end(self, status: int | None) -> Cause:
-        self._look_who_ended()
+        self._detect_first_exit()
         files = {rank: self._settings.stack_file(process.pid) for rank, process in sorted(self._ranks.items())}
-        fatal_number = None if self._lost is None else fatal_signal(files[self._lost[0]])
+        fatal_number = None if self._first_exit is None else fatal_signal(files[self._first_exit[0]])
         stacks = take_stacks(files)  # Ranks that have crashed or were interrupted have dumped their stacks.
 
         if not self._has_begun:
             self._output.copy()
-            return Cause(text=self._output.telling_line, is_refusal=True)
-        if self._lost is None:
+            return Cause(text=self._output.error_line, is_refusal=True)
+        if self._first_exit is None:
             return Cause(stacks=stacks)
 
-        rank = self._lost[0]
+        rank = self._first_exit[0]
         ending = "ended"
         if fatal_number is not None:
-            ending = how_it_ended(-fatal_number)
+            ending = describe_status(-fatal_number)
         elif status is not None:
             self._output.copy()
             signal_numbers = _SIGNAL.findall(self._output.tail)
-            ending = how_it_ended(-status if signal_numbers and int(signal_numbers[-1]) == status else status)
+            ending = describe_status(-status if signal_numbers and int(signal_numbers[-1]) == status else status)
         return Cause(rank, f"MPI rank {rank} on {socket.gethostname()} {ending}", stacks)
 
-    def _look_who_ended(self) -> None:
-        if self._lost is None and (descriptor := self._hangups.first()) is not None:
+    def _detect_first_exit(self) -> None:
+        if self._first_exit is None and (descriptor := self._hangups.first()) is not None:
             rank = next(rank for rank, process in self._ranks.items() if process.descriptor == descriptor)
-            self._lost = rank, time.monotonic()
+            self._first_exit = rank, time.monotonic()
 
     def close(self) -> None:
         for stream in (*self._connecting, *(process.stream for process in self._ranks.values())):

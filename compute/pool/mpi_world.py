@@ -6,9 +6,9 @@ Other worlds and the worker processes keep running.
 The ranks run on this host (`local_ranks.py`) or on several hosts (`watched_ranks.py`). The `Ranks` protocol hides the
 differences.
 
-Shutting down a world needs care. Launchers do not notice every death of a rank, so `dead` also checks the ranks. A rank
-that is blocked in MPI ignores SIGTERM, so SIGKILL is used. A killed process cannot remove its files, so `end` works in
-this order: suspend all processes, list their MPI files, kill the processes, and remove the files.
+Shutting down a world needs care. Launchers do not notice every death of a rank, so `is_dead` also checks the ranks. A
+rank that is blocked in MPI ignores SIGTERM, so SIGKILL is used. A killed process cannot remove its files, so `end`
+works in this order: suspend all processes, list their MPI files, kill the processes, and remove the files.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ from ...common.system import system
 from ..process import mpi_files
 from ..process.child_end import ChildEnd
 from ..process.places import Place
-from ..process.process_table import family, freeze, started_ticks
+from ..process.process_table import find_family, freeze, started_ticks
 from ..protocol.frames import Frame, Kind, unpack
-from ..protocol.job_errors import Stacks, how_it_ended
+from ..protocol.job_errors import Stacks, describe_status
 
 STOP_S = 5.0  # How long an idle MPI world gets to exit cleanly. It usually needs a tenth of this.
 
@@ -102,7 +102,7 @@ class MpiWorld:
         self._size = size
         self._selector = selector
         self._handle = handle
-        self.places: dict[int, Place] = {}  # The places of the ranks that are ready.
+        self.locations: dict[int, Place] = {}  # The places of the ranks that are ready.
         self.connected = 0  # The number of ranks in which MPI has started.
         self._stop_s = math.inf
         self.foreign_library = ""
@@ -135,7 +135,7 @@ class MpiWorld:
     def send(self, frame: Frame) -> None:
         self._ranks.send(frame)
 
-    def dead(self) -> bool:
+    def is_dead(self) -> bool:
         return self._process.poll() is not None or not self._ranks.alive()
 
     def stop(self) -> bool:
@@ -154,7 +154,7 @@ class MpiWorld:
         status = self._process.poll()
         cause = self._ranks.end(status)
         if not cause.text:
-            text = "the pool stopped the MPI ranks" if status is None else f"mpiexec {how_it_ended(status)}"
+            text = "the pool stopped the MPI ranks" if status is None else f"mpiexec {describe_status(status)}"
             if status is None and self.ready_s is None:
                 text = f"only {self.connected} of {self._size} MPI ranks had started"
             cause = cause._replace(text=text)
@@ -188,11 +188,11 @@ class MpiWorld:
         if frame.kind is Kind.READY:
             # If mpiexec belongs to another MPI library than mpi4py, each process believes that it is rank 0 of 1.
             size, library, packed_place = unpack(frame.payload)
-            if size != self._size or frame.rank in self.places:
+            if size != self._size or frame.rank in self.locations:
                 self.foreign_library = " ".join(re.split(r"[,\n\0]", library)[0].split())
                 return
-            self.places[frame.rank] = Place.unpack(packed_place)
-            if len(self.places) == self._size:
+            self.locations[frame.rank] = Place.unpack(packed_place)
+            if len(self.locations) == self._size:
                 self.ready_s = time.monotonic()
-                self._files = mpi_files.files_of({*self.pids, *family(self.pid)})
+                self._files = mpi_files.files_of({*self.pids, *find_family(self.pid)})
         self._handle(frame)

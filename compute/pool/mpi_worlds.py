@@ -38,7 +38,7 @@ log = logging.getLogger("penstock")
 CHECK_S = 0.5  # The interval between checks that the ranks of a quiet pool are alive.
 CHECK_MIN_S = 0.01  # A busy pool checks no more often than this.
 # Idle worlds may have this many processes for each rank of the pool, but at least IDLE_MIN in all.
-IDLE_EACH = 3
+IDLE_PER_RANK = 3
 IDLE_MIN = 16
 # The first smaller world gets this many seconds to start, plus TRIAL_FACTOR times as long as the first world took.
 TRIAL_S = 10.0
@@ -48,7 +48,7 @@ TRIAL_FACTOR = 10
 @dataclass(slots=True, eq=False)
 class _World:
     processes: MpiRanks
-    places: tuple[Place, ...]  # Empty if the world has all ranks.
+    locations: tuple[Place, ...]  # Empty if the world has all ranks.
     ranks: tuple[int, ...]  # The ranks of the pool that it serves, or served last.
     used_s: float
     bundle: str  # The code that it runs, or "" for the pool's own code.
@@ -73,7 +73,7 @@ class MpiWorlds:
         dispatcher: JobDispatcher,
         output_fds: tuple[int, int] | None = None,
     ) -> None:
-        self._printed = output_fds
+        self._output_fds = output_fds
         self._bundle = dispatcher.mpi_bundle or ""  # The code of the next world that has all ranks.
         self._plan = plan
         self._settings = settings
@@ -84,25 +84,25 @@ class MpiWorlds:
         self._calls = dispatcher.mpi
         self._worlds: list[_World] = []
         self._leaving: list[_World] = []  # These worlds finish their calls and exit.
-        self._places: list[Place] = []  # The place of each rank of the pool, once the first world is ready.
+        self._locations: list[Place] = []  # The place of each rank of the pool, once the first world is ready.
         self._host_order: dict[str, int] = {}
         self._sizes: set[int] = set()  # The sizes of the smaller worlds that the launcher has managed to start.
         self._trial_s = math.inf
         self._checked_s = 0.0
-        self._is_due = True
+        self._is_check_due = True
         self.failed: MpiRanks | None = None
         self.outage: HostOutage | None = None  # It is set once a pool on several hosts has worked.
         self.restarts = 0
         self.state: dict[str, Any] = {}
         self._calls.worlds = self
         if plan.config.launcher and "{ranks}" not in plan.config.launcher and plan.config.ranks > 1:
-            self._share("the launcher has no {ranks}")
+            self._switch_to_shared_world("the launcher has no {ranks}")
 
     @property
     def ready(self) -> bool:
         """Return whether the pool's start or resizing is over. Running calls do not delay that."""
         if not self._worlds:
-            return any(self._calls.on(world.processes) for world in self._leaving)
+            return any(self._calls.in_world(world.processes) for world in self._leaving)
         return all(world.is_verified for world in self._worlds)
 
     @property
@@ -112,40 +112,40 @@ class MpiWorlds:
 
     @property
     def is_available(self) -> bool:
-        return bool(self._places) and not (self._settings.why_shared and not self._shared_is_ready)
+        return bool(self._locations) and not (self._settings.why_shared and not self._is_shared_ready)
 
     @property
-    def _shared_is_ready(self) -> bool:
+    def _is_shared_ready(self) -> bool:
         return bool(self._worlds) and self._worlds[0].processes.ready
 
     def take(self, ranks: tuple[int, ...], bundle: str) -> Team | None:
         if self._settings.why_shared:
             if not self._worlds or self._worlds[0].bundle != bundle:
-                if self._worlds and not self._calls.on(self._worlds[0].processes):
+                if self._worlds and not self._calls.in_world(self._worlds[0].processes):
                     self._bundle = bundle
                     self._dismiss(self._worlds[0])
                 return None
             shared = self._worlds[0].processes
-            if shared.knows_world_size and len(ranks) < len(self._places):
-                shared.is_spent = self._is_due = True
+            if shared.knows_world_size and len(ranks) < len(self._locations):
+                shared.is_spent = self._is_check_due = True
             return Team(shared, {rank: rank for rank in ranks}) if shared.ready else None
 
-        world = self._find(ranks, bundle) or self._add(ranks, bundle)
+        world = self._find_world(ranks, bundle) or self._add_world(ranks, bundle)
         world.ranks, world.used_s = ranks, time.monotonic()
         is_ready = world.is_verified and world.processes.ready
-        return Team(world.processes, dict(enumerate(self._in_order(ranks)))) if is_ready else None
+        return Team(world.processes, dict(enumerate(self._sort_ranks(ranks)))) if is_ready else None
 
     def resize(self, plan: PoolPlan) -> None:
         """Start again with the ranks of this plan. Running calls finish in their old worlds."""
         self._plan = plan
-        self._places = []
+        self._locations = []
         for world in [*self._worlds]:
             self._dismiss(world)
 
     def check(self) -> None:
         """Start, replace and remove worlds. Raises NoMpi if MPI does not work."""
-        self._is_due = time.monotonic() < self._checked_s + CHECK_MIN_S
-        if self._is_due:
+        self._is_check_due = time.monotonic() < self._checked_s + CHECK_MIN_S
+        if self._is_check_due:
             return
 
         for world in [*self._leaving]:
@@ -155,29 +155,31 @@ class MpiWorlds:
                 world.processes.close()
 
         may_overlap = not self._settings.why_shared and (self._sizes or not self._plan.config.launcher)
-        is_needed = self._plan.needs_mpi or self._settings.why_shared or not self._places
+        is_needed = self._plan.needs_mpi or self._settings.why_shared or not self._locations
         if not self._worlds and is_needed and (may_overlap or not self._leaving):
-            self._add(tuple(range(self._plan.config.ranks)), self._bundle)
+            self._add_world(tuple(range(self._plan.config.ranks)), self._bundle)
 
         if self.outage is not None:
             self.outage.check()
         for world in [*self._worlds]:
             if self.outage is not None and self.outage.is_suspected and world.processes.world is None:
                 if self.outage.missing:
-                    world.processes.forgive()
+                    world.processes.forget_failed_starts()
                 if error := self.outage.error:
                     world.processes.error = error
                     self.failed = world.processes
-            elif reason := self._check(world):
-                self._share(f"the launcher cannot start a world of {len(world.ranks)} beside others ({reason})")
+            elif reason := self._check_world(world):
+                self._switch_to_shared_world(
+                    f"the launcher cannot start a world of {len(world.ranks)} beside others ({reason})"
+                )
                 break
 
-        self._is_due |= not self.missing_hosts and any(entry.processes.world is None for entry in self._worlds)
+        self._is_check_due |= not self.missing_hosts and any(entry.processes.world is None for entry in self._worlds)
         self._checked_s, self.state = time.monotonic(), self._describe()
 
     def wait_s(self) -> float:
         """Return the number of seconds until `check` should be called again."""
-        return CHECK_MIN_S if self._is_due else CHECK_S
+        return CHECK_MIN_S if self._is_check_due else CHECK_S
 
     def end_surplus(self) -> None:
         """Stop the idle worlds that were used longest ago, if there are too many or they use too much memory."""
@@ -186,7 +188,7 @@ class MpiWorlds:
         ranks = self._plan.config.ranks
         process_count = 0
         free_bytes = self._plan.resources.memory_bytes // MEMORY_SHARE
-        for world in sorted(self._idle(), key=lambda world: -world.used_s):
+        for world in sorted(self._list_idle(), key=lambda world: -world.used_s):
             process_count += len(world.ranks)
             if (
                 process_count > ranks and world.processes.world is not None
@@ -196,7 +198,7 @@ class MpiWorlds:
             if (
                 (is_old and not self._settings.why_shared)
                 or free_bytes < 0
-                or process_count > max(IDLE_MIN, IDLE_EACH * ranks)
+                or process_count > max(IDLE_MIN, IDLE_PER_RANK * ranks)
             ):
                 self._dismiss(world)
 
@@ -225,53 +227,59 @@ class MpiWorlds:
         """Kill all worlds, and put their calls back among the waiting jobs."""
         self.close(at_once=True)
         for world in (*self._worlds, *self._leaving):
-            self._calls.ranks_died(world.processes, None, "MPI does not start", {}, is_outside=True)
+            self._calls.handle_world_exit(world.processes, None, "MPI does not start", {}, is_outside=True)
 
-    def _in_order(self, ranks: tuple[int, ...]) -> list[int]:
+    def _sort_ranks(self, ranks: tuple[int, ...]) -> list[int]:
         """Return ranks of the pool in the order of their world. Launchers number a smaller world host by host."""
-        if len(self._host_order) < 2 or len(ranks) == len(self._places) or not self._places:
+        if len(self._host_order) < 2 or len(ranks) == len(self._locations) or not self._locations:
             return [*ranks]
-        return sorted(ranks, key=lambda rank: self._host_order[self._places[rank].host])
+        return sorted(ranks, key=lambda rank: self._host_order[self._locations[rank].host])
 
-    def _places_of(self, ranks: tuple[int, ...]) -> tuple[Place, ...]:
+    def _locations_of(self, ranks: tuple[int, ...]) -> tuple[Place, ...]:
         is_all = len(ranks) == self._plan.config.ranks
-        return () if is_all else tuple(self._places[rank] for rank in self._in_order(ranks))
+        return () if is_all else tuple(self._locations[rank] for rank in self._sort_ranks(ranks))
 
-    def _idle(self) -> list[_World]:
-        requested = self._calls.wanted
-        return [world for world in self._worlds if world.ranks not in requested and not self._calls.on(world.processes)]
+    def _list_idle(self) -> list[_World]:
+        requested = self._calls.requested_ranks
+        return [
+            world
+            for world in self._worlds
+            if world.ranks not in requested and not self._calls.in_world(world.processes)
+        ]
 
-    def _find(self, ranks: tuple[int, ...], bundle: str) -> _World | None:
+    def _find_world(self, ranks: tuple[int, ...], bundle: str) -> _World | None:
         """Return the world that these ranks already have, or an idle one that fits. A ready world is preferred."""
         worlds = [world for world in self._worlds if world.bundle == bundle]
         current = max((world for world in worlds if world.ranks == ranks), key=lambda world: world.used_s, default=None)
 
-        if current is not None and (current.processes.ready or self._calls.on(current.processes)):
+        if current is not None and (current.processes.ready or self._calls.in_world(current.processes)):
             return current
 
-        locations = self._places_of(ranks)
-        requested = self._calls.wanted
-        fitting = [world for world in worlds if world.places == locations and not self._calls.on(world.processes)]
+        locations = self._locations_of(ranks)
+        requested = self._calls.requested_ranks
+        fitting = [
+            world for world in worlds if world.locations == locations and not self._calls.in_world(world.processes)
+        ]
         ready = (world for world in fitting if world.processes.ready)
         return next(ready, current) or next((world for world in fitting if world.ranks not in requested), None)
 
-    def _add(self, ranks: tuple[int, ...], bundle: str = "") -> _World:
-        locations = self._places_of(ranks)
-        gpus = {gpu for location in locations or self._places for gpu in location.gpus}
+    def _add_world(self, ranks: tuple[int, ...], bundle: str = "") -> _World:
+        locations = self._locations_of(ranks)
+        gpus = {gpu for location in locations or self._locations for gpu in location.gpus}
         if gpus:
-            for world in self._idle():  # A process keeps the memory of its GPUs until it exits.
-                if any(location.gpus & gpus for location in world.places or self._places):
+            for world in self._list_idle():  # A process keeps the memory of its GPUs until it exits.
+                if any(location.gpus & gpus for location in world.locations or self._locations):
                     self._dismiss(world)
         self.end_surplus()
 
         self._settings = replace(self._settings, world=self._settings.world + 1)
         settings = replace(self._settings, is_for_bundle=bool(bundle))
-        start = WorldStart(self._plan, settings, self._variables, self._cancel_flags, locations, self._places)
+        start = WorldStart(self._plan, settings, self._variables, self._cancel_flags, locations, self._locations)
         is_trial = locations and not self._sizes and not self._plan.resources.overbooks
         trial_s = self._trial_s if is_trial else math.inf
-        processes = MpiRanks(start, self._selector, self._dispatcher, self._count_death, trial_s, self._printed)
+        processes = MpiRanks(start, self._selector, self._dispatcher, self._count_death, trial_s, self._output_fds)
         self._worlds.append(_World(processes, locations, ranks, time.monotonic(), bundle))
-        self._is_due = True
+        self._is_check_due = True
         return self._worlds[-1]
 
     def _count_death(self, may_be_outage: bool) -> None:
@@ -282,14 +290,14 @@ class MpiWorlds:
     def _dismiss(self, world: _World) -> None:
         world.processes.is_spent = True
         world.processes.is_wanted = False
-        self._is_due = True
+        self._is_check_due = True
         self._worlds.remove(world)
         self._leaving.append(world)
 
-    def _check(self, world: _World) -> str:
+    def _check_world(self, world: _World) -> str:
         """Check a world. If it shows that the launcher cannot start smaller worlds, return the reason."""
         processes = world.processes
-        is_trial = bool(world.places) and len(world.ranks) not in self._sizes
+        is_trial = bool(world.locations) and len(world.ranks) not in self._sizes
         is_trial &= not self._plan.resources.overbooks  # A shared world could not be larger than the pool.
         if is_trial and processes.world is not None and processes.world.foreign_library:
             return "it started another number of ranks"
@@ -308,32 +316,32 @@ class MpiWorlds:
             return ""
 
         world.is_verified = True
-        locations = [location for _, location in sorted(processes.world.places.items())]
-        if not self._places:
+        locations = [location for _, location in sorted(processes.world.locations.items())]
+        if not self._locations:
             start_s = time.monotonic() - processes.world.started_s
             self._trial_s = TRIAL_S + TRIAL_FACTOR * start_s
             if (hosts := self._plan.config.hosts) and self.outage is None:
                 names = dict.fromkeys(names_of(hosts) or launcher_names(hosts, locations, os.environ).values())
                 self.outage = HostOutage([*names], partial(start_probe, self._plan, self._settings.folder), start_s)
-            self._adopt(locations)
-        elif world.places:
+            self._adopt_locations(locations)
+        elif world.locations:
             self._sizes.add(len(world.ranks))
-            if sorted(entry.host for entry in locations) != sorted(entry.host for entry in world.places):
+            if sorted(entry.host for entry in locations) != sorted(entry.host for entry in world.locations):
                 return "it chose other hosts than the pool"
         return ""
 
-    def _adopt(self, locations: list[Place]) -> None:
+    def _adopt_locations(self, locations: list[Place]) -> None:
         """Take over the places of the first world, and try at once whether a custom launcher starts a smaller one."""
-        self._places = locations
+        self._locations = locations
         hosts = [location.host for location in locations]
         self._host_order = {host: number for number, host in enumerate(dict.fromkeys(hosts))}
         self._dispatcher.set_hosts(hosts if self._plan.config.hosts else [])
         sizes = [task.ranks for task in self._plan.all_tasks.values() if isinstance(task.ranks, int)]
         smallest = min(sizes, default=len(locations))
         if self._plan.config.launcher and not self._settings.why_shared and smallest < len(locations):
-            self._add(tuple(range(smallest)))
+            self._add_world(tuple(range(smallest)))
 
-    def _share(self, reason: str) -> None:
+    def _switch_to_shared_world(self, reason: str) -> None:
         log.warning(
             "%s, so all MPI jobs share one world of %d ranks. A smaller job fails if it uses MPI.COMM_WORLD in Python. "
             "The pool cannot check compiled code: with MPI_COMM_WORLD, such a job can hang or return a wrong result. "
@@ -351,5 +359,5 @@ class MpiWorlds:
             "ranks": [pid for _, world in running for pid in world.pids],
             "serving": [rank for entry, world in running for rank in entry.ranks[: len(world.pids)]],
             "files": [file for _, world in running for file in world.files],
-            "hosts": [location.host for location in self._places] if self._plan.config.hosts else [],
+            "hosts": [location.host for location in self._locations] if self._plan.config.hosts else [],
         }

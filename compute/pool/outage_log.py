@@ -18,7 +18,7 @@ class OutageLog:
         self._since_s: float | None = None
         self._is_logged = False
 
-    def look(self, outage: str, now_s: float) -> None:
+    def update(self, outage: str, now_s: float) -> None:
         """Log the start or the end of a broker outage.
 
         `outage` describes the broker while it is unreachable, and is "" otherwise.

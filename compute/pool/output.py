@@ -39,7 +39,7 @@ class Output:
         return "\n".join(self._tail) or "(nothing)"
 
     @property
-    def telling_line(self) -> str:
+    def error_line(self) -> str:
         """Return the line of recent output that best explains a failure, or "" if there is none.
 
         This is the first line with text in it, skipping separator lines and all but the final line of a traceback.

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from ...common.system import system
 
-PARKED_EACH: Final = 2  # The maximum number of parked (idle, reusable) processes per rank.
+PARKED_PER_RANK: Final = 2  # The maximum number of parked (idle, reusable) processes per rank.
 MEMORY_SHARE: Final = 8  # Idle worker processes that are kept for reuse may use 1/MEMORY_SHARE of the pool's memory.
 UNUSED_S: Final = 300.0  # A process that runs a code bundle is stopped after being idle for this long.
 
@@ -29,7 +29,7 @@ class Parking(NamedTuple):
     has_no_module: bool = False
     cache_of: Callable[[str], Path] | None = None  # Returns the directory of a bundle, given its digest.
 
-    def surplus(self, pids: Sequence[int], ranks: int) -> int:
+    def count_surplus(self, pids: Sequence[int], ranks: int) -> int:
         """Return how many of these idle processes must be stopped to stay within the limits on their number and memory.
 
         `pids` lists the oldest process first.
@@ -38,7 +38,7 @@ class Parking(NamedTuple):
         retained = 0
         for pid in reversed(pids):
             free_bytes -= system.resident_bytes(pid)
-            if free_bytes < 0 or retained == PARKED_EACH * ranks:
+            if free_bytes < 0 or retained == PARKED_PER_RANK * ranks:
                 break
             retained += 1
         return len(pids) - retained

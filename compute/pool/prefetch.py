@@ -33,7 +33,7 @@ class JobPrefetcher:
         self._source = source
         self._changed = threading.Condition()
         self._limit = 0
-        self._taken = 0
+        self._leased_count = 0
         self._step = 1
         self._stopping = self._waits_long = False
         self._batches: deque[Sequence[Any]] = deque()
@@ -46,14 +46,14 @@ class JobPrefetcher:
 
     @property
     def taken(self) -> int:
-        return self._taken
+        return self._leased_count
 
     def allow(self, limit: int, step: int = 1) -> None:
         with self._changed:
             is_outdated = self._waits_long and limit != self._limit
             self._limit = limit
             self._step = step
-            if limit - self._taken >= step:
+            if limit - self._leased_count >= step:
                 self._changed.notify()
         if is_outdated:
             self._waits_long = False
@@ -84,7 +84,7 @@ class JobPrefetcher:
     def _run(self) -> None:
         wait_s = WAIT_S[0]
         try:
-            while (allowance := self._room(wait_s)) > 0:
+            while (allowance := self._wait_for_allowance(wait_s)) > 0:
                 try:
                     batch = self._source.take(min(allowance, TAKE_MAX), wait_s)
                 except PenstockError as error:
@@ -94,7 +94,7 @@ class JobPrefetcher:
                     continue
                 if batch:
                     self.first_ms = self.first_ms or time.time_ns() // 1_000_000
-                    self._taken += len(batch)
+                    self._leased_count += len(batch)
                     wait_s = WAIT_S[0]
                 else:
                     wait_s = min(2 * wait_s, WAIT_S[1])
@@ -112,12 +112,12 @@ class JobPrefetcher:
             self.error = PenstockError(f"leasing jobs has failed: {error!r}", "this is a bug in Penstock")
             self._wakeup_out.send(b"!")
 
-    def _room(self, wait_s: float) -> int:
+    def _wait_for_allowance(self, wait_s: float) -> int:
         """Wait until more jobs may be leased, and return how many. Return 0 if the thread should stop."""
         with self._changed:
-            self._changed.wait_for(lambda: self._stopping or self._limit - self._taken >= self._step)
+            self._changed.wait_for(lambda: self._stopping or self._limit - self._leased_count >= self._step)
             self._waits_long = wait_s > WAIT_S[0]
-            return 0 if self._stopping else self._limit - self._taken
+            return 0 if self._stopping else self._limit - self._leased_count
 
     def _wait_after(self, error: PenstockError) -> None:
         log.warning("no new jobs can be leased (%s: %s); trying again every %g s", error.code, error, RETRY_S)

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from ...client import AckReceipt, Message
 from ...protocol.log_lines import NOTE
-from ..tasks.progress import KEPT_BYTES, KEPT_LINES, KEPT_NOTES, JobReport
+from ..tasks.progress import BUFFER_BYTES_MAX, BUFFER_LINES_MAX, SPARED_WARNINGS_MAX, JobReport
 
 WARNED_MAX = 1_000  # A job whose lease is lost is never flushed.
 
@@ -20,7 +20,7 @@ class _Warned(NamedTuple):
     """The warnings of a job, and the number and size of the lines in its log since the first warning."""
 
     message: Message
-    notes: Sequence[str] = ()
+    warnings: Sequence[str] = ()
     lines: int = 0
     size: int = 0
 
@@ -30,7 +30,7 @@ class _Sent(NamedTuple):
     receipts: list[AckReceipt]
 
     @property
-    def answered(self) -> bool:
+    def is_answered(self) -> bool:
         # A report that failed also counts as answered, because losing a progress report is acceptable.
         return all(receipt.done() for receipt in self.receipts)
 
@@ -51,7 +51,7 @@ class ProgressSender:
     def send(self, message: Message, report: JobReport) -> None:
         sent = self._sent.get(id(message))
         # If an earlier report of this job is waiting, the new one waits too, so that log lines stay in order.
-        if id(message) not in self._waiting and (sent is None or sent.answered):
+        if id(message) not in self._waiting and (sent is None or sent.is_answered):
             self._send(message, report)
             return
         _, merged = self._waiting.setdefault(id(message), (message, JobReport()))
@@ -59,7 +59,7 @@ class ProgressSender:
 
     def send_waiting(self) -> None:
         """Send each job's pending progress and log lines, if the broker has answered the job's previous report."""
-        for key in [key for key, sent in self._sent.items() if sent.answered]:
+        for key in [key for key, sent in self._sent.items() if sent.is_answered]:
             del self._sent[key]
             if key in self._waiting:
                 self._send(*self._waiting.pop(key))
@@ -73,7 +73,7 @@ class ProgressSender:
         if self._warned:
             for message in messages:
                 _, warnings, lines, size = self._warned.pop(id(message), _Warned(message))
-                if lines > KEPT_LINES or size > KEPT_BYTES:  # The broker has dropped the oldest lines.
+                if lines > BUFFER_LINES_MAX or size > BUFFER_BYTES_MAX:  # The broker has dropped the oldest lines.
                     message.log(*warnings)
 
     def _send(self, message: Message, report: JobReport) -> None:
@@ -88,7 +88,7 @@ class ProgressSender:
     def _remember_warnings(self, message: Message, lines: Sequence[str]) -> None:
         _, old_warnings, count, size = self._warned.pop(id(message), _Warned(message))
         if warnings := [*dict.fromkeys([*old_warnings, *(line for line in lines if line.startswith(NOTE))])][
-            :KEPT_NOTES
+            :SPARED_WARNINGS_MAX
         ]:
             size += len("".join(lines).encode())
             self._warned[id(message)] = _Warned(message, warnings, count + len(lines), size)

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Mapping
 from ...client import Client
 from ...client.connection import operations
 from ...client.connection.steps import Steps, Wait
-from ...client.connection.streams import PARK_MS
+from ...client.connection.streams import LONG_POLL_MS
 from ...client.messages.events import DROPPED, Event, EventStream
 from ...client.session.session import State
 from ...client.types.queues import QueueInfo
@@ -51,7 +51,7 @@ class QueueWatch:
             try:
                 yield from stream.begin()
                 yield from self.check([*(self.missing if has_all_events else self._created_ms)])
-                events = yield from stream.more(PARK_MS)
+                events = yield from stream.more(LONG_POLL_MS)
                 has_all_events = all(event.type != DROPPED for event in events)
                 for event in events:
                     self._handle(event, consumer)
@@ -77,7 +77,7 @@ class QueueWatch:
         index = int(event.cursor.partition(".")[0])
         if event.type == DELETED:
             consumer.cancel_before(index, event.queue, 0, sys.maxsize)
-            self._miss(event.queue)
+            self._mark_missing(event.queue)
             consumer.interrupt()
         elif event.count:
             consumer.cancel_before(index, event.queue, event.first, event.count)
@@ -88,25 +88,25 @@ class QueueWatch:
             is_new = queue in self.missing
             try:
                 if not isinstance(info := (yield from operations.describe(queue)), QueueInfo):
-                    self._miss(queue)
+                    self._mark_missing(queue)
                     continue
                 # A queue that has stayed the same may have the options of a pool with newer code.
                 if self._prepare is not None and info.created_ms != self._created_ms[queue]:
                     is_new = True
                     yield from self._prepare(info)
             except NotFound:
-                self._miss(queue)
+                self._mark_missing(queue)
                 continue
             except PenstockError as error:
                 if not is_new or isinstance(error, (Closed, Timeout)):
                     raise
-                self._miss(queue, f"cannot be served ({error.code}: {error.message})")  # The others must go on.
+                self._mark_missing(queue, f"cannot be served ({error.code}: {error.message})")  # The others must go on.
                 continue
             self._created_ms[queue] = info.created_ms
             if self.missing.pop(queue, None):
                 log.info("the queue %s exists again, and the pool serves it", queue)
 
-    def _miss(self, queue: str, reason: str = "was deleted") -> None:
+    def _mark_missing(self, queue: str, reason: str = "was deleted") -> None:
         self._created_ms[queue] = None
         if self.missing.get(queue) != reason:
             self.missing[queue] = reason

@@ -36,7 +36,7 @@ log = logging.getLogger("penstock")
 
 SERVICE_FOLDER = "/run/penstock"  # The RuntimeDirectory of the system service.
 FOLDER_PREFIX = "penstock-pool-"
-WRITE_S = 0.5  # The minimum interval between writes of the state file.
+WRITE_INTERVAL_S = 0.5  # The minimum interval between writes of the state file.
 SILENT_S = 15.0  # A pool whose main loop has not run for this long is reported as unresponsive.
 # `pool_status` reports these values as a pool's `phase` if the pool hangs or has lost its broker.
 UNRESPONSIVE = "unresponsive"
@@ -123,7 +123,7 @@ class StateWriter:
     def update(
         self, busy: int, reports: int, running: Callable[[], list[dict[str, Any]]], at_once: bool, **figures: Any
     ) -> None:
-        """Write the state if it has changed, at most once every `WRITE_S`, or immediately if `at_once` is true.
+        """Write the state if it has changed, at most once every `WRITE_INTERVAL_S`, or immediately with `at_once`.
 
         Call this in every loop iteration, because it adds up the time for which `busy` ranks were busy. `reports` is
         the number of progress reports so far; a new report means that the result of `running` has changed.
@@ -140,7 +140,7 @@ class StateWriter:
             self._due_s = math.inf
             return
 
-        self._due_s = now_s if at_once else min(self._due_s, now_s + WRITE_S)
+        self._due_s = now_s if at_once else min(self._due_s, now_s + WRITE_INTERVAL_S)
         if now_s >= self._due_s:
             until_ms = time.time_ns() // 1_000_000
             self.state = replace(state, running=running(), busy_ms=int(self._busy_s * 1000), busy_until_ms=until_ms)
@@ -149,22 +149,22 @@ class StateWriter:
             self._due_s = math.inf
 
 
-def default_folder() -> Path:
+def default_directory() -> Path:
     """Return a directory under XDG_RUNTIME_DIR, under /run/penstock for the service's user, or else under TMPDIR."""
     runtime = os.environ.get("XDG_RUNTIME_DIR")
     # The service has its own /tmp, and `su` keeps the variable of the previous user.
-    if os.getuid() and _is_own(SERVICE_FOLDER) and not (runtime and _is_own(runtime)):
+    if os.getuid() and _is_owned_by_user(SERVICE_FOLDER) and not (runtime and _is_owned_by_user(runtime)):
         return Path(SERVICE_FOLDER, "pools")
     if runtime and Path(runtime).is_dir():
         return Path(runtime, "penstock-pools")
     return Path(tempfile.gettempdir(), f"penstock-pools-{os.getuid()}")
 
 
-def _is_own(path: str) -> bool:
+def _is_owned_by_user(path: str) -> bool:
     return os.path.isdir(path) and os.stat(path).st_uid == os.getuid()
 
 
-def temporary_folder() -> tempfile.TemporaryDirectory[str]:
+def make_temporary_directory() -> tempfile.TemporaryDirectory[str]:
     """Create the directory for a pool's sockets and shared files. Raises InvalidArgument if its path is too long."""
     directory = tempfile.TemporaryDirectory(prefix=FOLDER_PREFIX)
     if len(os.fsencode(directory.name)) > FOLDER_BYTES_MAX:
@@ -176,12 +176,12 @@ def temporary_folder() -> tempfile.TemporaryDirectory[str]:
     return directory
 
 
-def own_folder(directory: Path | None) -> Path:
+def ensure_state_directory(directory: Path | None) -> Path:
     """Return the directory of the state files, and create it if it is missing.
 
     Raises PermissionDenied if another user owns it, because `stop_pool` sends signals to the pids in its files.
     """
-    directory = directory or default_folder()
+    directory = directory or default_directory()
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     status = directory.lstat()
     if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.getuid():
@@ -191,7 +191,7 @@ def own_folder(directory: Path | None) -> Path:
 
 def state_path(directory: Path | None, pid: int) -> Path:
     """Return the path of the state file for the pool with this pid on this machine."""
-    return own_folder(directory) / f"{pid}-{pid_space()}.json"
+    return ensure_state_directory(directory) / f"{pid}-{pid_space()}.json"
 
 
 class StateFile:
@@ -220,7 +220,9 @@ class StateFile:
     def _replace(self, path: Path, text: str) -> bool:
         draft = self.path.with_suffix(".new")
         try:
-            own_folder(self.path.parent)  # Recreate the directory, in case a cleanup of temporary files has removed it.
+            ensure_state_directory(
+                self.path.parent
+            )  # Recreate the directory, in case a cleanup of temporary files has removed it.
             draft.write_text(text)
             os.replace(draft, path)
         except OSError as error:  # Keep running jobs, because only the `penstock pool` commands need this file.
@@ -230,10 +232,10 @@ class StateFile:
             return False
         return True
 
-    def wanted_ranks(self) -> int | None:
+    def read_requested_ranks(self) -> int | None:
         """Return the number of ranks that was requested with SIGUSR1, which is 0 for `retire_pool`, or None."""
         try:
-            return int(_wanted_file(self.path).read_text())
+            return int(_ranks_file(self.path).read_text())
         except FileNotFoundError:
             return None
 
@@ -254,7 +256,7 @@ class StateFile:
             file.write(str(count))
 
     def remove(self) -> None:
-        for path in (self.path, _wanted_file(self.path), _token_file(self.path), _beat_file(self.path)):
+        for path in (self.path, _ranks_file(self.path), _token_file(self.path), _beat_file(self.path)):
             path.unlink(missing_ok=True)
 
 
@@ -270,7 +272,7 @@ def _count_file(state_file: Path) -> Path:
     return state_file.with_suffix(".interrupted")
 
 
-def _wanted_file(state_file: Path) -> Path:
+def _ranks_file(state_file: Path) -> Path:
     return state_file.with_suffix(".ranks")
 
 
@@ -291,7 +293,7 @@ def pool_status(state_dir: Path | None = None) -> list[PoolState]:
 
     A pool's phase is "unresponsive" if its main loop has stalled, and "disconnected" if it cannot reach its broker.
     """
-    states = [_with_true_phase(path, state) for path, state in _running(state_dir).items()]
+    states = [_with_true_phase(path, state) for path, state in _find_running(state_dir).items()]
     return sorted(states, key=lambda state: state.started_ms)
 
 
@@ -305,10 +307,10 @@ def _with_true_phase(path: Path, state: PoolState) -> PoolState:
     return state if is_connected else replace(state, phase=DISCONNECTED)
 
 
-def _running(state_dir: Path | None) -> dict[Path, PoolState]:
+def _find_running(state_dir: Path | None) -> dict[Path, PoolState]:
     """Return the state of each pool that is running on this machine, by the path of its state file."""
     states = {}
-    for path in own_folder(state_dir).glob("*.json"):
+    for path in ensure_state_directory(state_dir).glob("*.json"):
         _, _, space = path.stem.partition("-")
         if space not in (pid_space(), ""):  # Versions up to 0.2.0 did not put the pid namespace in the file name.
             continue
@@ -335,7 +337,7 @@ def _find_pool(name_or_pid: str | int, state_dir: Path | None = None) -> tuple[P
 
     Raises NotFound if there is no such pool, and InvalidArgument if several pools have this name.
     """
-    pools = _running(state_dir)
+    pools = _find_running(state_dir)
     matches = [(path, pool) for path, pool in pools.items() if str(name_or_pid) in (pool.name, str(pool.pid))]
     if not matches:  # Until 0.3.0, the pool of `up --allow-commands` was named after its queues.
         matches = [(path, pool) for path, pool in pools.items() if name_or_pid == "+".join(pool.queues)]
@@ -380,13 +382,13 @@ def retire_pool(pid: int, state_dir: Path | None = None) -> bool:
     with suppress(NotFound, OSError):
         path, pool = _find_pool(pid, state_dir)
         if pool.phase != "starting":
-            _ask_for_ranks(path, pid, 0)
+            _request_ranks(path, pid, 0)
             return True
     return False
 
 
-def _ask_for_ranks(path: Path, pid: int, ranks: int) -> None:
-    ranks_file = _wanted_file(path)
+def _request_ranks(path: Path, pid: int, ranks: int) -> None:
+    ranks_file = _ranks_file(path)
     draft = ranks_file.with_suffix(".new-ranks")
     draft.write_text(str(ranks))
     os.replace(draft, ranks_file)
@@ -404,7 +406,7 @@ def scale_pool(name_or_pid: str | int, ranks: int, state_dir: Path | None = None
         raise InvalidArgument(f"a task of the pool {pool.name} needs {pool.ranks_min} ranks", "give at least as many")
     hosts = max(1, len({*pool.processes.get("hosts", ())}))
     check_ranks(ranks, hosts, pool.processes.get("launcher") is not None, pool.pid)
-    _ask_for_ranks(path, pool.pid, ranks)
+    _request_ranks(path, pool.pid, ranks)
 
     def is_done() -> bool:
         nonlocal pool

@@ -87,7 +87,7 @@ class Restarter:
         self._searches_here_first = sys.path[:1] == [os.getcwd()]
         self._supervisor: Supervisor | None = None
         self._tried: _TriedCode | None = None
-        self._trying = threading.Lock()  # `--reload` and `pool restart` take turns.
+        self._trial_lock = threading.Lock()  # `--reload` and `pool restart` take turns.
         self._trial: subprocess.Popen[bytes] | None = None
         self._thread: threading.Thread | None = None
 
@@ -112,10 +112,10 @@ class Restarter:
     def stop(self) -> None:
         """Accept no more requests, and end a running trial."""
         self._supervisor = None
-        while not self._trying.acquire(timeout=0.05):
+        while not self._trial_lock.acquire(timeout=0.05):
             if self._trial is not None:
                 self._trial.kill()
-        self._trying.release()
+        self._trial_lock.release()
 
     def request(self, number: int, on_answer: Callable[[], None]) -> None:
         """Try the code on the disk in a thread, and restart the pool if it imports. Then call `on_answer`.
@@ -126,11 +126,11 @@ class Restarter:
         is_trying = self._thread is not None and self._thread.is_alive()
         if supervisor is None or supervisor.is_leaving or is_trying or number == self.answer.number:
             return
-        serve = partial(self._answer, number, supervisor, on_answer)
+        serve = partial(self._serve_request, number, supervisor, on_answer)
         self._thread = threading.Thread(target=serve, name="penstock restart", daemon=True)
         self._thread.start()
 
-    def _answer(self, number: int, supervisor: Supervisor, on_answer: Callable[[], None]) -> None:
+    def _serve_request(self, number: int, supervisor: Supervisor, on_answer: Callable[[], None]) -> None:
         error = self.try_code([])
         if error is None:
             return
@@ -152,7 +152,7 @@ class Restarter:
 
         The `edited` files are compiled even if no task imports them at once.
         """
-        with self._trying:
+        with self._trial_lock:
             supervisor = self._supervisor
             if supervisor is None:
                 return None

@@ -19,16 +19,16 @@ class SourceFiles:
 
     def __init__(self, code: PoolCode, imported: Path) -> None:
         self._code = code
-        self._imported = imported
+        self._marker_directory = imported
         self._stamps: dict[str, object] = {}
-        self._named: set[str] = set()
+        self._reported: set[str] = set()
 
     @property
     def in_use(self) -> list[Source]:
         """Return the sources that the pool's tasks depend on, or that its jobs have imported."""
         names = []
         with suppress(OSError):  # The directory is removed when the pool exits.
-            names = os.listdir(self._imported)
+            names = os.listdir(self._marker_directory)
         return [*self._code.modules.values(), *(self._code.beside[name] for name in names if name in self._code.beside)]
 
     @property
@@ -36,7 +36,7 @@ class SourceFiles:
         """Return all sources that the pool has read, whether or not it uses them."""
         return self._code.beside | self._code.modules
 
-    def added(self) -> list[tuple[str, str]]:
+    def list_added(self) -> list[tuple[str, str]]:
         """Return the name and path of each module that is new in one of the packages of the pool's code."""
         sources = self._code.modules
         packages = {(name.partition(".")[0], is_own(name, source.path, "")) for name, source in sources.items()}
@@ -47,7 +47,7 @@ class SourceFiles:
             if file[0] not in sources
         ]
 
-    def changed(self) -> list[str]:
+    def take_changed(self) -> list[str]:
         """Return the names of the source files that were edited since the pool read them.
 
         Each file is reported only once.
@@ -55,9 +55,9 @@ class SourceFiles:
         names = []
         for path, text in self.in_use:
             with suppress(OSError):  # The file may be missing while an editor replaces it.
-                if path not in self._named and (stamp := stamp_of(path)) != self._stamps.get(path):
+                if path not in self._reported and (stamp := stamp_of(path)) != self._stamps.get(path):
                     self._stamps[path] = stamp
                     if Path(path).read_bytes() != text:
-                        self._named.add(path)
+                        self._reported.add(path)
                         names.append(Path(path).name)
         return names

@@ -31,8 +31,8 @@ from ..tasks.known import full_name
 
 log = logging.getLogger("penstock")
 
-LOOK_S: Final = 1.0
-IDLE_LOOK_S: Final = 2.0
+POLL_INTERVAL_S: Final = 1.0
+IDLE_POLL_INTERVAL_S: Final = 2.0
 
 
 def stand_in_warning(job_task: str, pool_task: str) -> str:
@@ -64,22 +64,22 @@ class StandIns:
     def __init__(
         self, client: Client, only_tasks: Mapping[str, str], full_names: Mapping[tuple[str, str], str]
     ) -> None:
-        self.own = only_tasks
+        self.only_tasks = only_tasks
         self.full_names = full_names
         self._queues = sorted({*only_tasks, *(queue for queue, _ in full_names)})
         self._in_use: set[tuple[str, str]] = set()  # The keys of `full_names` that jobs have carried.
         self._client = client
         # Each (queue, unknown task name) whose jobs this pool runs with its own task. The value holds the client ids of
         # the pools of older releases that served the queue when this was decided.
-        self._taken: dict[tuple[str, str], frozenset[int]] = {}
+        self._adopted: dict[tuple[str, str], frozenset[int]] = {}
         self._warned: set[tuple[str, str]] = set()
-        self._has_taken = False
-        self._look_s = 0.0
+        self._has_adopted = False
+        self._next_poll_s = 0.0
 
     def watch(self, is_waiting: Callable[[], bool], interrupt: Callable[[], None]) -> Steps[None]:
         """Interrupt the pool's long pull if its queues have jobs that the pull does not get. Runs in any thread."""
         while self._queues:
-            yield Wait(lambda: False, IDLE_LOOK_S)
+            yield Wait(lambda: False, IDLE_POLL_INTERVAL_S)
             try:
                 if is_waiting() and any(kind.ready for kind in (yield from operations.demand(self._queues))):
                     interrupt()
@@ -96,65 +96,69 @@ class StandIns:
         These are the names in `tasks`, plus the unknown task names whose jobs this pool runs with its own task. The
         queues in `missing` have been deleted.
         """
-        if self._queues and time.monotonic() >= self._look_s and self._client._connection.stands:
-            self._look_s = time.monotonic() + LOOK_S
+        if self._queues and time.monotonic() >= self._next_poll_s and self._client._connection.stands:
+            self._next_poll_s = time.monotonic() + POLL_INTERVAL_S
             try:
                 if queues := [queue for queue in self._queues if queue not in missing]:
-                    self._look(queues)
+                    self._poll_demand(queues)
             except (NotFound, InvalidArgument):  # A queue or job was deleted, or a queue's name now belongs to a topic.
                 pass
             except ProtocolError:  # The broker is older than 0.2.0.
                 self._queues = []
 
-        extended = dict(tasks) if self._taken or self._in_use else {}
-        for queue, name in (*self._taken, *self._in_use):
-            if (self.full_names.get((queue, name)) or self.own[queue]) in (names := extended.get(queue) or ()):
+        extended = dict(tasks) if self._adopted or self._in_use else {}
+        for queue, name in (*self._adopted, *self._in_use):
+            if (self.full_names.get((queue, name)) or self.only_tasks[queue]) in (names := extended.get(queue) or ()):
                 extended[queue] = [*names, name]
         return extended or tasks
 
-    def checked(self, messages: Sequence[Message]) -> Sequence[Message]:
+    def filter_runnable(self, messages: Sequence[Message]) -> Sequence[Message]:
         """Return the leased jobs that the pool may run, and release the other jobs."""
-        if not self._has_taken:
+        if not self._has_adopted:
             return messages
         runnable = []
         offers = None
         for message in messages:
             queue, name = key = message.queue, client_header(message.all_headers, TASK)
-            if name is None or name == self.own.get(queue, name) or key in self._in_use or pool_option(name):
+            if name is None or name == self.only_tasks.get(queue, name) or key in self._in_use or pool_option(name):
                 runnable.append(message)
                 continue
 
-            offers = self._client._run(operations.pool_offers()) if offers is None else offers
-            may_run = self._taken.get(key) == _older(offers, queue) and not any(key in offer.runs for offer in offers)
+            offers = self._client._run(operations.list_pool_offers()) if offers is None else offers
+            may_run = self._adopted.get(key) == _find_old_pools(offers, queue) and not any(
+                key in offer.runs for offer in offers
+            )
             if may_run and message.all_headers.get(ONLY_TASK):
                 self._warn(message, key)
                 runnable.append(message)
                 continue
-            self._taken.pop(key, None)
+            self._adopted.pop(key, None)
             message.release()
         return runnable
 
     def _warn(self, message: Message, key: tuple[str, str]) -> None:
-        warning = stand_in_warning(key[1], self.own[key[0]])
+        warning = stand_in_warning(key[1], self.only_tasks[key[0]])
         message.log(f"{NOTE}{warning}")
         if key not in self._warned:
             self._warned.add(key)
             log.warning("%s: %s", key[0], warning)
 
-    def _look(self, queues: Sequence[str]) -> None:
+    def _poll_demand(self, queues: Sequence[str]) -> None:
         kinds = self._client._run(operations.demand(queues))
         self._in_use |= self.full_names.keys() & {(kind.queue, kind.task) for kind in kinds}
         waiting = {(kind.queue, kind.task) for kind in kinds if kind.ready and kind.task and not pool_option(kind.task)}
-        unknown = sorted(key for key in waiting - {*self._taken, *self._in_use} if key[1] != self.own.get(*key))
-        offers = self._client._run(operations.pool_offers()) if unknown else []
+        unknown = sorted(
+            key for key in waiting - {*self._adopted, *self._in_use} if key[1] != self.only_tasks.get(*key)
+        )
+        offers = self._client._run(operations.list_pool_offers()) if unknown else []
 
         for queue, name in unknown:
-            old_pools = _older(offers, queue)
+            old_pools = _find_old_pools(offers, queue)
             if not any((queue, name) in offer.runs for offer in offers) and self._is_wanted(
                 queue, name, len(old_pools)
             ):
-                self._taken[queue, name] = old_pools
-                self._has_taken = True
+                self._adopted[queue, name] = old_pools
+                self._has_adopted = True
 
     def _is_wanted(self, queue: str, name: str, old_pool_count: int) -> bool:
         """Return whether this pool may run the next job of the unknown task `name` with its own task.
@@ -170,5 +174,5 @@ class StandIns:
         return False
 
 
-def _older(offers: Sequence[PoolOffer], queue: str) -> frozenset[int]:
+def _find_old_pools(offers: Sequence[PoolOffer], queue: str) -> frozenset[int]:
     return frozenset(offer.info.client for offer in offers if queue in offer.info.queues and not offer.runs)

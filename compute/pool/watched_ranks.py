@@ -18,7 +18,7 @@ from selectors import BaseSelector
 from ...common.sockets.curve import new_keys
 from ..protocol.cancel_flags import CancelFlags
 from ..protocol.frames import Frame, Kind, pack, unpack
-from ..protocol.job_errors import how_it_ended
+from ..protocol.job_errors import describe_status
 from ..protocol.watcher_link import VARIABLE, Link, LinkSettings, RankEnd, RankStart, frame_of
 from ..tasks.ending import CLEANUP_S
 from .mpi_world import Cause
@@ -29,7 +29,7 @@ REPORT_S = 3.0  # How long the watchers get to report how their ranks exited. Th
 @dataclass(slots=True)
 class _Watcher:
     host: str
-    heard_s: float
+    last_received_s: float
     rank: int | None = None  # The watcher's MPI rank, or None until that rank reports that it is ready.
 
 
@@ -90,7 +90,7 @@ class WatchedRanks:
 
         # Read pending heartbeats first, so that hosts do not look silent after this process was suspended.
         self._link.receive()
-        if not self._lost and (silent := self._silent_hosts()):
+        if not self._lost and (silent := self._find_silent_hosts()):
             self._lost, self._kill_s = silent, time.monotonic() + CLEANUP_S
             for rank in self._by_rank:
                 self.send(Frame(Kind.NOTICE, rank=rank))
@@ -102,15 +102,15 @@ class WatchedRanks:
     def end(self, status: int | None) -> Cause:
         self._secret = secrets.token_urlsafe()  # Refuse late watchers, which would be killed before they can clean up.
         self._send_all(Frame(Kind.KILL))
-        silent = self._silent_hosts()
+        silent = self._find_silent_hosts()
         deadline_s = time.monotonic() + REPORT_S
-        while self._mute_hosts() - silent and (remaining_s := deadline_s - time.monotonic()) > 0:
+        while self._find_unreported_hosts() - silent and (remaining_s := deadline_s - time.monotonic()) > 0:
             self._link.wait(remaining_s)
 
         ends = [(self._watchers[name].rank, end) for name, end in self._ends.items()]
         stacks = {rank: end.stack for rank, end in ends if rank is not None and end.stack}
         # If the launcher cannot start the ranks of one host, it kills the watchers on the healthy hosts.
-        if lost := ", ".join(sorted(self._lost or (self._mute_hosts() if self._by_rank else silent))):
+        if lost := ", ".join(sorted(self._lost or (self._find_unreported_hosts() if self._by_rank else silent))):
             return Cause(text=f"nothing was heard of {lost} any more", stacks=stacks, is_outside=True)
 
         self_exits = [(rank, end) for rank, end in ends if rank is not None and end.by_itself]
@@ -123,7 +123,7 @@ class WatchedRanks:
         # Blame a rank that died from a signal, if any. The other ranks probably exited because they lost contact with
         # it.
         rank, end = min(self_exits, key=lambda entry: entry[1].status >= 0)
-        return Cause(rank, f"MPI rank {rank} on {self.hosts[rank]} {how_it_ended(end.status)}", stacks)
+        return Cause(rank, f"MPI rank {rank} on {self.hosts[rank]} {describe_status(end.status)}", stacks)
 
     def close(self) -> None:
         self._link.close()
@@ -138,11 +138,11 @@ class WatchedRanks:
             # connection belongs to another run of mpiexec.
             if not self._by_rank and len(parts) == 3 and secrets.compare_digest(message, self._secret.encode()):
                 self._watchers[name] = _Watcher(parts[2].decode(), now_s)
-                start = RankStart(now_s, _token(), self._code, self._host_files)
+                start = RankStart(now_s, _read_token(), self._code, self._host_files)
                 self._link.send(name, Frame(Kind.START, payload=pack(start)).encode())
             return
 
-        watcher.heard_s = now_s
+        watcher.last_received_s = now_s
         frame = frame_of(message)
         match frame.kind:
             case Kind.ALIVE:
@@ -160,17 +160,17 @@ class WatchedRanks:
         for name in self._watchers:
             self._link.send(name, frame.encode())
 
-    def _mute_hosts(self) -> set[str]:
+    def _find_unreported_hosts(self) -> set[str]:
         """Return the hosts on which a watcher process has not yet reported that its MPI rank has exited."""
         return {watcher.host for name, watcher in self._watchers.items() if name not in self._ends}
 
-    def _silent_hosts(self) -> set[str]:
+    def _find_silent_hosts(self) -> set[str]:
         """Return the hosts that have been silent for too long."""
         since_s = time.monotonic() - self._silence_s
-        return {watcher.host for watcher in self._watchers.values() if watcher.heard_s < since_s}
+        return {watcher.host for watcher in self._watchers.values() if watcher.last_received_s < since_s}
 
 
-def _token() -> str | None:
+def _read_token() -> str | None:
     """Return the token with which the pool logs in to the broker, or None.
 
     The token is sent to the other hosts, because its file exists only on this host.

@@ -12,14 +12,14 @@ from functools import partial
 from pathlib import Path
 from selectors import BaseSelector
 
-from ..process.lone_mpi import overlap
+from ..process.lone_mpi import make_overlap_variables
 from ..process.places import Place, place_variables
 from ..protocol.cancel_flags import CancelFlags
 from ..protocol.frames import Frame
 from ..protocol.pool_settings import VARIABLE, PoolSettings
 from .config import PoolPlan
-from .hosts import launcher_names, placement, placement_on
-from .launcher import command_of, environment, refused, start_mpi
+from .hosts import launcher_names, write_host_files, write_rank_host_files
+from .launcher import command_of, environment, make_launch_error, start_mpi
 from .local_ranks import LocalRanks
 from .mpi_world import Connect, MpiWorld
 from .output import Output
@@ -49,18 +49,18 @@ class WorldStart:
         self._cancel_flags = cancel_flags
         self._variables = {**variables, VARIABLE: settings.to_text(), **place_variables(locations)}
         if "SLURM_JOB_ID" in os.environ:
-            self._variables |= overlap(os.environ)
-        self._folder = Path(settings.folder, f"hosts-{settings.world}")
+            self._variables |= make_overlap_variables(os.environ)
+        self._directory = Path(settings.folder, f"hosts-{settings.world}")
         if config.hosts:
-            self._folder.mkdir()
-            self._variables |= placement(config.hosts, self._folder)
+            self._directory.mkdir()
+            self._variables |= write_host_files(config.hosts, self._directory)
         if config.hosts and locations:
             names = launcher_names(config.hosts, all_locations, os.environ)
-            self._variables |= placement_on(
-                [names[location.host] for location in locations], self._folder, self.command
+            self._variables |= write_rank_host_files(
+                [names[location.host] for location in locations], self._directory, self.command
             )
 
-    def world(self, selector: BaseSelector, output: Output, handle: Callable[[Frame], None]) -> MpiWorld:
+    def start_world(self, selector: BaseSelector, output: Output, handle: Callable[[Frame], None]) -> MpiWorld:
         """Start a world. Raises OSError if the launcher cannot be run."""
         plan = self._plan
         config = self._plan.config
@@ -73,13 +73,13 @@ class WorldStart:
         if config.hosts:
             address = plan.own_address
             code = plan.code.pack()
-            texts = {str(path): path.read_text() for path in self._folder.iterdir()}
+            texts = {str(path): path.read_text() for path in self._directory.iterdir()}
             files = {name: texts[value] for name, value in self._variables.items() if value in texts}
             connect = partial(WatchedRanks, address, config.host_timeout_s, code, files, self._cancel_flags, selector)
         return MpiWorld(start, self.size, connect, selector, handle)
 
     def close(self) -> None:
-        for directory in (self._folder, self._settings.bundles_folder):
+        for directory in (self._directory, self._settings.bundles_folder):
             shutil.rmtree(directory, ignore_errors=True)
 
 
@@ -89,14 +89,14 @@ def start_probe(plan: PoolPlan, directory: str, host: str) -> subprocess.Popen[b
     probe_directory.mkdir(exist_ok=True)
     argv = command_of(plan.config.launcher, 1)
     command = shlex.split(re.sub(r"(-m mpi4py )?-m penstock\.compute\.rank", "-S -c pass", shlex.join(argv)))
-    variables = overlap(os.environ) if "SLURM_JOB_ID" in os.environ else {}
+    variables = make_overlap_variables(os.environ) if "SLURM_JOB_ID" in os.environ else {}
     variables = {
         **plan.config.env,
         **variables,
-        **placement(plan.config.hosts, probe_directory),
-        **placement_on([host], probe_directory, command),
+        **write_host_files(plan.config.hosts, probe_directory),
+        **write_rank_host_files([host], probe_directory, command),
     }
     try:
         return start_mpi(command, environment(variables, None), subprocess.DEVNULL, True, subprocess.DEVNULL)
     except OSError as error:
-        raise refused(command, str(error)) from error
+        raise make_launch_error(command, str(error)) from error

@@ -34,7 +34,7 @@ class ForkedProcess:
     returncode: int
 
     def __init__(self, title: str, pid: int, stream: socket.socket) -> None:
-        self.title, self.pid, self.stream, self.inherited = title, pid, stream, _inherited()
+        self.title, self.pid, self.stream, self.inherited = title, pid, stream, _get_inheritable_state()
         self._has_exited = False
 
     def poll(self, flags: int = os.WNOHANG) -> int | None:
@@ -118,7 +118,7 @@ def fork_ahead(title: str, load: Callable[[], Main], closes: Iterable[int] = ())
         with suppress(OSError):  # The descriptor that was used to list them is already closed.
             if descriptor > 2 and (descriptor in closes or os.get_inheritable(descriptor)):
                 os.close(descriptor)
-    _move(os.open(os.devnull, os.O_RDONLY), 0)
+    _move_descriptor(os.open(os.devnull, os.O_RDONLY), 0)
     raise own_main.StartOver(partial(_wait_and_run, child_socket, load()))
 
 
@@ -127,7 +127,7 @@ def start_forked(
 ) -> ForkedProcess | None:
     """Let a waiting process run, with `output` as its stdout and stderr. Return None if there is no suitable one."""
     process = next((candidate for candidate in _waiting if candidate.title == title), None)
-    if process is not None and process.inherited == _inherited():
+    if process is not None and process.inherited == _get_inheritable_state():
         data = marshal.dumps(([*arguments], {**env}))
         with suppress(OSError):  # The process has died, and a new interpreter takes its place.
             socket.send_fds(process.stream, [len(data).to_bytes(4)], output)
@@ -158,7 +158,7 @@ def _project_modules() -> set[str]:
     return {name for name in names if os.path.isfile(f"{name}.py") or os.path.isfile(f"{name}/__init__.py")}
 
 
-def _inherited() -> object:
+def _get_inheritable_state() -> object:
     """Return what a new process would inherit. A tasks module may change it, for example to set LD_LIBRARY_PATH."""
     os.umask(umask := os.umask(0o077))
     variables = {name: value for name, value in os.environ.items() if not name.startswith("PENSTOCK_")}
@@ -169,7 +169,7 @@ def _inherited() -> object:
     return variables, limits, umask, directory, os.geteuid(), os.nice(0), system.affinity()
 
 
-def _move(descriptor: int, target: int) -> None:
+def _move_descriptor(descriptor: int, target: int) -> None:
     os.dup2(descriptor, target)
     os.close(descriptor)
 
@@ -179,7 +179,7 @@ def _wait_and_run(stream: socket.socket, main: Main) -> NoReturn:
     if size:  # Otherwise the parent has gone.
         arguments, own_main.environment = marshal.loads(stream.recv(int.from_bytes(size), socket.MSG_WAITALL))
         for target, descriptor in enumerate(output, 1):
-            _move(descriptor, target)
+            _move_descriptor(descriptor, target)
         os.environ.clear()
         os.environ.update(own_main.environment)
         main(stream, arguments)

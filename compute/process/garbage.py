@@ -18,7 +18,9 @@ from typing import Final
 
 from ...common.system import system
 
-REST: Final = 50  # A collection is repeated after this many times its duration, or after the growth of GROWTH_BYTES.
+PAUSE_FACTOR: Final = (
+    50  # A collection is repeated after this many times its duration, or after the growth of GROWTH_BYTES.
+)
 GROWTH_BYTES: Final = 32 << 20
 
 
@@ -26,15 +28,15 @@ class Garbage:
     """What failed calls have left. Call `add` with each exception, and `collect` once it has been handled."""
 
     def __init__(self) -> None:
-        self.is_left = False
+        self.has_garbage = False
         self._next_s = 0.0
-        self._size = 0
+        self._resident_bytes = 0
         self.clears_frames = False  # Only a pool's processes set this. Elsewhere, a debugger may need the variables.
         self._errors: dict[int, list[BaseException]] = {}  # The keys are thread ids.
 
     def add(self, error: BaseException) -> None:
         """Note an exception. Its frames stay intact for now, because other errors of the same call may share them."""
-        self.is_left = True
+        self.has_garbage = True
         if self.clears_frames:
             self._errors.setdefault(threading.get_ident(), []).append(error)
 
@@ -42,20 +44,20 @@ class Garbage:
         """Free the variables of this thread's failed calls. Hooks and error trackers must have seen them by now."""
         if not self._errors:
             return
-        for frame in _finished_frames(self._errors.pop(threading.get_ident(), [])):
+        for frame in _find_finished_frames(self._errors.pop(threading.get_ident(), [])):
             frame.clear()
             frame.f_locals  # noqa: B018  # Before Python 3.13, this updates the copy that an earlier reader has left.
 
     def collect(self) -> None:
-        if not self.is_left:
+        if not self.has_garbage:
             return
         self.clear_frames()
         started_s = time.monotonic()
-        if started_s >= self._next_s or system.resident_bytes(os.getpid()) > self._size + GROWTH_BYTES:
-            self.is_left = False
+        if started_s >= self._next_s or system.resident_bytes(os.getpid()) > self._resident_bytes + GROWTH_BYTES:
+            self.has_garbage = False
             gc.collect()
-            self._next_s, self._size = (
-                started_s + REST * (time.monotonic() - started_s),
+            self._next_s, self._resident_bytes = (
+                started_s + PAUSE_FACTOR * (time.monotonic() - started_s),
                 system.resident_bytes(os.getpid()),
             )
 
@@ -63,7 +65,7 @@ class Garbage:
 garbage: Final = Garbage()
 
 
-def _finished_frames(errors: list[BaseException]) -> set[FrameType]:
+def _find_finished_frames(errors: list[BaseException]) -> set[FrameType]:
     """Return the finished frames that these exceptions keep alive, which include the callers of their tracebacks."""
     frames: set[FrameType] = set()
     frame: FrameType | None

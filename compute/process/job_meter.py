@@ -20,7 +20,7 @@ if os.name != "nt":  # `penstock.testing` imports this module on Windows, but ne
 
 MEASURED_S: Final = 0.005
 SAMPLE_S: Final = 0.1
-REST: Final = 20  # After a sample, the thread pauses at least this many times as long as the sample took.
+PAUSE_FACTOR: Final = 20  # After a sample, the thread pauses at least this many times as long as the sample took.
 IDLE_SAMPLES: Final = 20  # After this many samples without a job, the thread sleeps until the next job starts.
 
 
@@ -34,12 +34,12 @@ class Used(NamedTuple):
 class JobMeter:
     """The meter of one process. It measures nothing until `enable` is called.
 
-    Call `start` before a series of jobs, `lap` between two jobs, and `stop` after the series. `used` returns what the
-    process has used since the last `start` or `lap`.
+    Call `start` before a series of jobs, `lap` between two jobs, and `stop` after the series. `read_usage` returns what
+    the process has used since the last `start` or `lap`.
     """
 
     def __init__(self) -> None:
-        self.also: Callable[[], None] = lambda: None  # The sampling thread calls this before each sample.
+        self.before_sample: Callable[[], None] = lambda: None  # The sampling thread calls this before each sample.
         self._is_enabled = False
         self._publish: Callable[[Used], None] | None = None
         self._lock = threading.Lock()
@@ -49,7 +49,7 @@ class JobMeter:
         self._own_us = self._reaped_us = self._reaped_bytes = 0  # The kernel's counters at that time.
         self._children_us: dict[int, int] = {}  # The CPU time of each live descendant when a job last ended, by pid.
         self._old_peak = 0  # The peak of earlier jobs, if the kernel does not let the meter reset it.
-        self._sampled = 0  # The largest sample of the memory.
+        self._sampled_bytes = 0  # The largest sample of the memory.
         self._runner = 0  # The pid of the process that starts the command, if the job runs a command.
         self._command = Used()  # What the runner has reported for that command.
         self._was_read = self._was_read_in_series = True
@@ -72,27 +72,27 @@ class JobMeter:
     def lap(self) -> None:
         if not self._is_enabled:
             return
-        self._own_us, self._reaped_us, self._reaped_bytes = _counters()
+        self._own_us, self._reaped_us, self._reaped_bytes = _read_counters()
         with self._lock:
             self._since_s = time.perf_counter()
             self._runner = 0
-            if self._was_read or self._sampled:
-                self._was_read, self._sampled, self._old_peak = False, 0, _reset_peak()
+            if self._was_read or self._sampled_bytes:
+                self._was_read, self._sampled_bytes, self._old_peak = False, 0, _reset_peak()
                 if self._publish is not None:
                     self._publish(Used())
 
     def stop(self) -> None:
         self._since_s = None
 
-    def runs_command(self, runner: int, earlier_us: int) -> None:
+    def record_command_start(self, runner: int, earlier_us: int) -> None:
         """Count only the descendants of the process `runner`, whose earlier commands have used `earlier_us`."""
         with self._lock:
             self._runner = runner
             self._children_us = {runner: earlier_us}
-            self._sampled = 0
+            self._sampled_bytes = 0
             self._command = Used()
 
-    def command_ended(self, cpu_us: int, peak_bytes: int) -> None:
+    def record_command_end(self, cpu_us: int, peak_bytes: int) -> None:
         """Record what the kernel has reported for the processes of a command."""
         self._command = Used(cpu_us, peak_bytes)
 
@@ -100,7 +100,7 @@ class JobMeter:
         """Note that the process `runner` has been reaped."""
         self._children_us = {pid: cpu_us for pid, cpu_us in self._children_us.items() if pid != runner}
 
-    def used(self, started_s: float | None = None) -> Used:
+    def read_usage(self, started_s: float | None = None) -> Used:
         """Return what the job that has just ended has used.
 
         `started_s` is its start by `time.perf_counter`, if tiny jobs have preceded it since the last `start` or `lap`.
@@ -111,7 +111,7 @@ class JobMeter:
         if self._runner:
             return Used(self._command.cpu_us, self.peak_bytes())
 
-        children = _children()
+        children = _read_children_cpu()
         cpu_us = self._cpu_us(children)
         self._children_us = children
         earlier_us = 0 if started_s is None else max(0, int(1e6 * (started_s - since_s)))
@@ -127,7 +127,8 @@ class JobMeter:
             reported_bytes = self._command.memory_bytes or 0
             return (
                 max(
-                    self._sampled, reported_bytes if reported_bytes > system.peak_bytes(self._runner) + (1 << 20) else 0
+                    self._sampled_bytes,
+                    reported_bytes if reported_bytes > system.peak_bytes(self._runner) + (1 << 20) else 0,
                 )
                 or None
             )
@@ -135,10 +136,10 @@ class JobMeter:
         process_bytes = system.peak_bytes()
         reaped_bytes = system.MAXRSS_BYTES * getrusage(RUSAGE_CHILDREN).ru_maxrss
         process_bytes = process_bytes if process_bytes > self._old_peak else system.resident_bytes(os.getpid())
-        return max(process_bytes, self._sampled, reaped_bytes if reaped_bytes > self._reaped_bytes else 0) or None
+        return max(process_bytes, self._sampled_bytes, reaped_bytes if reaped_bytes > self._reaped_bytes else 0) or None
 
     def _cpu_us(self, children: dict[int, int]) -> int:
-        own_us, reaped_us, _ = _counters()
+        own_us, reaped_us, _ = _read_counters()
         # A child that is older than this job has used some of its time for earlier jobs.
         children_us = reaped_us - self._reaped_us + sum(children.values()) - sum(self._children_us.values())
         return max(0, own_us - self._own_us) + max(0, children_us)
@@ -149,7 +150,7 @@ class JobMeter:
         children = dict[int, int]()
         while True:
             time.sleep(pause_s)
-            self.also()
+            self.before_sample()
             since_s = self._since_s
             cpu_s = time.thread_time()
             idle_samples = idle_samples + 1 if since_s is None else 0
@@ -157,7 +158,7 @@ class JobMeter:
                 self._sleep()
             elif since_s is not None and time.perf_counter() - since_s >= MEASURED_S:
                 children = self._sample(since_s, children)
-            pause_s = max(SAMPLE_S, REST * (time.thread_time() - cpu_s))
+            pause_s = max(SAMPLE_S, PAUSE_FACTOR * (time.thread_time() - cpu_s))
 
     @property
     def running_s(self) -> float:
@@ -173,7 +174,7 @@ class JobMeter:
 
     def _sample(self, since_s: float, previous_children: dict[int, int]) -> dict[int, int]:
         """Take a sample, and return the live descendants. `previous_children` is the result of the previous call."""
-        children = _children()
+        children = _read_children_cpu()
         runner = self._runner
         pids = [*system.with_descendants([runner])][1:] if runner else [*children]
         sizes = [system.peak_bytes(pid) for pid in pids if pid not in self._children_us]
@@ -191,9 +192,9 @@ class JobMeter:
         cpu_us = self._cpu_us(children)
         with self._lock:
             if (self._since_s, self._runner) == (since_s, runner):
-                self._sampled = max(self._sampled, *sizes, 0)
-                if self._publish is not None and self._sampled:
-                    self._publish(Used(cpu_us, self._sampled))
+                self._sampled_bytes = max(self._sampled_bytes, *sizes, 0)
+                if self._publish is not None and self._sampled_bytes:
+                    self._publish(Used(cpu_us, self._sampled_bytes))
         return children
 
 
@@ -207,16 +208,16 @@ def wall_us(at_s: float, now_s: float) -> int:
 
 def total_cpu_us() -> int:
     """Return the CPU time of this process and of the children that it has waited for."""
-    return sum(_counters()[:2])
+    return sum(_read_counters()[:2])
 
 
-def _counters() -> tuple[int, int, int]:
+def _read_counters() -> tuple[int, int, int]:
     """Return the CPU time of this process, and the CPU time and peak memory of the children that it has waited for."""
     reaped = getrusage(RUSAGE_CHILDREN)
     return time.process_time_ns() // 1000, int(1e6 * (reaped[0] + reaped[1])), system.MAXRSS_BYTES * reaped.ru_maxrss
 
 
-def _children() -> dict[int, int]:
+def _read_children_cpu() -> dict[int, int]:
     """Return the CPU time in microseconds of each live descendant of this process, by pid."""
     if not system.has_children():
         return {}

@@ -20,7 +20,7 @@ log = logging.getLogger("penstock")
 
 # Matches the variables through which launchers identify a rank. Similar variables that users set are kept, such as
 # OMPI_MCA_btl, HYDRA_LAUNCHER and PMIX_MCA_gds. Open MPI takes SLURM_STEP_ID as the sign that srun is its launcher.
-OF_A_RANK = re.compile(
+RANK_VARIABLE = re.compile(
     "HYDI_|MPI_LOCAL|PMI_(?!DEBUG|MAX_|MMAP_|NO_)|PMIX_(?!MCA_|INSTALL_)|PRTE_LAUNCHED|SLURM_STEP_ID$|ORTE_SCHIZO_"
     "|OMPI_(APP_CTX|ARGV|COMMAND|COMM_WORLD|FILE_LOCATION|FIRST_RANKS|NUM_APP_CTX|UNIVERSE)"
     "|OMPI_MCA_(ess(_base_.*)?|initial_wdir|mpi_oversubscribe|pmix|shmem_RUNTIME_QUERY_hint)$"
@@ -46,7 +46,7 @@ def is_in_step(environment: Mapping[str, str]) -> bool:
     return step.isdecimal() and int(step) < INTERACTIVE_STEP
 
 
-def overlap(environment: Mapping[str, str]) -> dict[str, str]:
+def make_overlap_variables(environment: Mapping[str, str]) -> dict[str, str]:
     """Return the variables that keep srun from waiting for the CPUs of the pool's own step or of another MPI world.
 
     They are left out where possible, because Slurm starts all overlapping steps on the same node.
@@ -56,13 +56,13 @@ def overlap(environment: Mapping[str, str]) -> dict[str, str]:
 
 def outside_launcher(environment: Mapping[str, str]) -> dict[str, str]:
     """Return an environment in which MPI starts alone, and in which mpiexec and srun can start new worlds."""
-    variables = {name: value for name, value in environment.items() if not OF_A_RANK.match(name)}
+    variables = {name: value for name, value in environment.items() if not RANK_VARIABLE.match(name)}
     if not is_in_step(environment):
         return variables
     # A new srun would take the cores of the pool's own step as its --cpu-bind option.
     return (
         ON_THIS_HOST
-        | overlap(variables)
+        | make_overlap_variables(variables)
         | {name: variables[name] for name in variables if not name.startswith("SLURM_CPU_BIND")}
     )
 
@@ -102,7 +102,7 @@ class LoneMpi:
         if _MODULE in sys.modules:
             yield
             return
-        hidden = {name: os.environ.pop(name) for name in [*os.environ] if OF_A_RANK.match(name)}
+        hidden = {name: os.environ.pop(name) for name in [*os.environ] if RANK_VARIABLE.match(name)}
         is_batch_job = "SLURM_JOB_ID" in os.environ or "PBS_JOBID" in os.environ
         os.environ.update(added := NO_DAEMON if is_batch_job and NO_DAEMON.keys().isdisjoint(os.environ) else {})
         sys.meta_path.insert(0, self)
@@ -155,5 +155,5 @@ def _unset_variables_of_mpi() -> None:
     entries = ctypes.POINTER(ctypes.c_char_p).in_dll(ctypes.CDLL(None), "environ")
     texts = itertools.takewhile(bool, (entries[index] for index in itertools.count()))
     for name in [os.fsdecode(text).partition("=")[0] for text in texts]:
-        if name not in os.environ and OF_A_RANK.match(name):
+        if name not in os.environ and RANK_VARIABLE.match(name):
             os.unsetenv(name)

@@ -23,24 +23,27 @@ from ...common.units import size_text
 from .resources import ROOT, SLURM_MEMORY, cgroups_of, memory_of
 
 # The memory is measured every POLL_INTERVAL_S, or less often if measuring is slow (see PAUSE_FACTOR).
-LOOK_S = 0.1
-REST = 50
-NEAR: Final = 0.85  # Above this part of the limit, the running jobs get a note, in case the whole pool is killed.
-NOTE_S: Final = 60.0
+POLL_INTERVAL_S = 0.1
+PAUSE_FACTOR = 50
+WARN_SHARE: Final = 0.85  # Above this part of the limit, the running jobs get a note, in case the whole pool is killed.
+WARN_INTERVAL_S: Final = 60.0
 
 
 class MemoryLimit:
-    """The limit of this pool's Slurm job on this node. `look_s` is when `look` is due, and infinite without a limit."""
+    """The limit of this pool's Slurm job on this node.
+
+    `next_check_s` is when `check` is due, and infinite without a limit.
+    """
 
     def __init__(self) -> None:
-        self._bytes = memory_of(os.environ)
+        self._limit_bytes = memory_of(os.environ)
         is_limited = any(os.environ.get(name, "0") != "0" for name, _ in SLURM_MEMORY)
-        self.look_s = 0.0 if is_limited and "SLURM_JOB_ID" in os.environ else math.inf
-        self._kills = _kernel_kills()
+        self.next_check_s = 0.0 if is_limited and "SLURM_JOB_ID" in os.environ else math.inf
+        self._kills = _count_kernel_kills()
         self._has_killed = False
-        self._note_s = 0.0
+        self._next_warning_s = 0.0
 
-    def look(self, roots: Collection[int]) -> str:
+    def check(self, roots: Collection[int]) -> str:
         """Measure the pool's memory, and return a note for the running jobs, or "".
 
         If Slurm is about to kill the pool, first kill the largest process tree among `roots`.
@@ -50,22 +53,26 @@ class MemoryLimit:
         used_bytes = sum(map(system.resident_bytes, pids))
 
         warning = ""
-        if used_bytes > self._bytes / 2 and "overmemorykill" in self._enforcement:
+        if used_bytes > self._limit_bytes / 2 and "overmemorykill" in self._enforcement:
             measure = (
                 system.proportional_bytes if re.search("usepss|noshare", self._enforcement) else system.resident_bytes
             )
-            trees = {root: [*system.with_descendants([root])] for root in roots} if used_bytes > self._bytes else {}
-            if trees and sum(map(measure, pids)) > self._bytes:
+            trees = (
+                {root: [*system.with_descendants([root])] for root in roots} if used_bytes > self._limit_bytes else {}
+            )
+            if trees and sum(map(measure, pids)) > self._limit_bytes:
                 self._has_killed = True
                 for pid in max(trees.values(), key=lambda tree: sum(map(measure, tree))):
                     with suppress(ProcessLookupError):
                         os.kill(pid, signal.SIGKILL)
-        elif used_bytes > NEAR * self._bytes and started_s >= self._note_s:
-            self._note_s = started_s + NOTE_S
-            if (used_bytes := sum(map(system.proportional_bytes, pids))) > NEAR * self._bytes:
+        elif used_bytes > WARN_SHARE * self._limit_bytes and started_s >= self._next_warning_s:
+            self._next_warning_s = started_s + WARN_INTERVAL_S
+            if (used_bytes := sum(map(system.proportional_bytes, pids))) > WARN_SHARE * self._limit_bytes:
                 warning = f"the jobs on this node use {size_text(used_bytes)} of memory, and {self._limit_text}"
 
-        self.look_s = time.monotonic() + min(1.0, max(LOOK_S, REST * (time.monotonic() - started_s)))
+        self.next_check_s = time.monotonic() + min(
+            1.0, max(POLL_INTERVAL_S, PAUSE_FACTOR * (time.monotonic() - started_s))
+        )
         return warning
 
     def why_killed(self) -> str:
@@ -73,7 +80,7 @@ class MemoryLimit:
         has_killed = self._has_killed
         self._has_killed = False
         if not has_killed:
-            if (kills := _kernel_kills()) <= self._kills:
+            if (kills := _count_kernel_kills()) <= self._kills:
                 return ""
             self._kills = min(kills, self._kills + 1)
         return f", because the jobs on this node have run out of memory: {self._limit_text}"
@@ -81,7 +88,7 @@ class MemoryLimit:
     @property
     def _limit_text(self) -> str:
         owner = "the Slurm job's" if "SLURM_JOB_ID" in os.environ else "the pool's"
-        return f"{owner} memory limit is {size_text(self._bytes)}; raise it, or give the jobs the option memory"
+        return f"{owner} memory limit is {size_text(self._limit_bytes)}; raise it, or give the jobs the option memory"
 
     @cached_property
     def _enforcement(self) -> str:
@@ -92,7 +99,7 @@ class MemoryLimit:
         return ""
 
 
-def _kernel_kills() -> int:
+def _count_kernel_kills() -> int:
     """Return how many processes of this process's control group the kernel has killed for lack of memory."""
     for directory in cgroups_of("memory", ROOT):
         for name in ("memory.events", "memory.oom_control"):  # These are the files of version 2 and version 1.

@@ -25,11 +25,13 @@ from ...common.system import system
 from .process_table import GONE
 
 _MPICH = r"/dev/shm/mpich_shm_[^/ ]+|/tmp/hydra_hwloc_xmlfile_[^/ ]+"
-_OF_MPICH = re.compile(_MPICH)
+_MPICH_FILE = re.compile(_MPICH)
 # Open MPI's launcher also has a directory on each host, in which it maps the file hwloc.sm. Open MPI 5 uses the
 # first form of the name, and Open MPI 4 the second.
 _SESSION = r"/.*/ompi\.(?:\d+|[^/]+/(?:pid|jf)\.\d+)"
-_OF_MPI = re.compile(rf"({_MPICH}|/dev/shm/(?:mpich_shar_tmp|(?:sm|vader)_segment\.)[^/ ]+|{_SESSION})(?:/hwloc\.sm)?")
+_MPI_FILE = re.compile(
+    rf"({_MPICH}|/dev/shm/(?:mpich_shar_tmp|(?:sm|vader)_segment\.)[^/ ]+|{_SESSION})(?:/hwloc\.sm)?"
+)
 
 
 def unlink_names(mpi: Any, launcher: int) -> None:
@@ -40,19 +42,19 @@ def unlink_names(mpi: Any, launcher: int) -> None:
     host = mpi.COMM_WORLD.Split_type(mpi.COMM_TYPE_SHARED)
     host.Barrier()  # Wait until every rank has opened the files before unlinking them.
     if host.Get_rank() == 0:
-        remove(path for path in files_of([os.getpid(), launcher]) if _OF_MPICH.fullmatch(path))
+        remove(path for path in files_of([os.getpid(), launcher]) if _MPICH_FILE.fullmatch(path))
     host.Free()
 
 
 def unlink_lone_segment() -> None:
     """Unlink the segment that MPICH has created when this process started MPI without a launcher."""
-    remove(filter(_OF_MPICH.fullmatch, files_of([os.getpid()])))
+    remove(filter(_MPICH_FILE.fullmatch, files_of([os.getpid()])))
 
 
 def files_of(pids: Iterable[int]) -> set[str]:
     """Return the paths of the MPI files and directories that these processes have open or mapped, unless unlinked."""
     opened = {path for pid in pids for path in system.open_paths(pid)}
-    return {match[1] for match in map(_OF_MPI.fullmatch, opened) if match is not None}
+    return {match[1] for match in map(_MPI_FILE.fullmatch, opened) if match is not None}
 
 
 def remove(paths: Iterable[str]) -> None:
@@ -70,5 +72,5 @@ def remove_unused(paths: Iterable[str]) -> bool:
     paths = set(paths)
     if paths and paths & files_of(system.pids()):
         return False
-    remove(path for path in paths if _OF_MPI.fullmatch(path))
+    remove(path for path in paths if _MPI_FILE.fullmatch(path))
     return True

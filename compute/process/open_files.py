@@ -10,13 +10,15 @@ from contextlib import suppress
 from math import ceil
 
 from ...common.errors import LimitReached
-from ...common.sockets.open_files import RAISE
+from ...common.sockets.open_files import RAISE_LIMIT_HINT
 from ...common.system import system
 
-OWN_FILES = 100  # The number of file descriptors that the supervisor or the launcher needs regardless of the ranks.
-OF_WORKER = 2  # The number of file descriptors that the supervisor needs per worker process.
-OF_RANK = 5  # The number of file descriptors that MPICH's launcher needs per local rank. Other launchers need fewer.
-OF_MPICH = "PMI_FD"  # An environment variable that MPICH's launcher sets.
+BASE_FILES = 100  # The number of file descriptors that the supervisor or the launcher needs regardless of the ranks.
+FILES_PER_WORKER = 2  # The number of file descriptors that the supervisor needs per worker process.
+FILES_PER_RANK = (
+    5  # The number of file descriptors that MPICH's launcher needs per local rank. Other launchers need fewer.
+)
+MPICH_VARIABLE = "PMI_FD"  # An environment variable that MPICH's launcher sets.
 
 
 def close_foreign_pipes() -> None:
@@ -24,7 +26,7 @@ def close_foreign_pipes() -> None:
 
     Each rank inherits the output pipes of all earlier ranks, which adds up to 4,000 descriptors for 64 ranks.
     """
-    if OF_MPICH not in os.environ:  # Other launchers pass pipes that the rank needs.
+    if MPICH_VARIABLE not in os.environ:  # Other launchers pass pipes that the rank needs.
         return
     for descriptor in system.descriptors():
         with suppress(OSError):  # The descriptor that was used to list them is already closed.
@@ -48,11 +50,11 @@ def check_ranks(ranks: int, hosts: int, has_mpi: bool, pid: int = 0) -> None:
 
     A `pid` of 0 means this process. The hard limit is checked, because pools raise their soft limit to it.
     """
-    files_per_rank = max(OF_RANK / hosts, 1) if has_mpi else OF_WORKER
-    needed = OWN_FILES + ceil(files_per_rank * ranks)
+    files_per_rank = max(FILES_PER_RANK / hosts, 1) if has_mpi else FILES_PER_WORKER
+    needed = BASE_FILES + ceil(files_per_rank * ranks)
     limit = system.file_limit(pid)
     if limit != resource.RLIM_INFINITY and needed > limit:
         raise LimitReached(
             f"{ranks} ranks need {needed} open files, but the limit per process is {limit}",
-            f"start pools of at most {max(1, int((limit - OWN_FILES) / files_per_rank))} ranks, or {RAISE}",
+            f"start pools of at most {max(1, int((limit - BASE_FILES) / files_per_rank))} ranks, or {RAISE_LIMIT_HINT}",
         )

@@ -30,7 +30,7 @@ class Place(NamedTuple):
     variables: tuple[tuple[str, str], ...]
 
     @classmethod
-    def own(cls) -> Place:
+    def detect(cls) -> Place:
         cores = sorted(system.affinity())
         names = (*GPU_VARIABLES, *THREAD_VARIABLES, NUMBA_VARIABLE)
         variables = tuple((name, os.environ[name]) for name in names if name in os.environ)
@@ -59,16 +59,16 @@ def prepare_place() -> None:
     if VARIABLE not in os.environ:
         os.environ.update(gpus_of_mpi_process(os.environ))
     elif (rank := next(filter(None, map(os.environ.get, _RANK_VARIABLES)), "")).isdecimal():
-        _take(os.environ[VARIABLE], int(rank))
+        _apply_place(os.environ[VARIABLE], int(rank))
 
 
 def take_place(rank: int) -> None:
     """Select this rank's GPUs and cores once MPI has started, and its rank is certain."""
     if text := os.environ.pop(VARIABLE, ""):
-        _take(text, rank)
+        _apply_place(text, rank)
 
 
-def _take(text: str, rank: int) -> None:
+def _apply_place(text: str, rank: int) -> None:
     locations, index_by_rank = json.loads(text)
     if rank < len(index_by_rank):  # Otherwise the launcher has ignored the size, which the supervisor notices.
         cores, variables = locations[index_by_rank[rank]]

@@ -32,19 +32,19 @@ class ProcessState:
     """
 
     def __init__(self) -> None:
-        self._folder = -1
+        self._directory_fd = -1
         self.is_private = False
-        self.keep()
+        self.save()
 
     def watch(self) -> None:
         """Start noticing changes. Call this once in a process, because an audit hook cannot be removed."""
-        listen(EVENTS, self._note)
+        listen(EVENTS, self._on_audit_event)
 
-    def keep(self) -> None:
+    def save(self) -> None:
         """Save the current process state, such as the working directory and the environment, for `restore`."""
-        if self._folder >= 0:
-            os.close(self._folder)
-        self._folder = os.open(".", os.O_RDONLY | os.O_DIRECTORY)
+        if self._directory_fd >= 0:
+            os.close(self._directory_fd)
+        self._directory_fd = os.open(".", os.O_RDONLY | os.O_DIRECTORY)
         self._umask = os.umask(0o077)
         os.umask(self._umask)
         self._locale = locale.setlocale(locale.LC_ALL)
@@ -52,7 +52,7 @@ class ProcessState:
         self._variables = dict(os.environ)
         self.is_touched = False
 
-    def _note(self, event: str, event_args: tuple[Any, ...]) -> None:
+    def _on_audit_event(self, event: str, event_args: tuple[Any, ...]) -> None:
         self.is_touched = True
         # Keep environment variables that a module sets on import, because the module will not set them again.
         if event != "os.chdir" and is_importing():
@@ -74,7 +74,7 @@ class ProcessState:
                 self._restore_variables()
         with suppress(OSError):  # The permission to enter the directory may have been removed.
             # Restore the working directory even if no change was seen, because the audit hook misses a chdir in C code.
-            os.fchdir(self._folder)
+            os.fchdir(self._directory_fd)
         self.is_touched = False
 
     def _restore_variables(self) -> None:

@@ -28,10 +28,10 @@ def started_ticks(pid: int) -> int | None:
 
     Pids are reused, so only the pid and the start time together identify a process.
     """
-    return system.started(pid)
+    return system.read_start_ticks(pid)
 
 
-def family(root: int) -> dict[int, int]:
+def find_family(root: int) -> dict[int, int]:
     """Return {pid: start time} for a process and all its descendants."""
     children: dict[int, list[int]] = {}
     for pid in system.pids():
@@ -54,7 +54,7 @@ def freeze(root: int) -> dict[int, int]:
     Return {pid: start time}.
     """
     frozen: dict[int, int] = {}
-    while new_processes := family(root).items() - frozen.items():
+    while new_processes := find_family(root).items() - frozen.items():
         for pid, _ in new_processes:
             with suppress(*GONE):
                 os.kill(pid, signal.SIGSTOP)
@@ -71,7 +71,7 @@ def kill_family(root: int) -> None:
                 os.kill(pid, signal.SIGKILL if os.getsid(pid) == session else signal.SIGCONT)
 
 
-def how_it_ended(returncode: int) -> str:
+def describe_exit(returncode: int) -> str:
     """Describe a `Popen.returncode` as a phrase that can follow "the process"."""
     if returncode >= 0:
         return f"ended with exit code {returncode}"

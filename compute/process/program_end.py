@@ -50,7 +50,7 @@ class ProgramEnd:
         """Run a job that has this time limit in the block. The block of its hooks may enclose this block."""
         streams = (sys.stdin, sys.stdout, sys.stderr)
         arguments = sys.argv[:]
-        targets = _targets()
+        targets = _identify_streams()
         threads = threading.enumerate()
         half_time_s = time.monotonic() + limit_s / 2
         handlers: list[partial[Any]] = []
@@ -64,7 +64,7 @@ class ProgramEnd:
             _wait_for_threads(threads, min(half_time_s, time.monotonic() + THREADS_S))
         finally:
             self._handlers = outer_handlers
-            handlers += (partial(_call, finalizer, (), {}) for finalizer in _finalizers_of_script(finalizers))
+            handlers += (partial(_call_handler, finalizer, (), {}) for finalizer in _finalizers_of_script(finalizers))
             # The handlers may tear down what a module has cached for later jobs.
             self.is_spoiled |= bool(handlers)
             try:
@@ -79,8 +79,8 @@ class ProgramEnd:
                 )
                 (sys.stdin, sys.stdout, sys.stderr) = streams
                 sys.argv = arguments
-                self.is_spoiled |= bool(self._wrappers) or _targets() != targets
-                for log_handler in _added_log_handlers(log_handlers):
+                self.is_spoiled |= bool(self._wrappers) or _identify_streams() != targets
+                for log_handler in _find_new_log_handlers(log_handlers):
                     self.is_spoiled = True
                     with suppress(ValueError):  # The job has closed the handler's file.
                         log_handler.flush()
@@ -89,7 +89,7 @@ class ProgramEnd:
     def _add_handler(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         if self._handlers is None or _is_library(sys._getframe(1).f_globals):
             return self._register(function, *args, **kwargs)
-        self._handlers.append(partial(_call, function, args, kwargs))
+        self._handlers.append(partial(_call_handler, function, args, kwargs))
         return function
 
     def _remove_handler(self, function: Callable[..., Any], /) -> None:
@@ -98,7 +98,7 @@ class ProgramEnd:
             self._handlers[:] = [handler for handler in self._handlers if handler.args[0] != function]
 
 
-def _call(function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+def _call_handler(function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
     try:
         function(*args, **kwargs)
     except Exception:  # Python also only reports the exception of an exit handler.
@@ -129,7 +129,7 @@ def _is_standard(stream: Any) -> bool:
     return False
 
 
-def _added_log_handlers(old_references: list[Any]) -> list[logging.Handler]:
+def _find_new_log_handlers(old_references: list[Any]) -> list[logging.Handler]:
     """Return the new handlers that are attached to a logger, except those that would suit the next job too."""
     if not (new_handlers := {reference() for reference in _LOG_HANDLERS if reference not in old_references}):
         return []
@@ -142,7 +142,7 @@ def _added_log_handlers(old_references: list[Any]) -> list[logging.Handler]:
     ]
 
 
-def _targets() -> list[object]:
+def _identify_streams() -> list[object]:
     """Return a value that changes if a standard stream is closed or leads somewhere else."""
     identities: list[object] = []
     with suppress(AttributeError, OSError, ValueError):  # A closed stream makes the list shorter.

@@ -247,7 +247,7 @@ def _finish(pid: int, events: _Events, patient: bool, stderr: int | None = None)
     exits: Ended = {}
     _wait(pid, events, exits, patient)
     if _HAS_PRCTL:
-        has_leftovers = pid in exits and exits[pid][0] == 0 and _collect(exits)
+        has_leftovers = pid in exits and exits[pid][0] == 0 and _reap_children(exits)
         kill_descendants(exits)
         if has_leftovers and stderr is not None:
             with suppress(BrokenPipeError):  # The worker process has exited.
@@ -275,7 +275,7 @@ def _prctl(option: int, value: int) -> None:
 
 def kill_descendants(exits: Ended) -> None:
     """Kill all children and the orphans that they leave, and store their statuses in `exits`."""
-    while _collect(exits) and _kill_children():
+    while _reap_children(exits) and _kill_children():
         sleep(_KILL_S)
 
 
@@ -292,10 +292,10 @@ def _wait(program: int, events: _Events, exits: Ended, patient: bool) -> None:
             if signal.SIGTERM in numbers:
                 deadline_s = min(deadline_s or float("inf"), monotonic() + TERM_S)
             _kill_group(program, signal.SIGTERM)
-        if not _collect(exits):
+        if not _reap_children(exits):
             return
         if program in exits and deadline_s is None and not patient and not _has_mpi_daemon():
-            if not (_HAS_PRCTL and all(map(_reads_pipe, _children()))):
+            if not (_HAS_PRCTL and all(map(_reads_pipe, _iter_children()))):
                 return
             deadline_s = monotonic() + READERS_S
         if program in exits or KILL in numbers:
@@ -313,7 +313,7 @@ def _reads_pipe(pid: int) -> bool:
 def _has_mpi_daemon() -> bool:
     """Return whether the command has left Open MPI's helper daemon, which is about to remove its files and exit."""
     if _HAS_PRCTL:
-        for pid in _children():
+        for pid in _iter_children():
             with suppress(OSError), open(f"/proc/{pid}/comm", "rb") as file:
                 if file.read() == b"orted\n":
                     return True
@@ -325,7 +325,7 @@ def _kill_group(program: int, number: int) -> None:
         os.killpg(program, number)
 
 
-def _collect(exits: Ended) -> bool:
+def _reap_children(exits: Ended) -> bool:
     """Reap exited children and store their statuses in `exits`. Return False if no children remain."""
     try:
         while True:
@@ -340,14 +340,14 @@ def _collect(exits: Ended) -> bool:
 def _kill_children() -> bool:
     """Kill all children, whose own children this process then adopts. Return False if no child could be killed."""
     has_killed = False
-    for pid in _children():
+    for pid in _iter_children():
         with suppress(ProcessLookupError, PermissionError):
             os.kill(pid, signal.SIGKILL)
             has_killed = True
     return has_killed
 
 
-def _children() -> Iterator[int]:
+def _iter_children() -> Iterator[int]:
     parent_pid = os.getpid()
     for name in filter(str.isdecimal, os.listdir("/proc")):
         with suppress(OSError), open(f"/proc/{name}/stat", "rb") as file:  # The process may have just exited.
@@ -355,7 +355,7 @@ def _children() -> Iterator[int]:
                 yield int(name)
 
 
-def _end_by(number: int) -> None:
+def _exit_by_signal(number: int) -> None:
     """Kill this process with the given signal, without a core dump, because the command has written its own."""
     _prctl(_PR_SET_DUMPABLE, 0)
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
@@ -374,7 +374,7 @@ def _main(arguments: list[str]) -> None:
     parent, program, *argv = arguments[patient:]
     code = run(int(parent), program, argv, patient)
     if code < 0:
-        _end_by(-code)
+        _exit_by_signal(-code)
     sys.exit(code)
 
 

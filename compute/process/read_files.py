@@ -21,12 +21,12 @@ class ReadFiles:
     def __init__(self, ignored: Sequence[str]) -> None:
         self._ignored = (*_IGNORED, *ignored)
         self._stamps: dict[str, object] = {}
-        listen(["open"], self._note)
+        listen(["open"], self._on_open)
 
     def have_changed(self) -> bool:
         return any(stamp_of(path) != stamp for path, stamp in self._stamps.copy().items())
 
-    def _note(self, event: str, event_args: tuple[Any, ...]) -> None:
+    def _on_open(self, event: str, event_args: tuple[Any, ...]) -> None:
         if len(self._stamps) >= FILES_MAX:
             return
         name, _, flags = event_args

@@ -42,7 +42,7 @@ class Resources(NamedTuple):
     hosts: int = 1
     overbooks: bool = False  # If true, an MPI job may have more processes than the pool has ranks.
 
-    def gpus_each(self, ranks: int) -> int:
+    def gpus_per_rank(self, ranks: int) -> int:
         """Return how many GPUs each rank has to itself in a pool with this number of ranks."""
         return len(self.gpus) * self.hosts // ranks
 
@@ -51,14 +51,14 @@ class Resources(NamedTuple):
 
         If there are more ranks than GPUs, several ranks share one GPU.
         """
-        per_rank = self.gpus_each(ranks)
+        per_rank = self.gpus_per_rank(ranks)
         if not per_rank:
             return tuple(self.gpus[rank * len(self.gpus) // ranks] for rank in occupied[:1] if self.gpus)
         return tuple(gpu for rank in occupied for gpu in self.gpus[rank * per_rank : (rank + 1) * per_rank])
 
     def room(self, ranks: int) -> Room:
         """Return the resources of the largest job that a pool with this number of ranks can run."""
-        return Room(ranks, self.cores, self.gpus_each(ranks) * ranks, self.memory_bytes)
+        return Room(ranks, self.cores, self.gpus_per_rank(ranks) * ranks, self.memory_bytes)
 
 
 def gpus_of(environment: Mapping[str, str]) -> tuple[str, tuple[str, ...]]:
@@ -77,13 +77,13 @@ def gpus_of_mpi_process(environment: Mapping[str, str]) -> dict[str, str]:
     The result is empty if there are no GPUs, or if the launcher does not provide the process's local rank.
     """
     variable, gpus = gpus_of(environment)
-    if not gpus or (position := _place_of(environment)) is None:
+    if not gpus or (position := _find_local_rank(environment)) is None:
         return {}
     rank, ranks = position
     return {variable: ",".join(Resources(1, 1, gpus).gpus_of((rank,), ranks))}
 
 
-def _place_of(environment: Mapping[str, str]) -> tuple[int, int] | None:
+def _find_local_rank(environment: Mapping[str, str]) -> tuple[int, int] | None:
     """Return this process's local rank and the number of MPI processes on this host, or None if they are unknown."""
     for rank, ranks in LOCAL_RANKS:
         if rank in environment and ranks in environment:

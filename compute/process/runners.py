@@ -62,7 +62,7 @@ class Runner:
         ))  # fmt: skip
 
         (stdout, child_stdout), (stderr, child_stderr) = os.pipe(), os.pipe()
-        meter.runs_command(self._process.pid, self._cpu_us)
+        meter.record_command_start(self._process.pid, self._cpu_us)
         try:
             with suppress(ConnectionError):  # `finish` reports how the runner died.
                 message = ORDER.pack(0, len(data)) + data
@@ -87,7 +87,7 @@ class Runner:
         if len(report) < REPORT.size:
             return self._process.wait() or program_runner.CANNOT_START, 0
         code, error_number, cpu_us, peak = REPORT.unpack(report)
-        meter.command_ended(cpu_us - self._cpu_us, system.MAXRSS_BYTES * peak)
+        meter.record_command_end(cpu_us - self._cpu_us, system.MAXRSS_BYTES * peak)
         self._cpu_us = cpu_us
         return code, error_number
 
@@ -105,7 +105,7 @@ class Runners:
         self._idle: list[Runner] = []
 
     @contextmanager
-    def one(self) -> Iterator[Runner]:
+    def borrow(self) -> Iterator[Runner]:
         """Yield a runner for one command. If the block raises, the command is killed."""
         if self._idle and not self._idle[0].is_alive:
             self.close()

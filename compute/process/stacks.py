@@ -70,12 +70,12 @@ def take_stacks(files: Mapping[int, Path]) -> dict[int, str]:
         with suppress(FileNotFoundError):
             if stacks := _STACK.findall(file.read_text(errors="replace")):
                 stack, handled_error = stacks[-1]
-                by_rank[rank] = _of_task(stack) + handled_error
+                by_rank[rank] = _trim_to_task(stack) + handled_error
             file.unlink()
     return by_rank
 
 
-def _of_task(stack: str) -> str:
+def _trim_to_task(stack: str) -> str:
     """Return the part of a stack that belongs to the task, without Penstock's calling frames."""
     lines = [line for line in stack.rstrip("\n").split("\n") if not line.startswith(_MPI_WRAPPERS)]
     end = next((index for index, line in enumerate(lines) if line.startswith(_CALLERS)), len(lines))

@@ -39,7 +39,7 @@ def prepare_process(stack_file: Path, on_notice: Handler, on_signal: Handler, pa
     """
     system.die_with_parent(parent)
     if os.getpgrp() == os.getpid():
-        system.take_group_along()
+        system.kill_group_on_exit()
     file = stack_file.open("wb", buffering=0)  # The file stays open, because a crashing process cannot open files.
     faulthandler.enable(file)
 

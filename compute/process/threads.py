@@ -16,7 +16,7 @@ NUMBA_VARIABLE = "NUMBA_NUM_THREADS"
 
 
 @contextmanager
-def computing_with(threads: int) -> Iterator[None]:
+def limit_threads(threads: int) -> Iterator[None]:
     """Limit BLAS and OpenMP to `threads` threads within the block, in loaded libraries and in new subprocesses."""
     try:
         from threadpoolctl import threadpool_limits  # Imported late to keep startup fast.

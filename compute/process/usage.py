@@ -22,25 +22,25 @@ class Usage(NamedTuple):
 class UsageMeter:
     """Measures processes and their descendants.
 
-    Call `look` periodically, with the same `key` for the same processes.
+    Call `measure` periodically, with the same `key` for the same processes.
     """
 
     def __init__(self) -> None:
         # The time of the last measurement and the CPU time until then, in ns, by key.
-        self._seen: dict[int, tuple[int, int]] = {}
+        self._previous: dict[int, tuple[int, int]] = {}
 
-    def look(self, key: int, pids: Iterable[int]) -> Usage:
+    def measure(self, key: int, pids: Iterable[int]) -> Usage:
         cpu_ns = size = 0
         for process_ns, process_bytes in map(system.cpu_and_memory, system.with_descendants(pids)):
             cpu_ns = cpu_ns + process_ns
             size = size + process_bytes
         if not size:
-            self._seen.pop(key, None)
+            self._previous.pop(key, None)
             return Usage()
 
         now_ns = time.monotonic_ns()
-        before_ns, before_cpu_ns = self._seen.get(key, (now_ns, cpu_ns))
-        self._seen[key] = now_ns, cpu_ns
+        before_ns, before_cpu_ns = self._previous.get(key, (now_ns, cpu_ns))
+        self._previous[key] = now_ns, cpu_ns
         elapsed_ns = now_ns - before_ns
         # The total CPU time can decrease when a process is replaced.
         percent = max(0, 100 * (cpu_ns - before_cpu_ns) // elapsed_ns) if elapsed_ns else None

@@ -27,24 +27,24 @@ class FrameStream:
         self._socket = stream
         self._selector = selector
         self._handle = handle
-        self._open = True
+        self._is_open = True
         self._unsent: deque[memoryview] = deque()
         self._length = bytearray(LENGTH.size)
         self._body: bytearray | None = None  # None while the length prefix is being read.
         self._missing = memoryview(self._length)  # The part of the length prefix or body that has not arrived yet.
-        selector.register(stream, EVENT_READ, self._ready)
+        selector.register(stream, EVENT_READ, self._on_ready)
 
     def send(self, frame: Frame) -> None:
         """Send a frame. If the process has exited, the frame is dropped, and the exit is detected elsewhere."""
         self._unsent.append(memoryview(frame.encode()))
         if len(self._unsent) == 1:
             self._flush()
-            if self._unsent and self._open:
-                self._selector.modify(self._socket, EVENT_READ | EVENT_WRITE, self._ready)
+            if self._unsent and self._is_open:
+                self._selector.modify(self._socket, EVENT_READ | EVENT_WRITE, self._on_ready)
 
     def receive(self) -> None:
         """Handle all frames that have arrived."""
-        while self._open and self._receive_part():
+        while self._is_open and self._receive_part():
             if self._missing:
                 continue
             if self._body is None:
@@ -60,11 +60,11 @@ class FrameStream:
         self._stop_watching()
         self._socket.close()
 
-    def _ready(self) -> None:
+    def _on_ready(self) -> None:
         if self._unsent:
             self._flush()
             if not self._unsent:
-                self._selector.modify(self._socket, EVENT_READ, self._ready)
+                self._selector.modify(self._socket, EVENT_READ, self._on_ready)
         self.receive()
 
     def _receive_part(self) -> bool:
@@ -94,6 +94,6 @@ class FrameStream:
             self._unsent.clear()
 
     def _stop_watching(self) -> None:
-        if self._open:
-            self._open = False
+        if self._is_open:
+            self._is_open = False
             self._selector.unregister(self._socket)

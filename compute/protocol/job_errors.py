@@ -15,7 +15,7 @@ from types import FrameType, MappingProxyType, TracebackType
 from typing import NamedTuple
 
 from ...client.jobs.commands import OUTPUT_MAX
-from ...client.types.job_errors import HOST_KEY, MESSAGE_MAX, arguments_of, fitted, pickle_of, shortened, words_of
+from ...client.types.job_errors import HOST_KEY, MESSAGE_MAX, arguments_of, cut_middle, fit_error, pickle_of, safe_str
 from ...common.errors import CommandFailed, PenstockError
 from ...protocol.refusal_texts import SHARED_CALL
 from ..calls.import_faults import missing_module_hint
@@ -41,7 +41,7 @@ def pack_exception(error: BaseException, rank: int) -> bytes:
     has_traceback = trace is not None or error.__cause__ is not None or error.__context__ is not None
     text = "".join(traceback.format_exception(type(error), error, trace)) if has_traceback else ""
 
-    description = words_of(error)
+    description = safe_str(error)
     message = description if isinstance(error, PenstockError) or description else repr(error)
     if isinstance(error, ModuleNotFoundError):
         message += f"; {missing_module_hint()}"
@@ -67,8 +67,8 @@ def is_of_inner_call(error: BaseException) -> bool:
 
 def _pack_command(error: CommandFailed, rank: int) -> bytes:
     """Return the packed error for a failed command, with the command's output instead of a traceback."""
-    outputs = {name: shortened(getattr(error, name), OUTPUT_MAX) for name in ("stdout", "stderr")}
-    fields = {"type": error.code, "message": shortened(error.message, MESSAGE_MAX), "rank": rank}
+    outputs = {name: cut_middle(getattr(error, name), OUTPUT_MAX) for name in ("stdout", "stderr")}
+    fields = {"type": error.code, "message": cut_middle(error.message, MESSAGE_MAX), "rank": rank}
     return pack({**fields, HOST_KEY: socket.gethostname(), "command": {"exit_code": error.exit_code, **outputs}})
 
 
@@ -83,15 +83,15 @@ def pack_error(
     host: str | None = None,
 ) -> bytes:
     """Return a packed error. `host` is where it happened: None means this host, and "" that the host is unknown."""
-    text = text or f"{kind}: {shortened(message, MESSAGE_MAX)}\n"
+    text = text or f"{kind}: {cut_middle(message, MESSAGE_MAX)}\n"
     error = {"type": kind, "message": message, "traceback": text, "rank": rank, "arguments": arguments}
     error[HOST_KEY] = socket.gethostname() if host is None else host
-    return pack(fitted(error if pickled is None else error | {"pickle": pickled}))
+    return pack(fit_error(error if pickled is None else error | {"pickle": pickled}))
 
 
 def with_log(error: bytes) -> bytes:
     """Add the pool's log file to a packed error, if the pool belongs to `Executor.cluster`."""
-    return pack(fitted(unpack(error) | {"log": path})) if (path := os.environ.get(LOG_FILE)) else error
+    return pack(fit_error(unpack(error) | {"log": path})) if (path := os.environ.get(LOG_FILE)) else error
 
 
 def with_remark(error: bytes, remark: str) -> bytes:
@@ -128,15 +128,15 @@ def with_killed_ranks(error: bytes, stacks: Stacks) -> bytes:
     if "traceback" not in fields:  # The error of a command has its output instead.
         return error
     text = fields["traceback"] + "The other ranks were still running, and were killed.\n"
-    return pack(fitted(fields | {"traceback": with_stacks(text, stacks)}))
+    return pack(fit_error(fields | {"traceback": with_stacks(text, stacks)}))
 
 
-def worker_died(ending: str, rank: int | None, stacks: Stacks = MappingProxyType({})) -> bytes:
+def pack_worker_death(ending: str, rank: int | None, stacks: Stacks = MappingProxyType({})) -> bytes:
     message = f"the process that ran this job on {socket.gethostname()} {ending}"
     return pack_error("WorkerDied", message, rank, with_stacks(f"WorkerDied: {message}\n", stacks))
 
 
-def over_time(limit_s: float) -> str:
+def format_timeout(limit_s: float) -> str:
     """Return the error message for a job that exceeded its time limit."""
     return f"the job ran longer than its time limit of {limit_s:g} s and was killed"
 
@@ -156,11 +156,11 @@ def with_stacks(text: str, stacks: Stacks) -> str:
     return text + "".join(f"Rank {rank} was here (latest call first):\n{stack}" for rank, stack in stacks.items())
 
 
-def job_cancelled(index: int, rank: int) -> Fault:
+def make_cancelled_fault(index: int, rank: int) -> Fault:
     return Fault(index, pack_error("JobCancelled", "the job was cancelled", rank), is_cancelled=True)
 
 
-def how_it_ended(status: int) -> str:
+def describe_status(status: int) -> str:
     """Describe how a process exited, given its exit code (negative for a signal)."""
     if status >= 0:
         return f"exited with status {status}"

@@ -75,7 +75,7 @@ class RunningSlots:
     def is_doomed(self, rank: int, pid: int) -> bool:
         """Return whether the supervisor is about to kill this process for what it is running now."""
         doomed_pid, started_ns = _DOOMED.unpack_from(self._map, rank * _SLOT_BYTES + _DOOMED_AT)
-        return doomed_pid == pid and started_ns in (0, self._look(rank).started_ns)
+        return doomed_pid == pid and started_ns in (0, self._read_mark(rank).started_ns)
 
     def publish(self, rank: int, used: Used) -> None:
         """Note what the running job has used so far, in case it never reports its end."""
@@ -85,9 +85,9 @@ class RunningSlots:
     # -- called by the supervisor ------------------------------------------------------------------------------------
 
     def read(self, rank: int) -> Running | None:
-        running = self._look(rank)
+        running = self._read_mark(rank)
         # Read until the value is stable, because the process may be writing.
-        while running != (reread := self._look(rank)):
+        while running != (reread := self._read_mark(rank)):
             running = reread
         # The start time is written last. If it is missing, the process was interrupted in the middle of writing.
         return running if running.batch and running.started_ns else None
@@ -102,7 +102,7 @@ class RunningSlots:
         self.publish(rank, Used())
         return Used(10_000 * hundredths, kibibytes << 10) if kibibytes else Used()
 
-    def _look(self, rank: int) -> Running:
+    def _read_mark(self, rank: int) -> Running:
         return Running(*_MARK.unpack_from(self._map, rank * _SLOT_BYTES))
 
     def clear(self, rank: int) -> None:

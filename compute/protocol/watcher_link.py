@@ -20,14 +20,14 @@ import zmq
 
 from ...client.connection.wakeup import Wakeup
 from ...common.sockets.curve import KeyPair
-from ...common.sockets.listening import as_asked, bind
+from ...common.sockets.listening import bind, fill_in_port
 from ...common.sockets.sockets import Sockets
 from ...common.text.endpoints import ANY_HOSTS, parse
 from .frames import LENGTH, Frame, decode
 
 VARIABLE = "PENSTOCK_WATCHER"
 MESSAGE_MAX = 2**30  # The maximum message size in bytes, which is the same as between clients and the broker.
-LAST_WORDS_MS = 2_000  # How long closing the socket waits for unsent messages.
+LINGER_MS = 2_000  # How long closing the socket waits for unsent messages.
 BEATS = 5  # The number of heartbeats that a watcher process sends within the time after which it would count as lost.
 
 
@@ -106,7 +106,7 @@ class Link:
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         sockets = Sockets(self._context, int(silence_s * 1000), MESSAGE_MAX, keys)
         self._socket = sockets.open(zmq.DEALER if server_key else zmq.ROUTER, 0, endpoint, server_key)
-        self._socket.set(zmq.LINGER, LAST_WORDS_MS)
+        self._socket.set(zmq.LINGER, LINGER_MS)
         # Disable TCP keepalive, which would drop the connection after a network outage of only 3 s.
         self._socket.set(zmq.TCP_KEEPALIVE, 0)
         try:
@@ -114,25 +114,25 @@ class Link:
                 self._socket.connect(endpoint)
             else:
                 bound = bind(self._socket, endpoint, is_member=True)
-                self.endpoint = as_asked(endpoint, bound) if parse(bound).host in ANY_HOSTS else bound
+                self.endpoint = fill_in_port(endpoint, bound) if parse(bound).host in ANY_HOSTS else bound
         except BaseException:
             self._context.destroy(0)
             raise
         # ZeroMQ's descriptor signals only once for new messages, and a `send` can swallow that signal. `send` then
         # sets `_wakeup` to wake the event loop.
-        self._more = Wakeup()
-        self._fds = (int(self._socket.get(zmq.FD)), self._more.fd)
+        self._wakeup = Wakeup()
+        self._fds = (int(self._socket.get(zmq.FD)), self._wakeup.fd)
         for descriptor in self._fds:
             selector.register(descriptor, EVENT_READ, self.receive)
 
     def send(self, *parts: bytes) -> None:
         self._socket.send_multipart(parts, zmq.NOBLOCK)
         if self._socket.poll(0):
-            self._more.set()
+            self._wakeup.set()
 
     def receive(self) -> None:
         """Handle all messages that have arrived."""
-        self._more.clear()
+        self._wakeup.clear()
         with suppress(zmq.Again):
             while not self._socket.closed:
                 self._handle(self._socket.recv_multipart(zmq.NOBLOCK))
@@ -146,6 +146,6 @@ class Link:
         """Close the socket, waiting briefly until all messages are sent."""
         for descriptor in self._fds:
             self._selector.unregister(descriptor)
-        self._more.close()
+        self._wakeup.close()
         self._socket.close()
         self._context.term()

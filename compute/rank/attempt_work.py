@@ -38,7 +38,7 @@ class AttemptWork:
         self._threads: list[threading.Thread] = []
         self._calls: set[Future[Any]] = set()  # The unfinished calls in executors, as from `asyncio.to_thread`.
         self._results = set[ref[Any]]()  # The results from a `multiprocessing.Pool`, which keeps the unfinished ones.
-        _watch()
+        _install_wrappers()
         _current.set(self)
 
     @property
@@ -89,7 +89,7 @@ def _call_for(work: AttemptWork | None, function: Callable[..., Any], /, *args: 
 
 
 @cache
-def _watch() -> None:
+def _install_wrappers() -> None:
     """Wrap the methods that start work. Audit events cannot replace that, since they name no process or thread."""
     create = subprocess.Popen.__init__
     start = threading.Thread.start

@@ -10,7 +10,7 @@ from ...common.errors import InvalidArgument, PermissionDenied
 from ...protocol.bundles import Reference
 from ...protocol.headers import BUNDLED, TARGET, without_suffix
 from ...protocol.log_lines import NOTE
-from ..calls.bundles import bundled_task, enter, fetch_bundle
+from ..calls.bundles import enter, fetch_bundle, import_bundled_task
 from ..calls.functions import bundle_to_enter
 from ..calls.lost_files import LostFiles
 from ..calls.programs import Entered, programs
@@ -30,11 +30,11 @@ class BundledJobs:
 
     def __init__(self, settings: PoolSettings, pool_finder: FrozenModules | None) -> None:
         self._settings = settings
-        self._own = pool_finder
+        self._pool_finder = pool_finder
         self._digest = ""
         self._programs: set[str] = set()
         # Tracks the files that jobs read. It stays None if the bundle belongs to a single submitting program.
-        self._read: ReadFiles | None = None
+        self._read_files: ReadFiles | None = None
         self._targets: dict[Any, Task[..., Any]] = {}
 
     def is_stale_for(self, reference: Reference) -> bool:
@@ -46,34 +46,36 @@ class BundledJobs:
         if reference.program in self._programs:
             return False
         self._programs.add(reference.program)
-        return self._read is not None and self._read.have_changed()
+        return self._read_files is not None and self._read_files.have_changed()
 
-    def prepared(self, task: Task[..., Any], reference: Reference, target: Any) -> Task[..., Any] | None:
+    def get_prepared(self, task: Task[..., Any], reference: Reference, target: Any) -> Task[..., Any] | None:
         """Return the task that runs these jobs, or None if `prepare` has to be called first."""
         return self._targets.get((task.name, str(target))) if self._digest == reference.digest else None
 
-    def keep(
+    def adopt_prepared(
         self, task: Task[..., Any], target: Any, prepared: Task[..., Any], calling: Calling, state: ProcessState
     ) -> Task[..., Any]:
         """Start the hooks that the bundle's modules define. Then cache and return the task from `prepare`."""
         if without_suffix(task.name) == BUNDLED:
             prepare_logging(self._settings.log_level, has_tasks=True)
         adopt(calling, self._settings)
-        state.keep()
+        state.save()
         state.is_private = programs.entered is not None and programs.entered.bundle.is_local
         self._targets[task.name, str(target)] = prepared
         return prepared
 
-    def of_rank(self, task: Task[..., Any], running: Running, calling: Calling, state: ProcessState) -> Task[..., Any]:
+    def resolve_on_rank(
+        self, task: Task[..., Any], running: Running, calling: Calling, state: ProcessState
+    ) -> Task[..., Any]:
         """Return the task that runs a job on this MPI rank. Errors from loading the job's bundle propagate."""
         target = running.headers.get(TARGET)
         if (reference := bundle_to_enter(task.name, running.headers)) is None:
             return task
-        if (prepared := self.prepared(task, reference, target)) is not None:
+        if (prepared := self.get_prepared(task, reference, target)) is not None:
             return prepared
         with running, OnlyParent():
-            prepared = self.prepare(task, reference, running, state.keep)
-        return self.keep(task, target, prepared, calling, state)
+            prepared = self.prepare(task, reference, running, state.save)
+        return self.adopt_prepared(task, target, prepared, calling, state)
 
     def prepare(
         self, task: Task[..., Any], reference: Reference, running: Running, keep_state: Callable[[], None]
@@ -85,9 +87,9 @@ class BundledJobs:
         if without_suffix(task.name) != BUNDLED:
             return task
         target = str(running.headers.get(TARGET))
-        programs.meet()
+        programs.start_comparing()
         try:
-            return bundled_task(target)
+            return import_bundled_task(target)
         finally:
             programs.compare_libraries()
 
@@ -102,10 +104,10 @@ class BundledJobs:
             ) from error
 
         cache = self._settings.cache_of(reference.digest)
-        tree = enter(bundle, cache, self._own)
+        tree = enter(bundle, cache, self._pool_finder)
         count = len({path for path, _ in (*bundle.modules.values(), *bundle.files)})
         programs.lost_files = None if tree is None else LostFiles(tree, count)
-        self._read = None if bundle.only_for else ReadFiles([self._settings.folder])
+        self._read_files = None if bundle.only_for else ReadFiles([self._settings.folder])
         programs.entered = Entered(reference.digest, bundle, cache, keep_state)
         self._digest = reference.digest
 

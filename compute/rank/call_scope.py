@@ -18,8 +18,8 @@ from ..calls.communicators import warn_of_communicators
 from ..calls.copied_generators import Watched, copied_generators
 from ..calls.loaded_call import FinalError, LoadedCall
 from ..calls.programs import programs
-from ..calls.recorded_calls import recorded_call
-from ..calls.results import sendable
+from ..calls.recorded_calls import start_recorded_call
+from ..calls.results import inline_or_store
 from ..protocol.frames import Fault
 from ..protocol.job_errors import as_shared, trace_of_user
 from ..tasks.current_job import Running, mark_returned, running_call
@@ -63,27 +63,27 @@ class CallScope:
         self._has_begun = False
         self._record = b""
         self._is_sent = True  # A rank without jobs sends no result, and only one rank of a collective job does.
-        self._recorded: RecordedCall | None = None
+        self._recorder: RecordedCall | None = None
         self._guard: AbstractContextManager[None] | None = None
         self._watched: Watched | None = None
-        self._unseeded: Callable[[], list[tuple[str, int]]] | None = None
+        self._list_unseeded_draws: Callable[[], list[tuple[str, int]]] | None = None
 
     def __enter__(self) -> None:
         self._generation = generation()
         if self._loader.is_pickled:  # What the initializer of an executor reads is an input of all its calls.
-            self._recorded = recorded_call(self.first)
+            self._recorder = start_recorded_call(self.first)
 
     def begin(self, call: LoadedCall) -> Sequence[Any]:
         """Start the rules of a call that has been loaded, and return its positional arguments."""
         running = self._running
         ranks = self._ranks
         if call.is_batch or RECORDED in running.headers:
-            self._recorded = self._recorded or recorded_call(self.first)
-            if self._recorded is not None:
-                self._recorded.begin(call.function, call.inputs, call.package)
+            self._recorder = self._recorder or start_recorded_call(self.first)
+            if self._recorder is not None:
+                self._recorder.begin(call.function, call.inputs, call.package)
 
         if self._loader.is_pickled:
-            self._unseeded = programs.watch_draws(running, call.function)
+            self._list_unseeded_draws = programs.watch_draws(running, call.function)
             if ranks is None:
                 self._watched = copied_generators.watch(call.function, programs.latest)
             else:
@@ -115,13 +115,13 @@ class CallScope:
             except BaseException as raised:  # This includes SystemExit, which argparse raises.
                 if not isinstance(raised, Interrupted):
                     self._running.check_subprocesses()  # A subprocess that a signal has killed is no error of the call.
-                raise self._failure(call, raised, 0, self.first)  # noqa: B904
-            if self._unseeded is not None or self._recorded is not None:
+                raise self._make_failure(call, raised, 0, self.first)  # noqa: B904
+            if self._list_unseeded_draws is not None or self._recorder is not None:
                 self._finish_record(call)
             return True
         finally:
-            if self._recorded is not None:
-                self._recorded.close()
+            if self._recorder is not None:
+                self._recorder.close()
             if self._loader.is_of_program:
                 programs.compare_state()  # The call may have imported more modules.
                 programs.compare_libraries()
@@ -145,7 +145,7 @@ class CallScope:
             (self.value,) = check_batch(call.name, self.value, 1)
             if isinstance(self.value, BaseException):
                 raise self.value
-        elif call.is_batch and self._recorded is not None and inspect.isgenerator(self.value):
+        elif call.is_batch and self._recorder is not None and inspect.isgenerator(self.value):
             self.value = [*self.value]  # What the generator reads has to be recorded.
         if STUDY not in running.headers:
             mark_returned()
@@ -157,9 +157,9 @@ class CallScope:
             for job in running.jobs():
                 job._saved.check_files()
 
-    def _failure(self, call: LoadedCall, error: BaseException, index: int, job: Running) -> BaseException:
+    def _make_failure(self, call: LoadedCall, error: BaseException, index: int, job: Running) -> BaseException:
         """Return the exception with which the job at this index fails, so that its submitter gets `error`."""
-        call.encoder.note(error, job)
+        call.encoder.attach_details(error, job)
         if call.named_package and _has_refused_arguments(call.function, error):
             mark_refusal(error, FUNCTION, [call.named_package])
         if not call.is_final(index):
@@ -170,12 +170,12 @@ class CallScope:
 
     def _finish_record(self, call: LoadedCall) -> None:
         running = self._running
-        recorder = self._recorded
+        recorder = self._recorder
         if self._watched and running.origin.pool_directory:
             copied_generators.warn(running, self._watched, programs.latest)
-        draws = self._unseeded() if self._unseeded else []
+        draws = self._list_unseeded_draws() if self._list_unseeded_draws else []
         if recorder is not None:
-            recorder.note_draws(draws)
+            recorder.record_draws(draws)
             if self._ranks is not None:
                 recorder.share(self._ranks.share, call.is_batch)
             self._record = recorder.finish()
@@ -196,7 +196,7 @@ class CallScope:
 
     def _store_result(self, data: bytes | InPieces) -> bytes:
         self._store_record()
-        return sendable(data, self._running.origin, self._running.metadata[0])
+        return inline_or_store(data, self._running.origin, self._running.metadata[0])
 
     def pack_outcomes(
         self, task: str, indexes: Sequence[int], make_fault: Callable[[int, BaseException], Fault]
@@ -227,8 +227,10 @@ class CallScope:
         for index, (job_index, result) in enumerate(zip(indexes, results, strict=True)):
             try:
                 if isinstance(result, BaseException):
-                    raise self._failure(call, result, index, Running(origin, running.metadata[index : index + 1]))
-                outcomes.append(sendable(call.encoder.pack(result, self._record), origin, running.metadata[index]))
+                    raise self._make_failure(call, result, index, Running(origin, running.metadata[index : index + 1]))
+                outcomes.append(
+                    inline_or_store(call.encoder.pack(result, self._record), origin, running.metadata[index])
+                )
             except BaseException as error:
                 outcomes.append(make_fault(job_index, error))
 
@@ -242,8 +244,8 @@ class CallScope:
         return outcomes
 
     def _store_record(self) -> None:
-        if self._recorded and self._record and self._is_sent and not self._call.encoder.is_pickled:
-            self._recorded.store(self._record)
+        if self._recorder and self._record and self._is_sent and not self._call.encoder.is_pickled:
+            self._recorder.store(self._record)
 
 
 def _has_refused_arguments(function: Callable[..., Any], error: BaseException) -> bool:

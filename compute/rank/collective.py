@@ -65,7 +65,7 @@ class CollectiveMember:
 
         results: list[bytes | None] = [None]
         faults: list[Fault] = []
-        (job,) = jobs.each()
+        (job,) = jobs.iter_jobs()
         calling = self._calling
         self._link.running = frame.chunk, self._world.begin(job)
         task = name
@@ -75,29 +75,29 @@ class CollectiveMember:
             reporter = JobReporter(self._link.reports, frame.batch, is_silent)
             span = nullcontext() if self._tracing is None else self._tracing.member(job.headers)
             running = Running(calling.origin, (job,), reporter, frame.first, comm=comm, task=name)
-            body = _shared_body(carrier, calling.origin, job, bodies[0]) if is_stub(bodies[0]) else bodies[0]
+            body = _broadcast_body(carrier, calling.origin, job, bodies[0]) if is_stub(bodies[0]) else bodies[0]
             task = self._task_of(name, Running(calling.origin, (job,), reporter, frame.first))
             with span, running:
                 results = [calling.call(task, body, job.headers, self._world.ranks_for(task, job)) or None]
         except BaseException as error:
             is_cancelled = self._link.reports.cancel_flags.holds(frame.batch, frame.first)
-            faults = [calling.fault(frame.first, error, frame.rank, task, None if is_cancelled else job)]
+            faults = [calling.handle_error(frame.first, error, frame.rank, task, None if is_cancelled else job)]
 
         self._link.running = None
-        self._world.failures.note(name, (job,), faults or [b""], self._world.failures.count)
+        self._world.failures.record_call(name, (job,), faults or [b""], self._world.failures.count)
         seconds = time.perf_counter() - started_s
         # The supervisor fills in the times, because the clocks of the ranks' hosts may differ.
-        payload = pack_results(results, faults, [Run(frame.first, 1, 0, 0, ALONE, None, *meter.used())])
+        payload = pack_results(results, faults, [Run(frame.first, 1, 0, 0, ALONE, None, *meter.read_usage())])
         self._world.end(frame._replace(kind=Kind.MEMBER_RESULT, seconds=seconds, payload=payload), bool(faults))
 
 
-def _shared_body(carrier: Any, origin: JobOrigin, job: JobMetadata, stub: bytes) -> Any:
+def _broadcast_body(carrier: Any, origin: JobOrigin, job: JobMetadata, stub: bytes) -> Any:
     """Return a large body on all ranks. Only the first rank downloads it, and raises an exception if it cannot."""
     size = array("q", [-1])
     body = b""
     try:
         if carrier.Get_rank() == 0:
-            size[0] = len(body := origin.whole(job, stub))
+            size[0] = len(body := origin.fetch_body(job, stub))
     finally:
         wait(carrier.Ibcast(size))
     if size[0] < 0:

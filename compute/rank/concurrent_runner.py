@@ -39,8 +39,8 @@ from ..process.job_meter import MEASURED_S, meter, total_cpu_us, wall_us
 from ..process.stacks import describe_handled
 from ..process.worker_exit import kill_busy_executors
 from ..protocol.frames import BatchRuns, EndedJob, Fault, Frame, Kind, pack, pack_ended, read, unpack_jobs
-from ..protocol.job_errors import job_cancelled, over_time, pack_error, stack_of, with_stacks
-from ..tasks.current_job import Reporter, Running, unlogged
+from ..protocol.job_errors import format_timeout, make_cancelled_fault, pack_error, stack_of, with_stacks
+from ..tasks.current_job import Reporter, Running, outside_job_logs
 from ..tasks.ending import Killed
 from ..tasks.job_metadata import JobMetadata
 from ..tasks.task import Task
@@ -51,14 +51,14 @@ from .task_caller import TaskCaller
 log = logging.getLogger("penstock")
 
 WORK_END_S = 0.5  # How long the threads and pipes of a stopped coroutine get to notice that its subprocesses are gone.
-LOOK_S = 0.2  # The interval between checks for cancelled jobs.
+POLL_INTERVAL_S = 0.2  # The interval between checks for cancelled jobs.
 TOGETHER_S = 0.2  # A stuck thread is reported this late, so that jobs that started with it reach their own limits.
 
 
 class _Job(NamedTuple):
     task: Task[..., Any]
     frame: Frame
-    place: int
+    job_index: int
     body: bytes
     metadata: JobMetadata
     reporter: Reporter | None
@@ -70,7 +70,7 @@ class _Ended(NamedTuple):
     seconds: float
     outcome: bytes | Fault
     is_stuck: bool
-    began_s: float
+    started_s: float
     charged_s: float  # The job's share of the rank's time.
     cpu_us: int  # The CPU time that the whole process used while the job ran.
 
@@ -80,15 +80,15 @@ class _ShareClock:
 
     def __init__(self) -> None:
         self._running = 0
-        self._shown_s = self._changed_s = 0.0
+        self._time_s = self._changed_s = 0.0
 
     def change(self, more: int, now_s: float) -> float:
         """Record that `more` jobs have started, or have ended if it is negative, and return the clock's time."""
         if self._running:
-            self._shown_s += (now_s - self._changed_s) / self._running
+            self._time_s += (now_s - self._changed_s) / self._running
         self._running = self._running + more
         self._changed_s = now_s
-        return self._shown_s
+        return self._time_s
 
 
 class ConcurrentRunner:
@@ -114,15 +114,17 @@ class ConcurrentRunner:
         self._calling = caller.calling
         self._count = count
         self._stream = stream
-        self._ended = _EndedJobs(caller, send_soon)
+        self._ended_jobs = _EndedJobs(caller, send_soon)
         self._shares = _ShareClock()
         self._jobs: set[asyncio.Task[None]] = set()
         # The running, cancellable coroutines, by (batch, job index).
         self._coroutines: dict[tuple[int, int], tuple[asyncio.Task[None], Running]] = {}
         self._has_stuck_thread = False
-        self._latest = Frame(Kind.CONCURRENT)  # The latest frame with jobs, without its payload.
-        self._end = (math.inf, 0)  # The (chunk, job index) from which on jobs are left to other processes.
-        self._refused = 0  # The latest chunk with a refused job. Its remaining jobs are left to the supervisor too.
+        self._latest_frame = Frame(Kind.CONCURRENT)  # The latest frame with jobs, without its payload.
+        self._stop_position = (math.inf, 0)  # The (chunk, job index) from which on jobs are left to other processes.
+        self._refused_chunk = (
+            0  # The latest chunk with a refused job. Its remaining jobs are left to the supervisor too.
+        )
         self.is_spoiled = False  # Whether a stopped coroutine has left a thread or a dead subprocess handle behind.
         # One executor per task. Threads are reused, so they can keep connections open.
         self._threads: dict[str, ThreadPoolExecutor] = {}
@@ -137,7 +139,7 @@ class ConcurrentRunner:
             # jobs.
             with suppress(SystemExit, KeyboardInterrupt):
                 loop.run_until_complete(serving)
-        self._ended.send()
+        self._ended_jobs.send()
         if self._has_stuck_thread or self._is_doomed():
             raise Killed
         if self.is_spoiled:
@@ -149,8 +151,8 @@ class ConcurrentRunner:
         loop.add_reader(self._stream, self._read)
         self._begin(frame)
         while not self._idle.done():
-            await asyncio.wait([self._idle], timeout=LOOK_S)
-            for key in [key for key in self._coroutines if self._caller.cancelled(*key)]:
+            await asyncio.wait([self._idle], timeout=POLL_INTERVAL_S)
+            for key in [key for key in self._coroutines if self._caller.is_cancelled(*key)]:
                 _cancel(*self._coroutines.pop(key))
         self._idle.result()
 
@@ -185,28 +187,32 @@ class ConcurrentRunner:
         if jobs.metadata.harmless:
             self._caller.failures.learn(jobs.metadata.harmless)
 
-        for index, (body, metadata) in enumerate(zip(jobs.bodies, jobs.metadata.each(), strict=True), frame.first):
+        for index, (body, metadata) in enumerate(zip(jobs.bodies, jobs.metadata.iter_jobs(), strict=True), frame.first):
             job = _Job(task, frame, index, body, metadata, reporter, metadata.offset in last_offsets)
             self._jobs.add(loop.create_task(self._run(job), context=self._calling.hooks.context.copy()))
-        self._latest = frame._replace(payload=b"")
+        self._latest_frame = frame._replace(payload=b"")
         if not self._count(frame.size):  # This process has reached its job or memory limit.
             self._close(frame, frame.first + frame.size)
 
     def _close(self, frame: Frame, index: int) -> None:
         """Take no further jobs, and hand back the jobs from index `index` of this frame onwards."""
-        if (frame.chunk, index) < self._end:
-            self._end = frame.chunk, index
+        if (frame.chunk, index) < self._stop_position:
+            self._stop_position = frame.chunk, index
             asyncio.get_running_loop().remove_reader(self._stream)
             self._caller.send_results(Frame(Kind.CLOSING, frame.chunk, frame.batch, index, rank=frame.rank))
 
     def _may_begin(self, job: _Job) -> bool:
         frame = job.frame
         failures = self._caller.failures
-        if self._is_doomed() or (frame.chunk, job.place) >= self._end or frame.chunk == self._refused:
+        if (
+            self._is_doomed()
+            or (frame.chunk, job.job_index) >= self._stop_position
+            or frame.chunk == self._refused_chunk
+        ):
             return False
         if job.is_last_attempt and failures.refuse_concurrent(job.task.name, job.metadata):
-            self._refused = frame.chunk
-            self._send_doubts(Frame(Kind.DOUBTS, frame.chunk, frame.batch, job.place, rank=frame.rank))
+            self._refused_chunk = frame.chunk
+            self._send_doubts(Frame(Kind.DOUBTS, frame.chunk, frame.batch, job.job_index, rank=frame.rank))
             return False
         return True
 
@@ -225,8 +231,8 @@ class ConcurrentRunner:
         if not self._jobs and not self._idle.done():
             self._leave()
         if ended is not None:
-            self._ended.add(ended)
-        if garbage.is_left:  # The job's frames are still referred to until the asyncio task has ended.
+            self._ended_jobs.add(ended)
+        if garbage.has_garbage:  # The job's frames are still referred to until the asyncio task has ended.
             asyncio.get_running_loop().call_soon(garbage.collect)
 
     async def _measure(self, job: _Job) -> _Ended:
@@ -235,18 +241,18 @@ class ConcurrentRunner:
         share_s = self._shares.change(1, started_s)
         cpu_us = total_cpu_us()
 
-        if self._caller.cancelled(job.frame.batch, job.place):
-            outcome: bytes | Fault = job_cancelled(job.place, job.frame.rank)
+        if self._caller.is_cancelled(job.frame.batch, job.job_index):
+            outcome: bytes | Fault = make_cancelled_fault(job.job_index, job.frame.rank)
         elif job.task.is_coroutine:
             failure_count = self._caller.failures.count
             outcome = await self._await(job)
             if failure_count or type(outcome) is Fault:
-                self._caller.note_end(job.task.name, (job.metadata,), (outcome,), failure_count)
+                self._caller.record_call_end(job.task.name, (job.metadata,), (outcome,), failure_count)
         else:
             try:
                 outcome, is_stuck = await self._call_in_thread(job)
             except RuntimeError as error:  # The system cannot start another thread.
-                outcome = self._caller.fault(job.place, error, job.task, job.metadata)
+                outcome = self._caller.fault(job.job_index, error, job.task, job.metadata)
 
         now_s = perf_counter()
         share_s = self._shares.change(-1, now_s) - share_s
@@ -254,9 +260,9 @@ class ConcurrentRunner:
         return _Ended(job, now_s - started_s, outcome, is_stuck, started_s, share_s, cpu_us)
 
     async def _await(self, job: _Job) -> bytes | Fault:
-        key = (job.frame.batch, job.place)
+        key = (job.frame.batch, job.job_index)
         stack = ""
-        running = Running(self._calling.origin, (job.metadata,), job.reporter, job.place, task=job.task.name)
+        running = Running(self._calling.origin, (job.metadata,), job.reporter, job.job_index, task=job.task.name)
         running.task = job.task
         coroutine = _this_task()
         work = AttemptWork()
@@ -274,7 +280,7 @@ class ConcurrentRunner:
         except Killed as error:
             if not is_late or running.failure is not None:
                 raise
-            return _over_time(job, _stack_at(error.__context__ or error))
+            return _make_timeout_fault(job, _stack_at(error.__context__ or error))
         except BaseException as error:  # This includes SystemExit, which fails the job instead of exiting the process.
             outcome = self._judge_error(job, running, error, is_late)
             stack = _stack_at(error.__cause__ or error)
@@ -284,21 +290,21 @@ class ConcurrentRunner:
                 timer.cancel()
 
         garbage.clear_frames()
-        if is_late or (coroutine.cancelling() and self._caller.cancelled(*key)):
+        if is_late or (coroutine.cancelling() and self._caller.is_cancelled(*key)):
             await self._stop_work(job, work)
-        return _over_time(job, stack) if is_late and running.failure is None else outcome
+        return _make_timeout_fault(job, stack) if is_late and running.failure is None else outcome
 
     def _judge_error(self, job: _Job, running: Running, error: BaseException, is_late: bool) -> Fault:
         """Return the failure of a coroutine that has raised `error`. `is_late` is true after its time limit."""
         has_failed = running.failure is not None
         is_stopped = has_failed or isinstance(error, asyncio.CancelledError | JobCancelled)
-        is_cancelled = is_stopped and self._caller.cancelled(job.frame.batch, job.place)
+        is_cancelled = is_stopped and self._caller.is_cancelled(job.frame.batch, job.job_index)
         is_cut_off = is_late and not (has_failed and isinstance(error, Exception))
 
         logged_job = None if is_cancelled or is_cut_off else job.metadata  # The supervisor logs timeouts.
-        fault = self._caller.fault(job.place, error, job.task, logged_job)
+        fault = self._caller.fault(job.job_index, error, job.task, logged_job)
         if is_cancelled:
-            return job_cancelled(job.place, job.frame.rank)
+            return make_cancelled_fault(job.job_index, job.frame.rank)
         return (running.failure or fault) if is_cut_off else fault
 
     async def _stop_work(self, job: _Job, work: AttemptWork) -> None:
@@ -317,9 +323,9 @@ class ConcurrentRunner:
         else:
             return
 
-        self._close(self._latest, self._latest.first + self._latest.size)
+        self._close(self._latest_frame, self._latest_frame.first + self._latest_frame.size)
         if not self.is_spoiled:
-            with unlogged():
+            with outside_job_logs():
                 log.warning("a stopped job of %s %s, so its worker is replaced", job.task.name, problem)
         self.is_spoiled = True
 
@@ -333,7 +339,7 @@ class ConcurrentRunner:
 
         def call() -> bytes | Fault:
             thread_ids.append(threading.get_ident())
-            outcome = self._caller.run_alone(job.task, job.body, job.metadata, job.place, job.reporter, 0.0)
+            outcome = self._caller.run_alone(job.task, job.body, job.metadata, job.job_index, job.reporter, 0.0)
             garbage.clear_frames()
             return outcome
 
@@ -344,7 +350,7 @@ class ConcurrentRunner:
         if future.done():
             return future.result(), False
 
-        fault = _over_time(job, _stack_of_thread(thread_ids[0]) if thread_ids else "")
+        fault = _make_timeout_fault(job, _stack_of_thread(thread_ids[0]) if thread_ids else "")
         if len(self._jobs) > 1:
             await asyncio.wait([future], timeout=TOGETHER_S)
             if future.done() and future.exception() is None:
@@ -377,14 +383,16 @@ class _EndedJobs:
         if not ended:
             return
         # Sort by job index, so that the supervisor can report consecutive jobs to the broker together.
-        ended.sort(key=lambda entry: (entry.job.frame.batch, entry.job.place))
+        ended.sort(key=lambda entry: (entry.job.frame.batch, entry.job.job_index))
         jobs = [
-            EndedJob(job.frame.chunk, job.frame.batch, job.place, run_s / job.task.concurrency, run_s * is_stuck)
+            EndedJob(job.frame.chunk, job.frame.batch, job.job_index, run_s / job.task.concurrency, run_s * is_stuck)
             for job, run_s, _, is_stuck, *_ in ended
         ]
         outcomes = [entry.outcome for entry in ended]
         results = [None if isinstance(outcome, Fault) else outcome for outcome in outcomes]
-        faults = [outcome._replace(place=index) for index, outcome in enumerate(outcomes) if isinstance(outcome, Fault)]
+        faults = [
+            outcome._replace(job_index=index) for index, outcome in enumerate(outcomes) if isinstance(outcome, Fault)
+        ]
         payload = pack_ended(jobs, results, faults, _runs_of(ended))
         first = ended[0].job.frame
         self._caller.send_results(Frame(Kind.ENDED, batch=first.batch, rank=first.rank, payload=payload))
@@ -402,17 +410,19 @@ def _runs_of(ended: list[_Ended]) -> BatchRuns:
         count = 1
         started_us = wall_us(started_s, now_s)
         if seconds >= MEASURED_S:
-            run = Run(job.place, 1, started_us, int(1e6 * seconds), SHARED, int(1e6 * charged_s), max(0, cpu_us), peak)
+            run = Run(
+                job.job_index, 1, started_us, int(1e6 * seconds), SHARED, int(1e6 * charged_s), max(0, cpu_us), peak
+            )
         else:
             for neighbor in islice(ended, position + 1, None):
-                if neighbor.seconds >= MEASURED_S or (neighbor.job.frame.batch, neighbor.job.place) != (
+                if neighbor.seconds >= MEASURED_S or (neighbor.job.frame.batch, neighbor.job.job_index) != (
                     batch,
-                    job.place + count,
+                    job.job_index + count,
                 ):
                     break
                 count = count + 1
                 charged_s = charged_s + neighbor.charged_s
-            run = Run(job.place, count, started_us, int(1e6 * charged_s), IN_TURN)
+            run = Run(job.job_index, count, started_us, int(1e6 * charged_s), IN_TURN)
         runs.append((batch, run))
         position += count
     return runs
@@ -440,11 +450,11 @@ def _stack_of_thread(thread: int) -> str:
     return stack_of(traceback.walk_stack(frame)) + describe_handled(error)
 
 
-def _over_time(job: _Job, stack: str) -> Fault:
-    message = over_time(job.frame.seconds)
+def _make_timeout_fault(job: _Job, stack: str) -> Fault:
+    message = format_timeout(job.frame.seconds)
     rank = job.frame.rank
     text = with_stacks(f"Timeout: {message}\n", {rank: stack} if stack else {})
-    return Fault(job.place, pack_error("Timeout", message, rank, text))
+    return Fault(job.job_index, pack_error("Timeout", message, rank, text))
 
 
 def _this_task() -> asyncio.Task[Any]:

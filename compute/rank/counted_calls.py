@@ -67,17 +67,17 @@ class CountedCalls:
         self._receives: list[Any] = []
         self._receives_max = RECEIVES_KEPT
         wrappers: dict[str, Callable[[Method], Method]] = {
-            **{name: partial(self._collective, name) for name in COLLECTIVE},
-            **{name: partial(self._point_to_point, *positions) for name, positions in PEERS.items()},
+            **{name: partial(self._wrap_collective, name) for name in COLLECTIVE},
+            **{name: partial(self._wrap_point_to_point, *positions) for name, positions in PEERS.items()},
         }
         for owner in (mpi.Comm, mpi.Intracomm, mpi.Topocomm):
             for name, wrap in wrappers.items():
                 starts = name, name.capitalize(), f"i{name}", f"I{name}"
                 for spelling in {start + end for start in starts for end in ("", "v")} & vars(owner).keys():
                     replace_attribute(owner, spelling, wrap)
-        replace_attribute(mpi.Comm, "Recv_init", partial(self._point_to_point, None, None))
+        replace_attribute(mpi.Comm, "Recv_init", partial(self._wrap_point_to_point, None, None))
         for spelling in {"Cancel", "cancel"} & vars(mpi.Request).keys():
-            replace_attribute(mpi.Request, spelling, self._cancel)
+            replace_attribute(mpi.Request, spelling, self._wrap_cancel)
 
     def start(self, comm: Any) -> CommUse:
         """Start counting the calls of a task that gets `comm`."""
@@ -98,7 +98,7 @@ class CountedCalls:
         self._receives = [*filter(None, self._receives)]  # A request becomes false when it is completed or freed.
         self._receives_max = 2 * len(self._receives) + RECEIVES_KEPT
 
-    def _collective(self, name: str, method: Method) -> Method:
+    def _wrap_collective(self, name: str, method: Method) -> Method:
         intracomm = self._mpi.Intracomm
         spelling = method.__name__
         position = ROOTS[name][spelling != name] if name in ROOTS else None
@@ -120,7 +120,7 @@ class CountedCalls:
 
         return call
 
-    def _point_to_point(self, dest: int | None, source: int | None, method: Method) -> Method:
+    def _wrap_point_to_point(self, dest: int | None, source: int | None, method: Method) -> Method:
         null_rank = self._mpi.PROC_NULL
         request_class = self._mpi.Request
         may_find_nothing = method.__name__.lower() == "improbe"
@@ -150,7 +150,7 @@ class CountedCalls:
 
         return call
 
-    def _cancel(self, method: Method) -> Method:
+    def _wrap_cancel(self, method: Method) -> Method:
         @wraps(method)
         def call(request: Any) -> None:
             method(request)

@@ -10,7 +10,7 @@ from typing import Final
 
 from ..protocol.handler_status import HandlerStatus
 
-REPORT_S: Final = 0.25
+REPORT_INTERVAL_S: Final = 0.25
 
 
 class HandlerReporter:
@@ -42,5 +42,5 @@ class HandlerReporter:
 
     def _send_regularly(self) -> None:
         while True:
-            time.sleep(REPORT_S)
+            time.sleep(REPORT_INTERVAL_S)
             self.send()

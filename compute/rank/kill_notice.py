@@ -27,7 +27,7 @@ from ..tasks.current_job import Running, open_calls, running_call
 from ..tasks.ending import CLEANUP_S, Killed
 from .progress_reporter import ReportSender
 
-AGAIN_S: Final = 0.02  # The delay before the next try, if a task cannot be interrupted at this moment.
+RETRY_S: Final = 0.02  # The delay before the next try, if a task cannot be interrupted at this moment.
 OWN_CODE_TRIES: Final = 3  # A task that is in Penstock's code this often is waiting there, and is not just returning.
 BLOCKED_TRIES: Final = 10  # A coroutine that has not been cancelled after this many tries is blocking its event loop.
 _OWN_MODULES: Final = __name__.partition(".")[0] + "."
@@ -77,7 +77,7 @@ class KillNotice:
 
 
 def _signal_again(thread: int) -> None:
-    time.sleep(AGAIN_S)
+    time.sleep(RETRY_S)
     signal.pthread_kill(thread, signal.SIGIO)
 
 

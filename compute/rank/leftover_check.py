@@ -57,13 +57,13 @@ class CommunicatorSupply:
     def is_low(self) -> bool:
         # MPI reuses the handles of freed communicators, so a new handle is a cheap sign that one was not freed.
         old_count = len(self._handles)
-        if not (handles := self._try(1)):
+        if not (handles := self._create_and_free(1)):
             return True
         self._handles.update(handles)
         is_due = len(self._handles) > old_count > 0 and (old_count.bit_count() == 1 or old_count % LEAKS_UNCHECKED == 0)
-        return is_due and len(self._try(COMMUNICATORS_NEEDED)) < COMMUNICATORS_NEEDED
+        return is_due and len(self._create_and_free(COMMUNICATORS_NEEDED)) < COMMUNICATORS_NEEDED
 
-    def _try(self, count: int) -> list[int]:
+    def _create_and_free(self, count: int) -> list[int]:
         """Create and free up to `count` communicators, and return the handles that they had."""
         comms: list[Any] = []
         with suppress(self._mpi.Exception):  # MPI has no more, which the length of the result shows.
@@ -82,9 +82,9 @@ class Windows:
         self._new: list[Any] = []
         self._old: list[Any] = []
         for name in ("Allocate", "Allocate_shared"):
-            replace_attribute(mpi.Win, name, self._noting)
+            replace_attribute(mpi.Win, name, self._wrap_creator)
 
-    def pile_up(self) -> bool:
+    def is_piling_up(self) -> bool:
         # A freed window is false. The windows of a single job may be a table that is shared with later jobs.
         old = [*filter(None, self._old)]
         new = [*filter(None, self._new)]
@@ -92,7 +92,7 @@ class Windows:
         self._new = []
         return bool(old and new)
 
-    def _noting(self, creator: Any) -> Any:
+    def _wrap_creator(self, creator: Any) -> Any:
         def create(owner: type, /, *args: Any, **kwargs: Any) -> Any:
             self._new.append(window := creator.__get__(None, owner)(*args, **kwargs))
             return window
@@ -107,9 +107,9 @@ class MpiSettings:
         self._mpi = mpi
         self._lasting = (mpi.COMM_WORLD, mpi.COMM_SELF)
         self._calls = {"buffers": 0, "hints": 0}  # These settings cannot be read cheaply, so their changes are counted.
-        mpi.Attach_buffer = self._counting("buffers", 1, mpi.Attach_buffer)
-        mpi.Detach_buffer = self._counting("buffers", -1, mpi.Detach_buffer)
-        replace_attribute(mpi.Comm, "Set_info", partial(self._counting, "hints", 1))
+        mpi.Attach_buffer = self._wrap_counter("buffers", 1, mpi.Attach_buffer)
+        mpi.Detach_buffer = self._wrap_counter("buffers", -1, mpi.Detach_buffer)
+        replace_attribute(mpi.Comm, "Set_info", partial(self._wrap_counter, "hints", 1))
 
     def read(self, comm: Any) -> list[Any]:
         """Return a value that differs if a setting has changed."""
@@ -122,7 +122,7 @@ class MpiSettings:
             handler.Free()
         return settings
 
-    def _counting(self, name: str, change: int, function: Any) -> Any:
+    def _wrap_counter(self, name: str, change: int, function: Any) -> Any:
         def call(*args: Any, **kwargs: Any) -> Any:
             self._calls[name] += change
             return function(*args, **kwargs)
@@ -137,7 +137,7 @@ class CompiledCode:
         self._seen = system.open_paths(os.getpid())
         # Some systems do not list the libraries of a process.
         self._calls_mpi = os.path.realpath(mpi.__file__) not in self._seen
-        sys.addaudithook(self._note)
+        sys.addaudithook(self._on_audit_event)
 
     def may_call_mpi(self) -> bool:
         if not self._calls_mpi:
@@ -146,7 +146,7 @@ class CompiledCode:
             self._calls_mpi = any(map(_links_to_mpi, new_libraries))
         return self._calls_mpi
 
-    def _note(self, event: str, event_args: tuple[Any, ...]) -> None:
+    def _on_audit_event(self, event: str, event_args: tuple[Any, ...]) -> None:
         if event == "ctypes.dlsym" and str(event_args[1]).startswith("MPI_"):
             self._calls_mpi = True
 

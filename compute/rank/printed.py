@@ -17,10 +17,10 @@ _EMIT: Final = logging.StreamHandler.emit.__code__
 
 def log_what_jobs_print() -> None:
     """Replace stdout and stderr. Call this before importing the tasks, because logging handlers keep their stream."""
-    sys.stdout, sys.stderr = _Copying(sys.stdout, False), _Copying(sys.stderr, True)
+    sys.stdout, sys.stderr = _CopyingStream(sys.stdout, False), _CopyingStream(sys.stderr, True)
 
 
-class _Copying(io.TextIOWrapper):
+class _CopyingStream(io.TextIOWrapper):
     def __init__(self, stream: io.TextIOWrapper | object, is_stderr: bool) -> None:
         assert isinstance(stream, io.TextIOWrapper)
         super().__init__(stream.buffer, stream.encoding, stream.errors, line_buffering=True)
@@ -37,7 +37,7 @@ class _Copying(io.TextIOWrapper):
             if running is None:  # The death of its MPI launcher is not a job's error, and its log still gets the text.
                 raise
         if running is not None and not _is_logged(sys._getframe().f_back):
-            running.printed(text, self._is_stderr)
+            running.log_output(text, self._is_stderr)
         return len(text)
 
     def __del__(self) -> None:

@@ -93,5 +93,5 @@ class JobReporter:
         if not self._silent:
             self._sender.add(self.batch, index, None, lines)
 
-    def cancelled(self, index: int) -> bool:
+    def is_cancelled(self, index: int) -> bool:
         return self._sender.cancel_flags.holds(self.batch, index)

@@ -22,7 +22,7 @@ FAILURES_MAX: Final = 16_384  # A failure that has been forgotten counts as harm
 ROUNDS_MAX: Final = 3
 
 
-class _Noted(NamedTuple):
+class _FailureEntry(NamedTuple):
     failure: Failure | None  # This is None if a call of several jobs has raised an exception.
     is_suspect: bool  # A failure is no suspect if its own call has also returned results.
 
@@ -49,14 +49,16 @@ class RecentFailures:
         self.count = 0
         self.has_call_failed = False  # Whether the call that ended last has failed all its jobs.
         self.doubts: dict[str, _Doubt] = {}
-        self._noted: deque[_Noted] = deque(maxlen=FAILURES_MAX)
+        self._entries: deque[_FailureEntry] = deque(maxlen=FAILURES_MAX)
         self._survived: dict[str, int] = {}  # For each task, the number of failures before its latest successful call.
         self._excused: dict[str, int] = {}  # For each task, the failures up to this number need no further check.
         self._harmless: OrderedDict[tuple[str, Failure | None], None] = OrderedDict()
-        self._found: list[Harmless] = []
+        self._new_harmless: list[Harmless] = []
         self._lock = threading.RLock()
 
-    def note(self, task: str, jobs: Sequence[JobMetadata], outcomes: Sequence[bytes | Fault], start_count: int) -> bool:
+    def record_call(
+        self, task: str, jobs: Sequence[JobMetadata], outcomes: Sequence[bytes | Fault], start_count: int
+    ) -> bool:
         """Record how a call has ended, and return whether `take_harmless` has news. `start_count` was `count` then.
 
         `outcomes` has one item for each of the `jobs`, or else the single fault of the whole call.
@@ -74,24 +76,24 @@ class RecentFailures:
         has_succeeded = len(faults) < len(outcomes)
         with self._lock:
             if has_succeeded and start_count > self._survived.get(task, 0):
-                self._note_survival(task, start_count)
+                self._record_survival(task, start_count)
             for index, fault in faults:
                 if fault.is_of_task and fault.refused_names is None:  # A task that has not run breaks nothing.
                     failure = identify_failure(jobs[index], fault) if len(jobs) == len(outcomes) else None
-                    self._noted.append(_Noted(failure, not has_succeeded))
+                    self._entries.append(_FailureEntry(failure, not has_succeeded))
                     self.count += 1
-            return bool(self._found)
+            return bool(self._new_harmless)
 
-    def note_share(self, share: Jobs, size: int, outcomes: Sequence[bytes | Fault] | Fault) -> None:
+    def record_share(self, share: Jobs, size: int, outcomes: Sequence[bytes | Fault] | Fault) -> None:
         """Record how this rank's share of an MPI batch of `size` jobs has ended. An exception names no job."""
         if isinstance(outcomes, Fault):
-            self.note(share.task, [*share.metadata.each()] if size == 1 else (), [outcomes], self.count)
+            self.record_call(share.task, [*share.metadata.iter_jobs()] if size == 1 else (), [outcomes], self.count)
         else:
-            self.note(
-                share.task, [*share.metadata.each()] if Fault in map(type, outcomes) else (), outcomes, self.count
+            self.record_call(
+                share.task, [*share.metadata.iter_jobs()] if Fault in map(type, outcomes) else (), outcomes, self.count
             )
 
-    def _note_survival(self, task: str, start_count: int) -> None:
+    def _record_survival(self, task: str, start_count: int) -> None:
         survived = self._list_between(self._survived.get(task, 0), start_count)
         harmless = [
             (task, *entry.failure)
@@ -99,7 +101,7 @@ class RecentFailures:
             if entry.failure and (task, entry.failure) not in self._harmless
         ]
         self.learn(harmless)
-        self._found += harmless
+        self._new_harmless += harmless
         self._survived[task] = start_count
         self._excused[task] = max(start_count, self._excused.get(task, 0))
 
@@ -114,15 +116,15 @@ class RecentFailures:
     def take_harmless(self) -> list[Harmless]:
         """Return the failures that this process has found to be harmless since the last call."""
         with self._lock:
-            harmless = self._found
-            self._found = []
+            harmless = self._new_harmless
+            self._new_harmless = []
         return harmless
 
     def may_harm(self, task: str, queue: str = "", offset: int = 0) -> bool:
         """Return whether another job than this one may have broken the process since the task last succeeded."""
         with self._lock:
             excused = self._excused.get(task, 0)
-            if excused < self.count - len(self._noted):
+            if excused < self.count - len(self._entries):
                 return True
             for number, (failure, is_suspect) in enumerate(self._list_between(excused, self.count), excused + 1):
                 if is_suspect and (task, failure) not in self._harmless:
@@ -137,16 +139,16 @@ class RecentFailures:
 
         A process survives a job that leaks a connection, until one of its attempts takes the last connection.
         """
-        previous_index = len(self._noted) - (self.count - number) - 2
+        previous_index = len(self._entries) - (self.count - number) - 2
         if previous_index < 0 or number - 1 <= self._survived.get(task, 0):
             return False
-        return self._noted[previous_index].is_suspect and not _is_of_job(
-            self._noted[previous_index].failure, queue, offset
+        return self._entries[previous_index].is_suspect and not _is_of_job(
+            self._entries[previous_index].failure, queue, offset
         )
 
-    def _list_between(self, first: int, last: int) -> Iterable[_Noted]:
+    def _list_between(self, first: int, last: int) -> Iterable[_FailureEntry]:
         """Return the remembered failures after the number `first`, up to and including the number `last`."""
-        return reversed([*islice(reversed(self._noted), self.count - last, self.count - first)])
+        return reversed([*islice(reversed(self._entries), self.count - last, self.count - first)])
 
     def refuse_concurrent(self, task: str, job: JobMetadata) -> bool:
         """Return whether the last attempt of a concurrent job has to wait, and if so, be in doubt about its task.

@@ -22,21 +22,23 @@ class WorldGuard:
     """
 
     def __init__(self, mpi: Any, reason: str) -> None:
-        self.place = ""
+        self.first_use = ""
         self._world, self._size, self._reason = mpi.COMM_WORLD, mpi.COMM_WORLD.Get_size(), reason
-        self._at_import = ""
+        self._use_at_import = ""
         self._job_size: int | None = None  # None while no code of the user is running.
         for owner in (mpi.Comm, mpi.Intracomm):
             for name, value in [*vars(owner).items()]:
                 if name.startswith("_") or name == "Abort":
                     continue
                 if isinstance(value, GetSetDescriptorType):
-                    replace_attribute(owner, name, lambda field: property(self._watched(field.__get__), field.__set__))
+                    replace_attribute(
+                        owner, name, lambda field: property(self._wrap_method(field.__get__), field.__set__)
+                    )
                 elif callable(value) and getattr(owner, name) is value:  # This leaves out class methods.
-                    replace_attribute(owner, name, self._watched)
+                    replace_attribute(owner, name, self._wrap_method)
         creators = [(mpi.Win, name) for name in ("Create", "Create_dynamic", "Allocate", "Allocate_shared")]
         for owner, name in (*creators, (mpi.File, "Open")):
-            replace_attribute(owner, name, self._watched_creator)
+            replace_attribute(owner, name, self._wrap_creator)
         # A job may pass COMM_WORLD to a compiled library without calling any of its methods.
         mpi.__class__ = type("module", (ModuleType,), {"COMM_WORLD": property(self._look_up, self._rebind)})
 
@@ -45,7 +47,7 @@ class WorldGuard:
         """Watch the import of the tasks. A rank that a module reads then would be wrong in every smaller job."""
         with self.calling(self._size):
             yield
-        self._at_import = self.place
+        self._use_at_import = self.first_use
 
     @contextmanager
     def calling(self, size: int) -> Iterator[None]:
@@ -53,7 +55,7 @@ class WorldGuard:
         # The hooks of a task are watched around its call.
         outer = self._job_size
         self._job_size = size
-        self.place = self.place if outer else self._at_import
+        self.first_use = self.first_use if outer else self._use_at_import
         try:
             self._check()
             yield
@@ -65,39 +67,40 @@ class WorldGuard:
         comm = vars(module)["COMM_WORLD"]
         # A module may keep the object, for example as a default argument, and never use it.
         if comm is self._world and not is_importing():
-            self._used()
+            self._record_use()
         return comm
 
     def _rebind(self, module: ModuleType, comm: Any) -> None:
         vars(module)["COMM_WORLD"] = comm
 
-    def _watched(self, method: Any) -> Any:
+    def _wrap_method(self, method: Any) -> Any:
         def call(comm: Any, /, *args: Any, **kwargs: Any) -> Any:
             # A job on all ranks gets COMM_WORLD as its `comm`, so only the uses during an import count for it.
             if self._job_size and comm == self._world and (self._job_size < self._size or is_importing()):
-                self._used()
+                self._record_use()
             return method(comm, *args, **kwargs)
 
         return call
 
-    def _watched_creator(self, creator: Any) -> Any:
+    def _wrap_creator(self, creator: Any) -> Any:
         def call(owner: type, /, *args: Any, **kwargs: Any) -> Any:
             if self._job_size != self._size and any(argument is self._world for argument in (*args, *kwargs.values())):
-                self._used()
+                self._record_use()
             return creator.__get__(None, owner)(*args, **kwargs)
 
         return classmethod(call)
 
-    def _used(self) -> None:
+    def _record_use(self) -> None:
         if self._job_size:
             caller = sys._getframe(2)
-            self.place = self.place or f"{caller.f_code.co_filename}, line {caller.f_lineno}"
+            self.first_use = self.first_use or f"{caller.f_code.co_filename}, line {caller.f_lineno}"
             self._check()
 
     def _check(self) -> None:
-        if self.place and self._job_size != self._size:
+        if self.first_use and self._job_size != self._size:
             raise RuntimeError(
-                f"{self.place} uses MPI.COMM_WORLD, which has all {self._size} ranks of the pool instead of the job's "
+                f"{self.first_use} uses MPI.COMM_WORLD, which has all {self._size} ranks of the pool instead of the "
+                "job's "
                 f"{self._job_size}, because {self._reason}. Use the task's `comm`, a pool of the job's size, or a "
                 "launcher such as 'mpiexec -n {ranks}'"
             )

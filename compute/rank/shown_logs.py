@@ -11,7 +11,7 @@ import sys
 from collections.abc import Iterator
 from typing import Any, Final
 
-from ...common.stderr_log import enable_own_loggers, line_formatter
+from ...common.stderr_log import enable_penstock_loggers, line_formatter
 from ...protocol.headers import BUNDLED, TASK, pool_option, without_suffix
 from ..calls.programs import programs
 from ..tasks.current_job import JobLogHandler, printing_call
@@ -34,7 +34,7 @@ class _Handler(logging.StreamHandler[Any]):
             program_level = 0 if programs.entered is None else programs.entered.bundle.log_level
             if record.levelno < min(program_level or logging.WARNING, logging.WARNING):
                 return False
-        return not any(_writes(handler) for handler in _handlers_of(record) if handler is not self)
+        return not any(_is_regular_log(handler) for handler in _handlers_of(record) if handler is not self)
 
     def format(self, record: logging.LogRecord) -> str:
         # The job is an executor call, and the submitting program prints this line, so use Python's default format.
@@ -67,7 +67,7 @@ def show_records(level: str | None) -> None:
         root.addHandler(_handler)
     if level is not None:
         root.setLevel(level.upper())
-    enable_own_loggers()
+    enable_penstock_loggers()
 
 
 def _is_of_call() -> bool:
@@ -83,7 +83,7 @@ def _handlers_of(record: logging.LogRecord) -> Iterator[logging.Handler]:
         logger = logger.parent if logger.propagate else None
 
 
-def _writes(handler: logging.Handler) -> bool:
+def _is_regular_log(handler: logging.Handler) -> bool:
     """Return whether a handler writes the application's regular log, as opposed to only reporting errors."""
     if isinstance(handler, logging.StreamHandler):
         return True

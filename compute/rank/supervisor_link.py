@@ -34,7 +34,7 @@ class SupervisorLink:
         self.running: tuple[int, CommUse] | None = None
         self._stream = stream
         self._frames: SimpleQueue[Frame | Exception | None] = SimpleQueue()
-        self._unbegun: set[int] = set()  # The chunk numbers of the MPI batches that have arrived but not started.
+        self._unstarted: set[int] = set()  # The chunk numbers of the MPI batches that have arrived but not started.
         self._lock = threading.Lock()
 
     def __iter__(self) -> Iterator[Frame]:
@@ -60,8 +60,8 @@ class SupervisorLink:
         Only the first caller for a batch gets True.
         """
         with self._lock:
-            is_claimed = chunk in self._unbegun
-            self._unbegun.discard(chunk)
+            is_claimed = chunk in self._unstarted
+            self._unstarted.discard(chunk)
         return is_claimed
 
     def _read(self) -> None:
@@ -76,24 +76,24 @@ class SupervisorLink:
         match frame.kind:
             case Kind.TAKE_BACK:
                 if self.claim(frame.chunk):
-                    self._answer(frame)
+                    self._reply(frame)
             case Kind.PROBE:
                 # The lock keeps this reply from being sent after the frame that reports the end of the task call.
                 with self.reports.lock:
                     running = self.running
                     if running is not None and running[0] == frame.chunk:
-                        self._answer(frame._replace(payload=pack(astuple(running[1]))))
+                        self._reply(frame._replace(payload=pack(astuple(running[1]))))
             case Kind.NOTICE:
                 time.sleep(BLOCKED_S)
                 if not self.notice.has_arrived and (running := self.running) and running[1].is_inside:
-                    self._answer(frame._replace(kind=Kind.UNWOUND))
+                    self._reply(frame._replace(kind=Kind.UNWOUND))
             case Kind.MPI_BATCH:
                 with self._lock:
-                    self._unbegun.add(frame.chunk)
+                    self._unstarted.add(frame.chunk)
                 self._frames.put(frame)
             case _:
                 self._frames.put(frame)
 
-    def _answer(self, frame: Frame) -> None:
+    def _reply(self, frame: Frame) -> None:
         with self.reports.lock:
             write(self._stream, frame)

@@ -42,13 +42,13 @@ from ..protocol.watcher_link import BEATS, Link, LinkSettings, RankEnd, RankStar
 from ..protocol.watcher_link import VARIABLE as LINK
 from ..tasks.ending import CLEANUP_S, Ending
 
-FOLDER_PREFIX = "penstock-rank-"
+DIRECTORY_PREFIX = "penstock-rank-"
 # How long to wait before killing the rank after mpiexec exits. After MPI_Abort, the rank exits by itself.
-ABORT_S = 0.2
+ABORT_WAIT_S = 0.2
 # The seconds between scans for MPI's temporary files while a rank starts. A crash would leave these files behind.
-LOOK_S = 0.1
+SCAN_INTERVAL_S = 0.1
 # How long a watcher process stays alive after its rank fails, so that the supervisor can reach the other watchers.
-ASKED_S = 1.0
+LINGER_S = 1.0
 
 
 def become_rank(settings: LinkSettings, launcher_pid: int) -> None:
@@ -95,25 +95,25 @@ class Watcher:
         self, settings: LinkSettings, launcher_pid: int, exit_reader: int, rank_pid: int, env_writer: int
     ) -> None:
         self._silence_s = settings.silence_s
-        self._launcher = launcher_pid
-        self._started = exit_reader
-        self._rank = rank_pid
-        self._pipe = env_writer
+        self._launcher_pid = launcher_pid
+        self._exit_reader = exit_reader
+        self._rank_pid = rank_pid
+        self._env_writer = env_writer
         # The pool's settings, with `folder` pointing to this watcher's own temporary directory.
         self._pool: PoolSettings | None = None
         self._cancel_flags: CancelFlags | None = None
         self._stream: FrameStream | None = None  # The socket connection to the MPI rank that this process watches.
-        self._heard_s = time.monotonic()  # When the supervisor was last heard from.
+        self._last_received_s = time.monotonic()  # When the supervisor was last heard from.
         self._kill_s = math.inf  # The monotonic time at which to kill the MPI rank, or infinity if no kill is planned.
-        self._killed = False
+        self._has_killed = False
         self._status: int | None = None
         self._is_starting = True
-        self._files: set[str] = set()  # The files that MPI created before the rank became ready.
+        self._mpi_files: set[str] = set()  # The files that MPI created before the rank became ready.
 
         self._selector = DefaultSelector()
-        self._selector.register(exit_reader, EVENT_READ, self._launcher_ended)
+        self._selector.register(exit_reader, EVENT_READ, self._on_launcher_exit)
         self._rank_end = ChildEnd(rank_pid)
-        self._selector.register(self._rank_end, EVENT_READ, self._rank_ended)
+        self._selector.register(self._rank_end, EVENT_READ, self._on_rank_exit)
 
         self._link = Link(settings.endpoint, self._silence_s, self._selector, self._receive, new_keys(), settings.key)
         self._link.send(settings.secret.encode(), socket.gethostname().encode())
@@ -125,8 +125,8 @@ class Watcher:
         while self._status is None:
             wait_s = min(next_heartbeat_s, self._kill_s) - time.monotonic()
             if self._is_starting:
-                self._files |= mpi_files.files_of([self._launcher, self._rank])
-                wait_s = min(wait_s, LOOK_S)
+                self._mpi_files |= mpi_files.files_of([self._launcher_pid, self._rank_pid])
+                wait_s = min(wait_s, SCAN_INTERVAL_S)
             for key, _ in self._selector.select(wait_s):
                 key.data()
 
@@ -136,25 +136,25 @@ class Watcher:
                 next_heartbeat_s = now_s + heartbeat_interval_s
             if now_s >= self._kill_s:
                 self._kill()
-            elif now_s >= self._heard_s + self._silence_s and not self._killed and self._kill_s == math.inf:
+            elif now_s >= self._last_received_s + self._silence_s and not self._has_killed and self._kill_s == math.inf:
                 self._report_silence()
                 self._kill_s = now_s
                 if not self._is_starting and self._status is None:
-                    give_notice(self._rank)
+                    give_notice(self._rank_pid)
                     self._kill_s += CLEANUP_S
 
-        stack = "" if self._pool is None else take_stacks({0: self._pool.stack_file(self._rank)}).get(0, "")
+        stack = "" if self._pool is None else take_stacks({0: self._pool.stack_file(self._rank_pid)}).get(0, "")
         if self._status:  # After a clean exit, the other ranks still need their files, and MPI removes them.
-            mpi_files.remove(self._files)
+            mpi_files.remove(self._mpi_files)
         if self._pool is not None:
             shutil.rmtree(self._pool.folder, ignore_errors=True)
 
-        end = RankEnd(self._status, not self._killed or self._status != -signal.SIGKILL, stack)
+        end = RankEnd(self._status, not self._has_killed or self._status != -signal.SIGKILL, stack)
         self._link.send(Frame(Kind.RANK_ENDED, payload=pack(end)).encode())
-        if self._status and not self._killed:
+        if self._status and not self._has_killed:
             # When this process exits, mpiexec kills all other ranks. Give the supervisor time to contact their watchers
             # first.
-            self._link.wait(ASKED_S)
+            self._link.wait(LINGER_S)
         self._link.close()
         return self._status if self._status >= 0 else 128 - self._status
 
@@ -162,7 +162,7 @@ class Watcher:
         if self._status is not None:
             return
         frame = frame_of(parts[0])
-        self._heard_s = time.monotonic()
+        self._last_received_s = time.monotonic()
 
         match frame.kind:
             case Kind.START:
@@ -177,7 +177,7 @@ class Watcher:
                 self._cancel_flags.announce_stop(time.monotonic() + frame.seconds)
             case Kind.NOTICE:
                 assert self._stream is not None
-                give_notice(self._rank)
+                give_notice(self._rank_pid)
                 self._stream.send(frame)
             case Kind.KILL:
                 self._kill()
@@ -190,7 +190,7 @@ class Watcher:
 
     def _start(self, start: RankStart) -> None:
         """Create the rank's local files, and send it the environment variables that it is waiting for."""
-        directory = Path(tempfile.mkdtemp(prefix=FOLDER_PREFIX))
+        directory = Path(tempfile.mkdtemp(prefix=DIRECTORY_PREFIX))
         pool = PoolSettings.from_environment()
         # Each host has its own monotonic clock, so convert the deadlines.
         clock_offset_s = time.monotonic() - start.monotonic_s
@@ -218,16 +218,16 @@ class Watcher:
             token_file.write_text(start.token)
             variables["PENSTOCK_TOKEN_FILE"] = str(token_file)
 
-        with open(self._pipe, "w") as pipe:
+        with open(self._env_writer, "w") as pipe:
             pipe.write(json.dumps(variables))
 
     def _accept(self, listener: socket.socket) -> None:
         connection, _ = listener.accept()
         self._selector.unregister(listener)
         listener.close()
-        self._stream = FrameStream(connection, self._selector, self._pass_on)
+        self._stream = FrameStream(connection, self._selector, self._forward_to_supervisor)
 
-    def _pass_on(self, frame: Frame) -> None:
+    def _forward_to_supervisor(self, frame: Frame) -> None:
         if frame.kind is Kind.READY:
             self._is_starting = False
         self._link.send(frame.encode())
@@ -235,21 +235,21 @@ class Watcher:
     def _kill(self) -> None:
         if self._status is not None:
             return  # The rank has been reaped, so its pid may already belong to another process.
-        self._killed = True
+        self._has_killed = True
         self._kill_s = math.inf
-        os.kill(self._rank, signal.SIGSTOP)  # A rank that is starting must create no file after the last scan.
-        self._files |= mpi_files.files_of([self._rank])
-        os.kill(self._rank, signal.SIGKILL)
+        os.kill(self._rank_pid, signal.SIGSTOP)  # A rank that is starting must create no file after the last scan.
+        self._mpi_files |= mpi_files.files_of([self._rank_pid])
+        os.kill(self._rank_pid, signal.SIGKILL)
 
-    def _launcher_ended(self) -> None:
-        self._selector.unregister(self._started)
-        self._kill_s = time.monotonic() + ABORT_S
+    def _on_launcher_exit(self) -> None:
+        self._selector.unregister(self._exit_reader)
+        self._kill_s = time.monotonic() + ABORT_WAIT_S
 
-    def _rank_ended(self) -> None:
+    def _on_rank_exit(self) -> None:
         self._selector.unregister(self._rank_end)
         if self._stream is not None:
             self._stream.receive()  # Forward the results that the rank sent before it exited.
-        self._status = os.waitstatus_to_exitcode(os.waitpid(self._rank, 0)[1])
+        self._status = os.waitstatus_to_exitcode(os.waitpid(self._rank_pid, 0)[1])
 
     def _report_silence(self) -> None:
         hostname = socket.gethostname()

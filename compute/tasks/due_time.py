@@ -26,11 +26,11 @@ def find_due_time(headers: Mapping[str, Any], origin: JobOrigin) -> datetime | N
             f"this job repeats a job of the schedule {scheduled.name}, whose due time the broker has not kept",
             f"compute the time again, such as with `penstock schedule run {scheduled.name} --since 2030-01-31`",
         )
-    zone = scheduled.zone or _ask_for_zone(scheduled.name, origin)
+    zone = scheduled.zone or _fetch_zone(scheduled.name, origin)
     return datetime_of(scheduled.due_ms).astimezone(load_zone(zone))
 
 
-def _ask_for_zone(name: str, origin: JobOrigin) -> str:
+def _fetch_zone(name: str, origin: JobOrigin) -> str:
     """Return the time zone of a schedule. Brokers before 0.10.0 do not deliver it with the job."""
     try:
         return origin.read(lambda client: client.schedules.get(name)).tz

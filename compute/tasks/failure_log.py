@@ -10,7 +10,7 @@ import time
 from types import TracebackType
 from typing import Any, Final
 
-from .current_job import unlogged
+from .current_job import outside_job_logs
 from .job_metadata import JobMetadata
 
 log = logging.getLogger("penstock.jobs")
@@ -26,8 +26,8 @@ class FailureLog:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._until_s = -math.inf
-        self._logged = self._left_out = 0
+        self._window_end_s = -math.inf
+        self._logged_count = self._suppressed_count = 0
         self._kinds: set[tuple[str, str]] = set()
 
     def add(
@@ -38,47 +38,49 @@ class FailureLog:
         raised: tuple[type[BaseException], BaseException, TracebackType] | None = None,
     ) -> None:
         """Log a failed attempt of a job. `reason` has the form "ErrorType: message"."""
-        if not log.isEnabledFor(logging.ERROR) or not self._admits((task, reason.partition(":")[0])):
+        if not log.isEnabledFor(logging.ERROR) or not self._try_admit((task, reason.partition(":")[0])):
             return
 
         id = f"{job.queue}/{job.offset}"
         extra = {"job_id": id, "task": task, "attempt": job.attempt}
         # Keep this record out of the job's own log, because the broker stores the error with the job anyway.
-        with unlogged():
+        with outside_job_logs():
             log.error(MESSAGE, id, task, job.attempt, reason, exc_info=raised, extra=extra)
             if "sentry_sdk" in sys.modules:
-                _tell_sentry(MESSAGE % (id, task, job.attempt, reason), raised, extra)
+                _report_to_sentry(MESSAGE % (id, task, job.attempt, reason), raised, extra)
 
     def flush(self) -> None:
         """Log how many failures were suppressed since the last call."""
         with self._lock:
-            count = self._left_out
-            self._left_out = 0
+            count = self._suppressed_count
+            self._suppressed_count = 0
         if count:
-            with unlogged():
+            with outside_job_logs():
                 log.error("%d more failed attempts were left out of this log: `penstock job list` shows them", count)
 
-    def _admits(self, kind: tuple[str, str]) -> bool:
+    def _try_admit(self, kind: tuple[str, str]) -> bool:
         with self._lock:
             now_s = time.monotonic()
-            if now_s >= self._until_s:
-                self._until_s, self._logged, self._kinds = now_s + FLOOD_S, 0, set()
+            if now_s >= self._window_end_s:
+                self._window_end_s, self._logged_count, self._kinds = now_s + FLOOD_S, 0, set()
 
-            if self._logged < FLOOD_MAX or (kind not in self._kinds and self._logged < FLOOD_MAX + KINDS_MAX):
-                self._logged += 1
+            if self._logged_count < FLOOD_MAX or (
+                kind not in self._kinds and self._logged_count < FLOOD_MAX + KINDS_MAX
+            ):
+                self._logged_count += 1
                 self._kinds.add(kind)
                 return True
 
-            self._left_out += 1
-            if self._left_out == 1:
-                timer = threading.Timer(self._until_s - now_s, self.flush)
+            self._suppressed_count += 1
+            if self._suppressed_count == 1:
+                timer = threading.Timer(self._window_end_s - now_s, self.flush)
                 timer.name = "penstock failures"
                 timer.daemon = True
                 timer.start()
             return False
 
 
-def _tell_sentry(message: str, exc_info: object, extra: dict[str, Any]) -> None:
+def _report_to_sentry(message: str, exc_info: object, extra: dict[str, Any]) -> None:
     """Report a job failure to Sentry, unless the Sentry SDK already reports error log records.
 
     Before version 3, the SDK did that by default.

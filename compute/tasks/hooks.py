@@ -32,7 +32,7 @@ class Hook(NamedTuple):
 
     function: Callable[..., Any]
     open: Callable[..., Any]
-    is_of_worker: bool = False
+    is_worker_hook: bool = False
 
 
 registered: Final[list[Hook]] = []
@@ -120,15 +120,15 @@ class Hooks:
     """
 
     def __init__(self, applies: Callable[[Hook], bool] = lambda hook: True, runner: Any = None) -> None:
-        self.of_job: list[Hook] = []
+        self.job_hooks: list[Hook] = []
         self.context = copy_context()
         self._applies = applies
-        self._adopted = 0
+        self._adopted_count = 0
         self._thread = threading.get_ident()
         if runner is not None:  # Another thread runs its loop.
             self.runner = runner
             self._thread = 0
-        self._open = ExitStack()
+        self._worker_stack = ExitStack()
 
     @cached_property
     def runner(self) -> asyncio.Runner:
@@ -138,33 +138,33 @@ class Hooks:
 
     def adopt(self) -> None:
         """Start the hooks that were registered since the last call. Errors from `around_worker` hooks propagate."""
-        while self._adopted < len(registered):
-            hook = registered[self._adopted]
+        while self._adopted_count < len(registered):
+            hook = registered[self._adopted_count]
             if self._applies(hook):
-                if hook.is_of_worker:
-                    with _named(hook):
-                        self._open.enter_context(self._synchronous(hook.open()))
+                if hook.is_worker_hook:
+                    with _explain_yield_errors(hook):
+                        self._worker_stack.enter_context(self._make_synchronous(hook.open()))
                 else:
-                    self.of_job.append(hook)
-            self._adopted += 1
+                    self.job_hooks.append(hook)
+            self._adopted_count += 1
 
         self.context = copy_context()
 
     def close(self) -> None:
         """Finish the `around_worker` hooks, and close the event loop."""
         try:
-            self._open.close()
+            self._worker_stack.close()
         finally:
             if "runner" in vars(self):
                 self.runner.close()
 
     def call(self, job: CurrentJob, function: Callable[[], T], hooks: Sequence[Hook] | None = None) -> T:
         """Call a function inside the `around_job` hooks."""
-        hooks = self.of_job if hooks is None else hooks
+        hooks = self.job_hooks if hooks is None else hooks
         if not hooks:
             return function()
 
-        with _named(hooks[0]), self._synchronous(hooks[0].open(job)):
+        with _explain_yield_errors(hooks[0]), self._make_synchronous(hooks[0].open(job)):
             try:
                 return self.call(job, function, hooks[1:])
             except BaseException as error:
@@ -176,11 +176,11 @@ class Hooks:
         self, job: CurrentJob, function: Callable[[], Awaitable[T]], hooks: Sequence[Hook] | None = None
     ) -> T:
         """Await a function inside the `around_job` hooks, all of them in the current asyncio task."""
-        hooks = self.of_job if hooks is None else hooks
+        hooks = self.job_hooks if hooks is None else hooks
         if not hooks:
             return await function()
 
-        with _named(hooks[0]):
+        with _explain_yield_errors(hooks[0]):
             async with AsyncExitStack() as stack:
                 manager = hooks[0].open(job)
                 if hasattr(manager, "__aenter__"):
@@ -194,14 +194,14 @@ class Hooks:
                     raise
         raise task_error
 
-    def _synchronous(self, manager: Any) -> Any:
+    def _make_synchronous(self, manager: Any) -> Any:
         if not hasattr(manager, "__aenter__"):
             return manager
-        return _InLoop(manager, self.runner.get_loop(), runs_loop=threading.get_ident() == self._thread)
+        return _SyncAdapter(manager, self.runner.get_loop(), runs_loop=threading.get_ident() == self._thread)
 
 
 @contextmanager
-def _named(hook: Hook) -> Iterator[None]:
+def _explain_yield_errors(hook: Hook) -> Iterator[None]:
     """Replace `contextlib`'s "generator didn't yield" and "didn't stop" errors with an error that names the hook."""
     try:
         yield
@@ -211,7 +211,7 @@ def _named(hook: Hook) -> Iterator[None]:
         raise
 
 
-class _InLoop:
+class _SyncAdapter:
     """An adapter that runs an asynchronous context manager around synchronous code.
 
     A single asyncio task enters and leaves the manager, as task groups and timeouts require. With `runs_loop`, the
@@ -223,8 +223,8 @@ class _InLoop:
         self._loop = loop
         self._runs_loop = runs_loop
         self._entered: Future[Context] = Future()
-        self._leaving: Future[tuple[Any, Any, Any]] = Future()
-        self._left: Future[bool] = Future()
+        self._exit_requested: Future[tuple[Any, Any, Any]] = Future()
+        self._exited: Future[bool] = Future()
 
     def __enter__(self) -> None:
         self._loop.call_soon_threadsafe(self._start)  # the callback gets a copy of this context
@@ -234,13 +234,13 @@ class _InLoop:
     def __exit__(
         self, error_type: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool:
-        self._leaving.set_result((error_type, error, trace))
-        return self._wait(self._left)
+        self._exit_requested.set_result((error_type, error, trace))
+        return self._wait(self._exited)
 
     def _start(self) -> None:
-        self._task = self._loop.create_task(self._hold())
+        self._task = self._loop.create_task(self._enter_and_exit())
 
-    async def _hold(self) -> None:
+    async def _enter_and_exit(self) -> None:
         import asyncio
 
         try:
@@ -252,13 +252,13 @@ class _InLoop:
 
         try:
             try:
-                exc_info = await asyncio.shield(asyncio.wrap_future(self._leaving))
+                exc_info = await asyncio.shield(asyncio.wrap_future(self._exit_requested))
             # An asyncio timeout inside the hook has fired. Pass the cancellation to the hook's `__aexit__`.
             except asyncio.CancelledError as error:
                 exc_info = type(error), error, error.__traceback__
-            self._left.set_result(await self._manager.__aexit__(*exc_info))
+            self._exited.set_result(await self._manager.__aexit__(*exc_info))
         except BaseException as error:
-            self._left.set_exception(error)
+            self._exited.set_exception(error)
 
     def _wait(self, future: Future[T]) -> T:
         if self._runs_loop:

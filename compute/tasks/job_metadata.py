@@ -76,7 +76,7 @@ class BatchMetadata(NamedTuple):
             headers=[{**(job_headers or {}), NEEDS: [*needs]} for job_headers in self.headers or [None]]
         )
 
-    def each(self) -> Iterator[JobMetadata]:
+    def iter_jobs(self) -> Iterator[JobMetadata]:
         header_entries = self.headers or [None]
         headers = iter(header_entries) if len(header_entries) > 1 else repeat(header_entries[0])
         for first, count, attempt, lease, published_ms, failures in self.spans:

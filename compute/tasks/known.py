@@ -25,7 +25,7 @@ from ...client.jobs.spec import decoders
 
 AnyTask: TypeAlias = Any  # A `Task`, whose module imports this module.
 
-_known: dict[str, dict[str, AnyTask]] = {}  # The latest task, by queue and name.
+_tasks_by_queue: dict[str, dict[str, AnyTask]] = {}  # The latest task, by queue and name.
 _unnamed: dict[tuple[str, str], list[ref[AnyTask]]] = {}  # All tasks without `name=`, by queue and name.
 _real_path = lru_cache(maxsize=1_000)(os.path.realpath)
 
@@ -51,53 +51,53 @@ def current_home() -> Home:
 
 def register(task: AnyTask) -> None:
     """Record a new task, and the source files that the process has imported so far."""
-    _known.setdefault(task.queue, {})[task.name] = task
+    _tasks_by_queue.setdefault(task.queue, {})[task.name] = task
     if not task.named:
         key = task.queue, task.name
         _unnamed[key] = [*(task_ref for task_ref in _unnamed.get(key, ()) if task_ref()), ref(task)]
 
     comparing.remember_sources(_globals_of(task))
     decoders[task.queue] = partial(decoders_of, task.queue)
-    other_code.watch(task.queue, partial(_compare, task.queue))
+    other_code.watch(task.queue, partial(_compare_code, task.queue))
 
 
 @contextmanager
 def remembering_tasks() -> Iterator[None]:
     """Forget the tasks that the block defines, and restore the tasks that they have replaced."""
-    snapshot = {queue: dict(tasks) for queue, tasks in _known.items()}, dict(_unnamed)
+    snapshot = {queue: dict(tasks) for queue, tasks in _tasks_by_queue.items()}, dict(_unnamed)
     try:
         yield
     finally:
-        _known.clear()
+        _tasks_by_queue.clear()
         _unnamed.clear()
-        _known.update(snapshot[0])
+        _tasks_by_queue.update(snapshot[0])
         _unnamed.update(snapshot[1])
 
 
-def known_tasks(queue: str) -> Mapping[str, AnyTask]:
+def get_defined_tasks(queue: str) -> Mapping[str, AnyTask]:
     """Return the tasks that this process has defined for a queue, by name."""
-    return _known.get(queue, {})
+    return _tasks_by_queue.get(queue, {})
 
 
 def find_task(queue: str, name: str) -> AnyTask | None:
     """Return the task that a job names with its name or its full name, or None if this process lacks it."""
-    tasks = known_tasks(queue)
+    tasks = get_defined_tasks(queue)
     full_name_matches = (
-        task for short_name in [*tasks] for task in _alive(queue, short_name) if full_name(task) == name
+        task for short_name in [*tasks] for task in _list_live_tasks(queue, short_name) if full_name(task) == name
     )
     return tasks.get(name) or next(full_name_matches, None)
 
 
 def decoders_of(queue: str) -> dict[str, Any]:
     """Return the decoders of a queue's tasks by each unambiguous name that their jobs may carry, or "" for no name."""
-    tasks = dict(known_tasks(queue))
+    tasks = dict(get_defined_tasks(queue))
     by_job_name = {name: task._unpack for name, task in tasks.items() if job_name(task) == name}
     if len(tasks) == len(by_job_name) == 1:
         (by_job_name[""],) = by_job_name.values()
     return {
         qualified_name: task._unpack
         for name in tasks
-        for task in _alive(queue, name)[::-1]
+        for task in _list_live_tasks(queue, name)[::-1]
         if (qualified_name := full_name(task))
     } | by_job_name
 
@@ -117,7 +117,7 @@ def job_name(task: AnyTask) -> str:
     home = task._home
     name = str(task.name)
 
-    for namesake in _alive(task.queue, task.name):
+    for namesake in _list_live_tasks(task.queue, task.name):
         is_outdated = namesake._home.run is not namesake._home.namespace.get("__spec__")
         if (
             namesake.function == task.function
@@ -140,7 +140,7 @@ def job_name(task: AnyTask) -> str:
     return name
 
 
-def _alive(queue: str, name: str) -> list[AnyTask]:
+def _list_live_tasks(queue: str, name: str) -> list[AnyTask]:
     return [task for task_ref in reversed(_unnamed.get((queue, name), ())) if (task := task_ref())]
 
 
@@ -196,7 +196,7 @@ def _is_empty(code: CodeType) -> bool:
     return are_errors and not code.co_freevars
 
 
-def _compare(queue: str, name: str, digests: str) -> other_code.Comparison:
+def _compare_code(queue: str, name: str, digests: str) -> other_code.Comparison:
     task = find_task(queue, name)
     if task is None or _is_stub(task):
         return comparing.compare([], digests)

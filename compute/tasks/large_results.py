@@ -8,20 +8,20 @@ import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from ...client.connection.steps import Deadline, Patience, Steps, within
+from ...client.connection.steps import Deadline, ProgressTimeout, Steps, within
 from ...client.large import parts
 from ...client.large.files import Files, files_of
 from ...common.errors import NoQuorum, NotFound, SessionExpired, StorageFull, Timeout
-from ...protocol.large_values import MISSING, Buffer, Ref, too_large
+from ...protocol.large_values import MISSING, Buffer, Ref, make_too_large_error
 from .job_metadata import JobMetadata
 
 if TYPE_CHECKING:
     from ...client.connection.connection import Connection
 
-PAUSE_S: Final = 1.0
-PATIENCE_S: Final = 10.0  # How long a value that could also be sent inline waits for a broker that takes no data.
+RETRY_DELAY_S: Final = 1.0
+STORE_TIMEOUT_S: Final = 10.0  # How long a value that could also be sent inline waits for a broker that takes no data.
 DRAIN_S: Final = 10.0  # How long a temporary executor's disk may stay full while no result is being read.
-LOOK_S: Final = 0.02
+POLL_INTERVAL_S: Final = 0.02
 
 
 def store(connection: Connection, job: JobMetadata, buffers: Sequence[Buffer], may_give_up: bool) -> Ref | None:
@@ -37,14 +37,14 @@ def store(connection: Connection, job: JobMetadata, buffers: Sequence[Buffer], m
     if not parts.has_values(connection):
         return None
     if files is None and size > connection.session.max_body:
-        raise too_large("the value", size, connection.session.max_body)
+        raise make_too_large_error("the value", size, connection.session.max_body)
     if files is not None and not files.is_durable:
         _wait_for_reader(files, size)
 
     while True:
         try:
-            deadline = Patience(PATIENCE_S) if may_give_up and files is None else Deadline(None)
-            return connection.run(within(deadline, stored(connection, job, buffers, size, files)))
+            deadline = ProgressTimeout(STORE_TIMEOUT_S) if may_give_up and files is None else Deadline(None)
+            return connection.run(within(deadline, store_once(connection, job, buffers, size, files)))
         except (StorageFull, Timeout, NoQuorum, SessionExpired, NotFound) as error:
             if may_give_up and files is None:
                 return None
@@ -55,10 +55,10 @@ def store(connection: Connection, job: JobMetadata, buffers: Sequence[Buffer], m
             if not has_warned:
                 sys.stderr.write(f"penstock: job {job.queue}/{job.offset} waits to store its value: {error}\n")
                 has_warned = True
-            time.sleep(PAUSE_S)
+            time.sleep(RETRY_DELAY_S)
 
 
-def stored(
+def store_once(
     connection: Connection, job: JobMetadata, buffers: Sequence[Buffer], size: int, files: Files | None
 ) -> Steps[Ref]:
     """Try once to store a value for a running job. Raises the broker's errors."""
@@ -82,10 +82,10 @@ def _wait_for_reader(files: Files, size: int) -> None:
     """Wait while the disk is short of space, and the program keeps freeing some by reading earlier results."""
     previous_names = None
     deadline_s = 0.0
-    while files.room_bytes() < size:
+    while files.free_bytes() < size:
         if (names := {*os.listdir(files.directory)}) != previous_names:
             previous_names = names
             deadline_s = time.monotonic() + DRAIN_S
         if time.monotonic() > deadline_s:
             return
-        time.sleep(LOOK_S)
+        time.sleep(POLL_INTERVAL_S)

@@ -11,11 +11,11 @@ from typing import Any, Final, TypeVar
 
 FINISH_S: Final = 5  # The time for which a failed job waits for its running steps.
 CLEANUP_S: Final = 1  # The time that the `finally` blocks of cancelled steps get.
-LEFT: Final = (
+LEFTOVER_WARNING: Final = (
     "penstock: a job has left the coroutine {} unfinished, which goes on only while later jobs run; unless it serves a "
     "shared connection, await it, or start it in an asyncio.TaskGroup\n"
 )
-CUT: Final = (
+CANCELLED_STEPS_WARNING: Final = (
     "penstock: the job has failed, and has cancelled {} of its steps that were still running after {} seconds\n"
 )
 
@@ -31,7 +31,7 @@ async def end_steps(steps: Collection[asyncio.Task[Any]], may_finish: bool) -> N
     """
     try:
         if may_finish and (unfinished := (await asyncio.wait(steps, timeout=FINISH_S))[1]):
-            sys.stderr.write(CUT.format(len(unfinished), FINISH_S))
+            sys.stderr.write(CANCELLED_STEPS_WARNING.format(len(unfinished), FINISH_S))
     finally:
         if cancelled := [step for step in steps if step.cancel()]:
             await asyncio.wait(cancelled, timeout=CLEANUP_S)
@@ -48,4 +48,4 @@ def run_job(runner: asyncio.Runner, job: Coroutine[Any, Any, T]) -> T:
             coroutine = task.get_coro()
             if inspect.iscoroutine(coroutine) and not task.cancelling() and coroutine.__qualname__ not in _warned:
                 _warned.add(coroutine.__qualname__)
-                sys.stderr.write(LEFT.format(coroutine.__qualname__))
+                sys.stderr.write(LEFTOVER_WARNING.format(coroutine.__qualname__))

@@ -22,7 +22,7 @@ def local_call(task: Any, target: Any) -> tuple[Any, Callable[..., Any]]:
 
     def prepare(args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         if rewrites_arguments or task.validate:
-            checked_arguments = _checked(task, (*bound.args, *args), {**bound.keywords, **kwargs})
+            checked_arguments = _check_arguments(task, (*bound.args, *args), {**bound.keywords, **kwargs})
             if (
                 task.batch
                 and not checked_arguments[0]
@@ -35,14 +35,14 @@ def local_call(task: Any, target: Any) -> tuple[Any, Callable[..., Any]]:
     return target if bound is target and not rewrites_arguments else task.function, prepare
 
 
-def _checked(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[Sequence[Any], dict[str, Any]]:
+def _check_arguments(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[Sequence[Any], dict[str, Any]]:
     signature = task._signature
     parameters = task._parameters
     if task.batch and not task.collective:
         first_parameter = "" if args else next(iter(signature_of(task.function).parameters), "")
         other_kwargs = {**kwargs}
         positional = args or (other_kwargs.pop(first_parameter, None),)
-        if (args and signature is None) or _are_jobs(positional[0], signature):
+        if (args and signature is None) or _is_job_list(positional[0], signature):
             return positional, other_kwargs  # This is a direct call with a list of jobs, and not one job.
 
     arguments = task.by_name(args, kwargs)
@@ -54,13 +54,13 @@ def _checked(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple
         task._validate(arguments)
 
     positional_count = 0 if task.batch else len(args)
-    if parameters is not None and (parameters.rest in arguments or task._positional is not None):
+    if parameters is not None and (parameters.args_key in arguments or task._positional is not None):
         args, arguments, _ = parameters.split(arguments, positional_count or None)
         return (*args,), arguments
     return (*arguments.values(),)[:positional_count], dict([*arguments.items()][positional_count:])
 
 
-def _are_jobs(jobs: Any, signature: Any) -> bool:
+def _is_job_list(jobs: Any, signature: Any) -> bool:
     if not isinstance(jobs, list | tuple) or (signature and not jobs):
         return False
-    return all(isinstance(job, dict) and (signature is None or signature.needed <= job.keys()) for job in jobs)
+    return all(isinstance(job, dict) and (signature is None or signature.required_names <= job.keys()) for job in jobs)

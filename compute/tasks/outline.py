@@ -7,7 +7,7 @@ from collections.abc import Collection, Container, Mapping
 from typing import TYPE_CHECKING, Any
 
 from ...client.jobs.functions import EVERYTHING
-from ...client.values.type_checks import words_of
+from ...client.values.type_checks import format_annotation
 from ...protocol.limits import VALIDATOR
 from ...protocol.outlines import ANY_NAME, Parameter, compute_digest, format_opaque_outline, format_outline
 from .rule_texts import RuleText
@@ -46,13 +46,13 @@ def _list_parameters(
 ) -> list[Parameter]:
     checks_names = not task.batch  # A pool only converts the arguments of a batch task.
     parameters = []
-    for name in signature.known:
+    for name in signature.parameter_names:
         rules = RuleText(user_modules)
         if name in signature.checks and name not in signature.parameters.converted:
-            rules.lines.append(words_of(signature.hints[name]))
+            rules.lines.append(format_annotation(signature.hints[name]))
         if (annotation := signature.conversion_of(name)) is not None:
             rules.add_annotation(annotation)
-        is_optional = not checks_names or name not in signature.needed
+        is_optional = not checks_names or name not in signature.required_names
         parameters.append(Parameter(name, is_optional, compute_digest(str(rules))))
 
     if signature.takes_any or not checks_names:

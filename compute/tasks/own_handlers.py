@@ -22,12 +22,12 @@ from .ending import pool_stop
 
 # Slurm signals one process after the other. So in a batch job, a value is held back for a share of the time for which
 # a signal could have spoiled it, within these bounds.
-HELD_SHARE = 0.05
-HELD_MIN_S = 0.01
-HELD_MAX_S = 0.2
-BLIND_S: Final = 1.0  # After so long without a sample, any handler may have been installed in the meantime.
-_WATCHED: Final = {signal.SIGTERM, *WARNINGS} - {system.STACK_SIGNAL}
-_handler_in_c: Final = ctypes.PYFUNCTYPE(ctypes.c_size_t, ctypes.c_int)(("PyOS_getsig", ctypes.pythonapi))
+DELAY_FRACTION = 0.05
+DELAY_MIN_S = 0.01
+DELAY_MAX_S = 0.2
+SAMPLE_GAP_MAX_S: Final = 1.0  # After so long without a sample, any handler may have been installed in the meantime.
+_WATCHED_SIGNALS: Final = {signal.SIGTERM, *WARNINGS} - {system.STACK_SIGNAL}
+_get_c_handler: Final = ctypes.PYFUNCTYPE(ctypes.c_size_t, ctypes.c_int)(("PyOS_getsig", ctypes.pythonapi))
 
 
 class HandlerWatch:
@@ -37,17 +37,20 @@ class HandlerWatch:
         signal.signal(
             signal.SIGTERM, worker_handler
         )  # This reveals the C function that is behind all handlers in Python.
-        self._usual = (signal.SIG_DFL, signal.SIG_IGN, worker_handler, _handler_in_c(signal.SIGTERM))
-        self.noted_s = dict.fromkeys(map(int, NOTICES), -math.inf)  # when `worker_handler` last got each signal
+        self._usual_handlers = (signal.SIG_DFL, signal.SIG_IGN, worker_handler, _get_c_handler(signal.SIGTERM))
+        self.received_s = dict.fromkeys(map(int, NOTICES), -math.inf)  # when `worker_handler` last got each signal
         self._sampled_s = 0.0
 
-    def look(self, calls: Sequence[Running]) -> None:
+    def sample(self, calls: Sequence[Running]) -> None:
         now_s = time.monotonic()
         previous_sample_s = max(self._sampled_s, now_s - meter.running_s)
         if calls:
-            for number in _WATCHED:
-                is_foreign = signal.getsignal(number) not in self._usual or _handler_in_c(number) not in self._usual
-                if is_foreign or (number in NOTICES and now_s - previous_sample_s > BLIND_S):
+            for number in _WATCHED_SIGNALS:
+                is_foreign = (
+                    signal.getsignal(number) not in self._usual_handlers
+                    or _get_c_handler(number) not in self._usual_handlers
+                )
+                if is_foreign or (number in NOTICES and now_s - previous_sample_s > SAMPLE_GAP_MAX_S):
                     for call in calls:
                         call.handled_since_s = {number: previous_sample_s, **(call.handled_since_s or {})}
                         call.handles_signals |= is_foreign
@@ -55,18 +58,18 @@ class HandlerWatch:
 
     def check(self, call: Running) -> None:
         """Raise Interrupted or warn if a signal may have spoiled the value that a call or its step is returning."""
-        if time.monotonic() > self._sampled_s + BLIND_S and not call.polls_notices:
-            self.look([call])
+        if time.monotonic() > self._sampled_s + SAMPLE_GAP_MAX_S and not call.polls_notices:
+            self.sample([call])
         if (since_s := call.handled_since_s) is None:
             return
 
-        time.sleep(min(HELD_MAX_S, HELD_SHARE * (time.monotonic() - max(call.checked_s, min(since_s.values())))))
+        time.sleep(min(DELAY_MAX_S, DELAY_FRACTION * (time.monotonic() - max(call.checked_s, min(since_s.values())))))
         call.checked_s, (number, warned_s) = time.monotonic(), pool_stop.warning()
         if not call.handles_signals:
             since_s = {
                 signal_number: start_s
                 for signal_number, start_s in since_s.items()
-                if self.noted_s.get(signal_number, -math.inf) < start_s
+                if self.received_s.get(signal_number, -math.inf) < start_s
             }
 
         is_warned = warned_s > since_s.get(number, math.inf)

@@ -17,15 +17,15 @@ from .wrapper_flow import library_of
 _BY_POSITION: Final = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 _STARRED: Final = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 _SUPPLIED: Final = ...  # The default of a parameter for which a wrapper may supply the argument.
-UNCLEAR: Final = (
+UNCLEAR_WARNING: Final = (
     "cannot tell whether its decorators need the arguments by position or by name, so its result may be wrong: "
     "choose with @task(positional=True) or @task(positional=False)"
 )
-KEYWORDS: Final = (
+KEYWORDS_WARNING: Final = (
     "its decorator reads positional arguments, but this call has only named ones, so its result may be wrong: "
     "pass them by position with @task(positional=True), or confirm the names with @task(positional=False)"
 )
-UNNAMED: Final = (
+UNNAMED_WARNING: Final = (
     "its decorator reads positional arguments, but this job has named ones, so its result may be wrong: "
     "use functools.wraps in the decorator, or confirm the names with @task(positional=False)"
 )
@@ -41,16 +41,17 @@ class Parameters:
         self._wrappers: list[WrapperCode] = []
         self.is_wrapped = False
         self.converted: set[str] = set()  # The arguments that a wrapper may turn into the annotated type.
-        self.all = _without_first(self._of(function), skip)
+        self.all = _without_first(self._read_parameters(function), skip)
         if positional is not None and self.is_wrapped:
             self.all = [
-                _optional(parameter) if parameter.default is parameter.empty else parameter for parameter in self.all
+                _make_optional(parameter) if parameter.default is parameter.empty else parameter
+                for parameter in self.all
             ]
 
-        self.places = [parameter for parameter in self.all if parameter.kind in _BY_POSITION]
-        args_name, kwargs_name = _starred(self.all)
+        self.positional = [parameter for parameter in self.all if parameter.kind in _BY_POSITION]
+        args_name, kwargs_name = _find_starred_names(self.all)
         # The key of the values of `*args` in a job's body. With `**kwargs`, the bare name could also be a keyword.
-        self.rest = f"*{args_name}" if args_name and kwargs_name else args_name
+        self.args_key = f"*{args_name}" if args_name and kwargs_name else args_name
         self.takes_names = not (
             self.is_wrapped or args_name or any(parameter.kind is parameter.POSITIONAL_ONLY for parameter in self.all)
         )
@@ -66,9 +67,9 @@ class Parameters:
         )
         keys = {key for wrapper in wrappers for key in wrapper.keys}
         # The arguments from this index on are passed by name, because a wrapper looks for one of them in `kwargs`.
-        self._limit = next(
-            (index for index, parameter in enumerate(self.places) if needs_names or parameter.name in keys),
-            len(self.places),
+        self._positional_limit = next(
+            (index for index, parameter in enumerate(self.positional) if needs_names or parameter.name in keys),
+            len(self.positional),
         )
 
     def split(self, arguments: Mapping[str, Any], count: Any = None) -> tuple[list[Any], dict[str, Any], str]:
@@ -78,18 +79,24 @@ class Parameters:
         """
         named = dict(arguments)
         values = []
-        star_args = named.pop(self.rest, ()) if self.rest else ()
-        given_positions = [position for position, parameter in enumerate(self.places, 1) if parameter.name in named]
+        star_args = named.pop(self.args_key, ()) if self.args_key else ()
+        given_positions = [position for position, parameter in enumerate(self.positional, 1) if parameter.name in named]
 
         if type(count) is not int or not (count or self.guesses_positions):
-            count = len(self.places) if self._needs_positions and not self._is_unclear else 0
+            count = len(self.positional) if self._needs_positions and not self._is_unclear else 0
         preferred_count = max((position for position in given_positions if position <= count), default=0)
         required_count = max(
-            (position for position in given_positions if self.places[position - 1].kind is Parameter.POSITIONAL_ONLY),
+            (
+                position
+                for position in given_positions
+                if self.positional[position - 1].kind is Parameter.POSITIONAL_ONLY
+            ),
             default=0,
         )
 
-        for parameter in self.places[: None if star_args else max(required_count, min(preferred_count, self._limit))]:
+        for parameter in self.positional[
+            : None if star_args else max(required_count, min(preferred_count, self._positional_limit))
+        ]:
             if parameter.name not in named and (parameter.default is _SUPPLIED or parameter.default is parameter.empty):
                 break
             values.append(named.pop(parameter.name, parameter.default))
@@ -97,28 +104,28 @@ class Parameters:
         warning = ""
         if self.guesses_positions:
             if len(values) < preferred_count or (self._is_unclear and given_positions):
-                warning = UNCLEAR
+                warning = UNCLEAR_WARNING
             elif given_positions and not values:
-                warning = KEYWORDS
-            elif self.rest and named and not (self.places or star_args):
-                warning = UNNAMED
+                warning = KEYWORDS_WARNING
+            elif self.args_key and named and not (self.positional or star_args):
+                warning = UNNAMED_WARNING
         return [*values, *star_args], named, warning
 
-    def _of(self, function: Any) -> list[Parameter]:
+    def _read_parameters(self, function: Any) -> list[Parameter]:
         """Return the parameters of a callable, and record what its wrappers need."""
         inner = inner_of(function)
         body = body_of(function)
         if inner is None:
             parameters = [*signature_of(function).parameters.values()]
-            if body is not None and (body.__closure__ or body is not function) and _starred(parameters)[0]:
+            if body is not None and (body.__closure__ or body is not function) and _find_starred_names(parameters)[0]:
                 # It may be a wrapper without `functools.wraps`.
                 attributes = {} if body is function else {body.__code__.co_varnames[0]: function}
-                code = WrapperCode(body, *_starred(parameters), None, attributes)
+                code = WrapperCode(body, *_find_starred_names(parameters), None, attributes)
                 self._wrappers += [code] if code.forwards else []
             return parameters
 
         try:
-            parameters, inherited = self._of(inner), signature_of(inner)
+            parameters, inherited = self._read_parameters(inner), signature_of(inner)
         except ValueError:  # A compiled function has no signature, but its wrapper may declare one.
             return [*signature_of(function).parameters.values()]
 
@@ -133,20 +140,27 @@ class Parameters:
                 len(parameters),
             )
             parameters = [
-                _optional(parameter) if parameter.name in function.keywords else parameter for parameter in parameters
+                _make_optional(parameter) if parameter.name in function.keywords else parameter
+                for parameter in parameters
             ]
             return parameters[:first_keyword] + [
-                _keyword(parameter)
+                _make_keyword_only(parameter)
                 for parameter in parameters[first_keyword:]
                 if parameter.kind is not parameter.VAR_POSITIONAL
             ]
 
         self.is_wrapped = True
-        parameters = parameters if body is None else self._through(function, body, inner, parameters)
+        parameters = parameters if body is None else self._read_through_wrapper(function, body, inner, parameters)
         declared = signature_of(function) if hasattr(function, "__signature__") else inherited
-        return parameters if _outline(declared) == _outline(inherited) else [*declared.parameters.values()]
+        return (
+            parameters
+            if _summarize_signature(declared) == _summarize_signature(inherited)
+            else [*declared.parameters.values()]
+        )
 
-    def _through(self, wrapper: Any, body: Any, inner: Any, parameters: list[Parameter]) -> list[Parameter]:
+    def _read_through_wrapper(
+        self, wrapper: Any, body: Any, inner: Any, parameters: list[Parameter]
+    ) -> list[Parameter]:
         """Return the parameters of a wrapper whose wrapped function has the parameters `parameters`."""
         # A copy has none of the attributes with which a wrapper imitates the signature of another function.
         bare_copy = type(body)(body.__code__, {}, None, body.__defaults__, body.__closure__)
@@ -154,7 +168,7 @@ class Parameters:
         wrapper_parameters = [*signature_of(bare_copy).parameters.values()]
 
         attributes = getattr(wrapper, "__dict__", {})
-        args, kwargs = _starred(wrapper_parameters)
+        args, kwargs = _find_starred_names(wrapper_parameters)
         if body is type(wrapper).__call__:
             attributes = {**attributes, wrapper_parameters[0].name: wrapper}
             wrapper_parameters = _without_first(wrapper_parameters, 1)
@@ -200,13 +214,13 @@ class Parameters:
             {*filter(None, code.consumed), *(code.keys & annotations.keys())} - passed_names - declared.keys()
         )
         parameters = [
-            _optional(p) if p.name in code.supplied or (code.adds_unknown and p.default is p.empty) else p
+            _make_optional(p) if p.name in code.supplied or (code.adds_unknown and p.default is p.empty) else p
             for p in parameters
             if p.name in passed_names or p.name in declared
         ]
 
         if kwargs and not args and all(p.name in annotations or p.default is not p.empty for p in positional):
-            declared = {name: _keyword(parameter) for name, parameter in declared.items()}
+            declared = {name: _make_keyword_only(parameter) for name, parameter in declared.items()}
         # A job may give an argument by position even if the wrapper accepts it only by name.
         keywords = {name for name, parameter in declared.items() if parameter.kind is parameter.KEYWORD_ONLY}
         code.keys |= keywords
@@ -216,7 +230,7 @@ class Parameters:
         parameters += [
             Parameter(name, Parameter.KEYWORD_ONLY, default=_SUPPLIED) for name in extra_names if _is_name(name)
         ]
-        if not all(map(_is_name, code.consumed)) and not _starred(parameters)[1]:
+        if not all(map(_is_name, code.consumed)) and not _find_starred_names(parameters)[1]:
             parameters.append(Parameter(kwargs or "kwargs", Parameter.VAR_KEYWORD))
         return sorted(parameters, key=lambda parameter: max(parameter.kind, Parameter.POSITIONAL_OR_KEYWORD))
 
@@ -233,11 +247,11 @@ def signature_of(function: Callable[..., Any], follow_wrapped: bool = True) -> i
     return inspect.signature(function, follow_wrapped=follow_wrapped)
 
 
-def _outline(signature: inspect.Signature) -> list[tuple[str, bool]]:
+def _summarize_signature(signature: inspect.Signature) -> list[tuple[str, bool]]:
     return [(name, parameter.default is parameter.empty) for name, parameter in signature.parameters.items()]
 
 
-def _starred(parameters: Sequence[Parameter]) -> tuple[str | None, str | None]:
+def _find_starred_names(parameters: Sequence[Parameter]) -> tuple[str | None, str | None]:
     """Return the names of the parameters `*args` and `**kwargs`."""
     names = {parameter.kind: parameter.name for parameter in parameters}
     return names.get(Parameter.VAR_POSITIONAL), names.get(Parameter.VAR_KEYWORD)
@@ -249,11 +263,11 @@ def _without_first(parameters: Sequence[Parameter], count: int) -> list[Paramete
     ]
 
 
-def _optional(parameter: Parameter) -> Parameter:
+def _make_optional(parameter: Parameter) -> Parameter:
     return parameter if parameter.kind in _STARRED else parameter.replace(default=_SUPPLIED)
 
 
-def _keyword(parameter: Parameter) -> Parameter:
+def _make_keyword_only(parameter: Parameter) -> Parameter:
     return parameter.replace(kind=max(parameter.kind, Parameter.KEYWORD_ONLY))
 
 

@@ -10,9 +10,9 @@ from ...protocol.limits import LINES_BYTES_MAX, LINES_MAX
 from ...protocol.log_lines import NOTE
 
 LINE_MAX = 2_000  # the maximum number of characters in a log line
-KEPT_LINES = LINES_MAX - 1  # reserve one of the broker's LINES_MAX lines for the count of dropped lines
-KEPT_BYTES = LINES_BYTES_MAX - 1024
-KEPT_NOTES = 5  # This many warnings survive any amount of later output.
+BUFFER_LINES_MAX = LINES_MAX - 1  # reserve one of the broker's LINES_MAX lines for the count of dropped lines
+BUFFER_BYTES_MAX = LINES_BYTES_MAX - 1024
+SPARED_WARNINGS_MAX = 5  # This many warnings survive any amount of later output.
 
 
 class JobReport:
@@ -21,11 +21,11 @@ class JobReport:
     `left_out` is the number of older lines that were dropped.
     """
 
-    __slots__ = ("_lines", "_size", "left_out", "progress")
+    __slots__ = ("_lines", "_size", "dropped_count", "progress")
 
     def __init__(self) -> None:
         self.progress: tuple[float, str] | None = None
-        self.left_out = 0
+        self.dropped_count = 0
         self._lines: deque[str] = deque()
         self._size = 0
 
@@ -33,29 +33,29 @@ class JobReport:
         """Merge a later report: its progress replaces the old progress, and its lines are appended."""
         if progress is not None:
             self.progress = progress
-        self.left_out += dropped_count
+        self.dropped_count += dropped_count
         for line in lines:
             self._lines.append(line)
             self._size += len(line.encode())
 
         spared_count = 0
-        while len(self._lines) > KEPT_LINES or self._size > KEPT_BYTES:
-            if self._lines[0].startswith(NOTE) and (spared_count := spared_count + 1) <= KEPT_NOTES:
+        while len(self._lines) > BUFFER_LINES_MAX or self._size > BUFFER_BYTES_MAX:
+            if self._lines[0].startswith(NOTE) and (spared_count := spared_count + 1) <= SPARED_WARNINGS_MAX:
                 self._lines.rotate(-1)
             else:
                 self._size -= len(self._lines.popleft().encode())
-                self.left_out += 1
+                self.dropped_count += 1
 
     def add_report(self, later: JobReport) -> None:
-        self.add(later.progress, later._lines, later.left_out)
+        self.add(later.progress, later._lines, later.dropped_count)
 
     @property
     def lines(self) -> list[str]:
         """The lines for the job's log, preceded by a note if lines were dropped."""
-        return [*([f"... {self.left_out} lines were left out"] if self.left_out else []), *self._lines]
+        return [*([f"... {self.dropped_count} lines were left out"] if self.dropped_count else []), *self._lines]
 
     def pack(self) -> list[Any]:
-        return [self.progress, list(self._lines), self.left_out]
+        return [self.progress, list(self._lines), self.dropped_count]
 
     @classmethod
     def unpack(cls, packed: Any) -> JobReport:
@@ -70,7 +70,7 @@ def clean(text: str, size_max: int) -> str:
     return text[:size_max].encode(errors="replace").decode()
 
 
-def shortened(line: str) -> str:
+def shorten_line(line: str) -> str:
     """Return a printed line as it fits into a job's log."""
     ending = " ... the rest of this line is in the pool's log"
     return line if len(line) <= LINE_MAX else line[: LINE_MAX - len(ending)] + ending

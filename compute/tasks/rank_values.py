@@ -14,12 +14,12 @@ from ...common.errors import InvalidArgument
 from ...protocol.values import pack
 
 PARTS_MAX: Final = 100
-QUIET_S: Final = 20.0  # A longer wait suggests that the call is under `if comm.rank == 0`.
-OF_SAVE: Final = (
+WARN_AFTER_S: Final = 20.0  # A longer wait suggests that the call is under `if comm.rank == 0`.
+SAVE_WARNING: Final = (
     "the ranks pass different values to `save`, but only the first rank's is stored, and all ranks continue from it. "
     "Save `comm.gather(state)` on all ranks, and let each rank take its part of `saved`."
 )
-OF_STEP: Final = (
+STEP_WARNING: Final = (
     "{} differs between the ranks, but it runs only on the first rank, and all ranks get that result. "
     "Compute each rank's share outside of `step`."
 )
@@ -27,10 +27,10 @@ OF_STEP: Final = (
 
 def ranks_differ(comm: Any, step: str, value: Any) -> bool:
     """Compare a state, or the `partial` of a step, with the first rank's. All ranks must call this together."""
-    local_digests = [_digest(part) for part in (_given_to(value, comm) if step else _parts(value))]
+    local_digests = [_digest(part) for part in (_list_step_inputs(value, comm) if step else _split_state(value))]
 
     text = "penstock: the first rank is waiting for the others: all ranks must call `save` and `step` together\n"
-    timer = threading.Timer(QUIET_S, copy_context().run, (sys.stderr.write, text))
+    timer = threading.Timer(WARN_AFTER_S, copy_context().run, (sys.stderr.write, text))
     timer.daemon = True
     if comm.Get_rank() == 0:
         timer.start()
@@ -46,14 +46,14 @@ def ranks_differ(comm: Any, step: str, value: Any) -> bool:
     )
 
 
-def _parts(state: Any) -> list[Any]:
+def _split_state(state: Any) -> list[Any]:
     """Split a state, because a gathered part of it is None on all ranks but the first."""
     if type(state) is dict and len(state) < PARTS_MAX:
         return [[*state], *state.values()]
     return [len(state), *state] if type(state) in (tuple, list) and len(state) < PARTS_MAX else [state]
 
 
-def _given_to(call: partial[Any], comm: Any) -> list[Any]:
+def _list_step_inputs(call: partial[Any], comm: Any) -> list[Any]:
     """Return the arguments and the enclosed variables of a step, and the rank if the step's code asks for it."""
     inputs = [*call.args, *call.keywords.values()]
     for cell in getattr(call.func, "__closure__", None) or ():

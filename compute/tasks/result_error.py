@@ -6,7 +6,7 @@ import sys
 from collections.abc import Sequence
 from typing import Any, Final
 
-from ...client.types.job_errors import words_of
+from ...client.types.job_errors import safe_str
 from ...common.errors import InvalidArgument
 
 DID_RUN: Final = "the function did run, so the job is not retried"
@@ -27,7 +27,7 @@ class ResultError(TypeError):
 
 def unsendable(error: BaseException, hint: str = "") -> ResultError:
     """Return the error for a result whose conversion or serialization has raised `error`."""
-    reason = words_of(error) if isinstance(error, InvalidArgument) else f"{type(error).__name__}: {words_of(error)}"
+    reason = safe_str(error) if isinstance(error, InvalidArgument) else f"{type(error).__name__}: {safe_str(error)}"
     return ResultError(f"{DID_RUN}, but the result cannot be sent: {reason}{hint}")
 
 

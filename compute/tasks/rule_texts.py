@@ -18,7 +18,7 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final
 
 from ...client.values.annotations import hints_of
-from ...client.values.type_checks import words_of
+from ...client.values.type_checks import format_annotation
 
 ITEMS_MAX: Final = 1_000  # Only the first items of a large constant count.
 _CONSTANTS: Final = (str, bytes, Number, date, timedelta, range, Enum, re.Pattern, type(None))
@@ -37,7 +37,7 @@ class RuleText:
         return _ADDRESS.sub("", "\n".join(self.lines))
 
     def add_annotation(self, annotation: Any) -> None:
-        self.lines.append(words_of(annotation))
+        self.lines.append(format_annotation(annotation))
         for argument in typing.get_args(annotation):
             if isinstance(argument, type) or typing.get_origin(argument) is not None:
                 self.add_annotation(argument)

@@ -48,8 +48,8 @@ if TYPE_CHECKING:
 # How long to retry saving a value during a broker outage. Giving up would make the job repeat finished work.
 RETRY_FOR_S = 365 * 86_400
 RECLAIM_S = 15.0  # After an outage, the pool gets this long to reclaim the job's lease.
-FULL_PAUSE_S = 1.0
-STARTED = "penstock.started"  # The name of the value that `keep_first_id` saves.
+RETRY_DELAY_S = 1.0
+STARTED = "penstock.started"  # The name of the value that `save_first_id` saves.
 
 T = TypeVar("T")
 Saved = tuple[bytes, Any]  # a packed value, and its entry in `SavedTypes`
@@ -79,7 +79,7 @@ class JobOrigin:
         self.result_max = result_max
         self.tracing = tracing
         # While a job is being debugged, the values that it saves stay in this dictionary instead of the broker.
-        self.saved_here: dict[str, bytes] | None = None
+        self.local_values: dict[str, bytes] | None = None
         # Logs and packs the exception of one call in a block, given the job and the name of its task.
         self.pack_error: Callable[[BaseException, JobMetadata, str], bytes] | None = None
         self.announce_failure: Callable[..., Any] | None = None  # See `WorkerProcess.announce_failure`.
@@ -91,9 +91,9 @@ class JobOrigin:
     @property
     def client(self) -> Client:
         """A client for the broker, created on first use and reused for later jobs."""
-        return self.connected(RETRY_FOR_S)
+        return self.get_client(RETRY_FOR_S)
 
-    def connected(self, timeout_s: float) -> Client:
+    def get_client(self, timeout_s: float) -> Client:
         """Return `client`, but wait at most `timeout_s` for the first connection."""
         from ...client import connect
 
@@ -111,21 +111,21 @@ class JobOrigin:
         That is so for an older broker. If the value `fits_inline`, it is also so while the broker is unreachable or
         full, because the pool can then hold the result. Raises TooLarge, LeaseLost or StorageFull.
         """
-        from .large_results import PATIENCE_S, store  # Imported late to keep startup fast.
+        from .large_results import STORE_TIMEOUT_S, store  # Imported late to keep startup fast.
 
         try:
-            client = self.connected(PATIENCE_S / 2 if fits_inline else RETRY_FOR_S)
+            client = self.get_client(STORE_TIMEOUT_S / 2 if fits_inline else RETRY_FOR_S)
         except PenstockError:
             if fits_inline:
                 return None
             raise
         return store(client._connection, job, buffers, fits_inline)
 
-    def whole(self, job: JobMetadata, body: bytes) -> bytes:
+    def fetch_body(self, job: JobMetadata, body: bytes) -> bytes:
         """Return the inline form of a job's body, which is a stub."""
-        from ...client.large.stubs import whole  # Imported late to keep startup fast.
+        from ...client.large.stubs import read_inline  # Imported late to keep startup fast.
 
-        return self.read(lambda client: client._run(whole(job.queue, job.offset, body)))
+        return self.read(lambda client: client._run(read_inline(job.queue, job.offset, body)))
 
     def read(self, request: Callable[[Client], T]) -> T:
         """Return what `request` reads from the broker, even if an outage outlasts the client's session."""
@@ -133,7 +133,7 @@ class JobOrigin:
             try:
                 return request(self.client)
             except SessionExpired:
-                time.sleep(FULL_PAUSE_S)
+                time.sleep(RETRY_DELAY_S)
 
     def close(self) -> None:
         """Close the client, if one was created."""
@@ -160,13 +160,13 @@ class SavedValues:
         self._check_signals = check_signals
         self.is_used = False  # Whether the broker has a value of this call.
         self._inputs = inputs
-        self._kept_inputs = b""
+        self._saved_inputs = b""
         self.first_id: str = (job.headers or {}).get(FIRST_JOB) or f"{job.queue}/{job.offset}"
         self.first_id += "" if call is None else f"#{call}"
         self.is_of_study = STUDY in (job.headers or {})
         # Whether a step was refused. The task may catch that exception, and must then not save it as a failure.
         self._is_cut_off = False
-        self._is_forbidden = False  # Whether `forbid_reuse` has been called.
+        self._is_reuse_forbidden = False  # Whether `forbid_reuse` has been called.
         self.ends_seen = 0  # How often the task has found `CurrentJob.ending` true.
         self._origin = origin
         self._job = job
@@ -178,7 +178,7 @@ class SavedValues:
         # The names of the `CurrentJob.step` calls that this attempt has run or is running, each with the value that
         # `ends_seen` had at its start.
         self._steps: dict[str, int] = {}
-        self._known_types: SavedTypes | None = None
+        self._cached_types: SavedTypes | None = None
         self._lock = threading.RLock()  # Steps may run in several threads, and all their types are one saved value.
 
     @contextmanager
@@ -209,40 +209,40 @@ class SavedValues:
 
         def read() -> Saved | None:
             with self._lock:
-                return None if (data := self._read(name)) is None else (data, self._types.entry(name, data))
+                return None if (data := self._read(name)) is None else (data, self._types.find_entry(name, data))
 
-        saved: Saved | None = self._on_first_rank(read)
+        saved: Saved | None = self._run_on_first_rank(read)
         return saved
 
     def value_of(self, saved: Saved) -> Any:
         """Rebuild what `find` or `save` has returned. Raises InvalidArgument if its class is unknown or has changed."""
-        return (self._known_types or SavedTypes(None)).unpack(*saved)
+        return (self._cached_types or SavedTypes(None)).unpack(*saved)
 
     @property
     def _types(self) -> SavedTypes:
         with self._lock:
-            self._known_types = self._known_types or SavedTypes(self._read(SAVED_TYPES))
-            return self._known_types
+            self._cached_types = self._cached_types or SavedTypes(self._read(SAVED_TYPES))
+            return self._cached_types
 
     def _read(self, name: str) -> bytes | None:
         if self._is_new and name not in self._names:
             return None
-        if (local_values := self._origin.saved_here) is not None and name in local_values:
+        if (local_values := self._origin.local_values) is not None and name in local_values:
             return local_values[name]
 
         from ...client.connection.queue_ref import QueueRef  # These are imported late to keep startup fast.
-        from ...client.large.stubs import saved_whole
+        from ...client.large.stubs import read_saved_inline
 
         queue = self._queue = self._queue or QueueRef(self._job.queue)
 
         def fetch(client: Client) -> bytes | None:
-            return client._run(queue.tie(saved_whole(queue.name, self._job.offset, self._stored_name(name))))
+            return client._run(queue.tie(read_saved_inline(queue.name, self._job.offset, self._make_stored_name(name))))
 
         data = self._origin.read(fetch)
         self.is_used |= data is not None
         return data
 
-    def _stored_name(self, name: str) -> str:
+    def _make_stored_name(self, name: str) -> str:
         """Return the name under which the broker has a value. Each call of a block has its own names."""
         return name if self.call is None else f"{self.call}:{sha256(name.encode()).hexdigest()[:32]}"
 
@@ -251,7 +251,7 @@ class SavedValues:
         if self._comm is not None:  # The value may depend on a subprocess or a file of another rank.
             self._check_signals(self._comm)
             self._inputs(self._comm)
-        saved: Saved = self._on_first_rank(lambda: self._save(name, make_value()))
+        saved: Saved = self._run_on_first_rank(lambda: self._save(name, make_value()))
         self._names.add(name)
         return saved
 
@@ -259,16 +259,16 @@ class SavedValues:
         """Return a warning once, on the first rank, if the ranks bring different values to `save` or to a step."""
         if self._comm is None or self._ranks_differ:
             return ""
-        from .rank_values import OF_SAVE, OF_STEP, ranks_differ  # Imported late to keep startup fast.
+        from .rank_values import SAVE_WARNING, STEP_WARNING, ranks_differ  # Imported late to keep startup fast.
 
         self._ranks_differ = ranks_differ(self._comm, step, value)
         if self._ranks_differ and not self._comm.Get_rank():
             if step:
-                return OF_STEP.format(step)
-            return OF_SAVE
+                return STEP_WARNING.format(step)
+            return SAVE_WARNING
         return ""
 
-    def keep_first_id(self) -> None:
+    def save_first_id(self) -> None:
         """Make sure that the next run of a study continues this call, even if the call dies in its first step."""
         if self.is_of_study and self._is_new and not self._names:
             self.save(STARTED, lambda: True)
@@ -296,7 +296,7 @@ class SavedValues:
 
     def check_files(self) -> None:
         """Keep later runs from using this job's result and saved values if a declared file of its study has changed."""
-        if (listing := (self._job.headers or {}).get(STUDY)) and not self._is_forbidden:
+        if (listing := (self._job.headers or {}).get(STUDY)) and not self._is_reuse_forbidden:
             from .study_checks import has_changed_file  # Imported late to keep startup fast.
 
             if has_changed_file(listing):
@@ -304,21 +304,21 @@ class SavedValues:
 
     def forbid_reuse(self) -> None:
         """Keep later runs from using this job's result and saved values."""
-        if not self._is_forbidden:
+        if not self._is_reuse_forbidden:
             self._store(OTHER_CODE, pack(True))
-            self._is_forbidden = True
+            self._is_reuse_forbidden = True
 
-    def earlier_inputs(self) -> bytes:
+    def read_earlier_inputs(self) -> bytes:
         """Return the record of the inputs with which earlier attempts have saved values, or b"" if there is none."""
         data = self._read(INPUTS)
         return b"" if data is None else bytes(unpack(data))
 
-    def keep_inputs(self, record: bytes, is_final: bool = False) -> None:
+    def save_inputs(self, record: bytes, is_final: bool = False) -> None:
         """Save the record of the job's inputs. `is_final` means that the record belongs to the job's result."""
         with self._lock:
-            if record and record != self._kept_inputs:
+            if record and record != self._saved_inputs:
                 self._store(INPUTS, pack(record))
-                self._kept_inputs = record
+                self._saved_inputs = record
         if is_final and self.is_of_study:
             self._names.add(OTHER_CODE)  # Without this, `_read` would not ask the broker in a first attempt.
             if self._read(OTHER_CODE) is None:
@@ -338,7 +338,7 @@ class SavedValues:
             data, entry = self._types.pack(value)
         except InvalidArgument as error:
             raise InvalidArgument(f"{subject} cannot be saved: {error.message}", error.hint) from error
-        stored_data = self._as_stored(data, subject)
+        stored_data = self._store_if_large(data, subject)
 
         if self.is_of_study and name not in self._names:
             from .study_checks import warn_of_changed_types  # Imported late to keep startup fast.
@@ -346,7 +346,7 @@ class SavedValues:
             warn_of_changed_types(value, self.value_of((data, entry)))
 
         self.check_files()  # This comes first, because the process may be killed right after the value is stored.
-        self.keep_inputs(self._inputs())
+        self.save_inputs(self._inputs())
         if entry or name in self._types.shapes:  # The types come first, so that no value is ever stored without them.
             with self._lock:
                 self._store(SAVED_TYPES, self._types.add(name, data, entry, self._read(name)))
@@ -355,9 +355,9 @@ class SavedValues:
             self._store(name, stored_data)
         return data, entry
 
-    def _as_stored(self, data: bytes, subject: str) -> bytes:
+    def _store_if_large(self, data: bytes, subject: str) -> bytes:
         """Return a packed value, or its stub after storing it as a large value. Raises InvalidArgument."""
-        if len(data) <= SAVED_BYTES or self._origin.saved_here is not None:
+        if len(data) <= SAVED_BYTES or self._origin.local_values is not None:
             return data
 
         try:
@@ -372,14 +372,14 @@ class SavedValues:
         return pack_stub([ref])
 
     def _store(self, name: str, data: bytes) -> None:
-        if self._origin.saved_here is not None:
-            self._origin.saved_here[name] = data
+        if self._origin.local_values is not None:
+            self._origin.local_values[name] = data
             return
         from ...client.connection.operations import save_value  # Imported late to keep startup fast.
 
         job = self._job
         reclaim_deadline_s = 0.0
-        name = self._stored_name(name)
+        name = self._make_stored_name(name)
         self.is_used = True
 
         while True:
@@ -389,15 +389,15 @@ class SavedValues:
                 return
             # The broker's disk is full. Keep trying, because failing would make the job repeat finished work.
             except StorageFull:
-                time.sleep(FULL_PAUSE_S)
+                time.sleep(RETRY_DELAY_S)
             except (LeaseLost, SessionExpired) as error:
-                if isinstance(error, SessionExpired) or time.monotonic() - sent_s > FULL_PAUSE_S:
+                if isinstance(error, SessionExpired) or time.monotonic() - sent_s > RETRY_DELAY_S:
                     reclaim_deadline_s = time.monotonic() + RECLAIM_S
                 if isinstance(error, LeaseLost) and self._is_cancelled():
                     raise LeaseLost(f"job {job.queue}/{job.offset} was cancelled, so it can save nothing") from None
                 if time.monotonic() >= reclaim_deadline_s:
                     raise
-                time.sleep(FULL_PAUSE_S)
+                time.sleep(RETRY_DELAY_S)
 
     def _is_cancelled(self) -> bool:
         id = f"{self._job.queue}/{self._job.offset}"
@@ -406,7 +406,7 @@ class SavedValues:
         except (NotFound, PermissionDenied):  # The caller then raises the broker's more general error.
             return False
 
-    def _on_first_rank(self, action: Callable[[], Any]) -> Any:
+    def _run_on_first_rank(self, action: Callable[[], Any]) -> Any:
         if self._comm is None:
             return action()
 

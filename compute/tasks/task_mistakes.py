@@ -49,7 +49,7 @@ def warn_if_wrapped(task: Any) -> None:
         warn(task, "its jobs do not run the decorators above @task: put @task above all other decorators")
 
 
-def refuse_no_function(function: Any, name: str | None) -> None:
+def check_function(function: Any, name: str | None) -> None:
     if not callable(function):
         queue = function if isinstance(function, str) else "squares"
         raise InvalidArgument(f"@task got {shown(function)} instead of a function", f'write @task(queue="{queue}")')
@@ -57,21 +57,21 @@ def refuse_no_function(function: Any, name: str | None) -> None:
         raise InvalidArgument(f"{shown(function)} has no name of its own", 'give the task a name="..."')
 
 
-def refuse_impossible(task: Any, job_options: Collection[str]) -> None:
+def check_task(task: Any, job_options: Collection[str]) -> None:
     """Raise InvalidArgument if the task's function or options are invalid. `job_options` has the valid option names."""
-    _refuse_wrong_function(task)
-    _refuse_wrong_options(task, job_options)
-    _refuse_impossible_bundle(task)
+    _check_definition(task)
+    _check_options(task, job_options)
+    _check_bundle(task)
 
 
-def _refuse_wrong_function(task: Any) -> None:
+def _check_definition(task: Any) -> None:
     if not QUEUE.fits(task.queue):
         example = re.sub(r"[^A-Za-z0-9._]+", "_", str(task.queue)).strip("_")[:200] or "squares"
-        raise _wrong(task, "queue", task.queue, f'give {QUEUE.words}, such as queue="{example}"')
+        raise _make_option_error(task, "queue", task.queue, f'give {QUEUE.words}, such as queue="{example}"')
     if task.named and not SET_BY_CLIENTS[TASK].fits(task.name):
-        raise _wrong(task, "name", task.name, f"give {SET_BY_CLIENTS[TASK].words}")
+        raise _make_option_error(task, "name", task.name, f"give {SET_BY_CLIENTS[TASK].words}")
     if task.validate is not None and not callable(task.validate):
-        raise _wrong(task, "validate", task.validate, "give a function")
+        raise _make_option_error(task, "validate", task.validate, "give a function")
 
     function = inspect.unwrap(task.function)
     if is_generator(task.function):
@@ -91,15 +91,15 @@ def _refuse_wrong_function(task: Any) -> None:
         )
 
 
-def _refuse_wrong_options(task: Any, job_options: Collection[str]) -> None:
+def _check_options(task: Any, job_options: Collection[str]) -> None:
     if not isinstance(task.typed, bool):
-        raise _wrong(task, "typed", task.typed, "give True or False")
+        raise _make_option_error(task, "typed", task.typed, "give True or False")
     if not isinstance(task._positional, bool | None):
-        raise _wrong(task, "positional", task._positional, "give True or False")
+        raise _make_option_error(task, "positional", task._positional, "give True or False")
     try:
         pack_options({"rate": task.rate})
     except InvalidArgument as error:
-        raise _wrong(task, "rate", task.rate, error.hint) from error
+        raise _make_option_error(task, "rate", task.rate, error.hint) from error
 
     if task.ranks is not None and task.ranks != "all" and (not isinstance(task.ranks, int) or task.ranks < 1):
         raise InvalidArgument(f"task {task.name!r} has ranks={task.ranks!r}", 'give "all" or a positive integer')
@@ -124,15 +124,15 @@ def _refuse_wrong_options(task: Any, job_options: Collection[str]) -> None:
         try:
             _ = pack_needs({name: value}) if name in NEED_OPTIONS else pack_properties({name: value})
         except InvalidArgument as error:
-            raise _wrong(task, name, value, error.hint) from error
+            raise _make_option_error(task, name, value, error.hint) from error
 
     if task.time_limit_s is not None and task.time_limit_s <= 0:
         raise InvalidArgument(f"task {task.name!r} has a time_limit of 0", "give a positive time, or None for no limit")
 
 
-def _refuse_impossible_bundle(task: Any) -> None:
+def _check_bundle(task: Any) -> None:
     if not isinstance(task.bundle, bool):
-        raise _wrong(task, "bundle", task.bundle, "give True or False")
+        raise _make_option_error(task, "bundle", task.bundle, "give True or False")
     if task.bundle and task.concurrency > 1:
         raise InvalidArgument(
             f"task {task.name!r} has bundle=True and concurrency={task.concurrency}",
@@ -150,7 +150,7 @@ def _takes_two_arguments(function: Callable[..., Any]) -> bool:
     return True
 
 
-def _wrong(task: Any, name: str, value: Any, hint: str) -> InvalidArgument:
+def _make_option_error(task: Any, name: str, value: Any, hint: str) -> InvalidArgument:
     """Return the error for an invalid option, in the form `name=value`.
 
     The usual wording, "queue is ...", would be rewritten by the command line into a flag that the user never typed.

@@ -20,10 +20,10 @@ from ...client.values.plain_values import (
     PACKED,
     SOFTLY_MARKED_RESULT,
     Reading,
-    merged,
+    merge_parts,
 )
 from ...client.values.rebuilding import convert_checked
-from ...client.values.type_checks import words_of
+from ...client.values.type_checks import format_annotation
 from ...common.errors import InvalidArgument
 from ...common.warnings import warn_once
 from ...protocol import values
@@ -35,9 +35,9 @@ if TYPE_CHECKING:
     from ...client.values.converters.base import Converter
 
 # msgpack always uses its longest header for values of this length, so they cannot be marked as converted.
-_LONG: Final = 1 << 16
+_UNMARKABLE_LENGTH: Final = 1 << 16
 _WITHOUT_CLASSES: Final = Reading(is_json=False, classes={NEWER_FORMS})
-_WHERE: Final = "the result"
+_ERROR_LABEL: Final = "the result"
 
 
 class ResultPacker:
@@ -47,7 +47,7 @@ class ResultPacker:
         self._converter = converter
         self._decoder = Decoder(converter, is_typed, None)
         # Otherwise the reader only puts the classes back where the annotation names them, which cannot go wrong.
-        self._needs_trial = is_typed or converter.needs_rebuilding or converter.has_choice
+        self._needs_decoding_check = is_typed or converter.needs_rebuilding or converter.has_choice
 
     def pack_converted(self, result: Any) -> bytes:
         """Convert a result to a plain value, and pack it with its marks. Raises InvalidArgument."""
@@ -56,7 +56,7 @@ class ResultPacker:
         if has_classes:
             readings.insert(0, MARKED_RESULT)
 
-        plain, reading = convert_checked(result, self._converter, _WHERE, readings)
+        plain, reading = convert_checked(result, self._converter, _ERROR_LABEL, readings)
         data = values.pack_marked(plain)
         if reading is MARKED_RESULT:
             marked = add_soft_mark(data)
@@ -77,14 +77,14 @@ class ResultPacker:
 
         buffers = data.buffers if isinstance(data, InPieces) else [data]
         start = add_soft_mark(b"".join(buffers[:2]))  # These are the outermost header and the start of an item.
-        if self._needs_trial and not self._keeps_classes(b"".join([start, *buffers[2:]]), result):
+        if self._needs_decoding_check and not self._keeps_classes(b"".join([start, *buffers[2:]]), result):
             self._warn_of_loss()
             return data
         return InPieces([start, *buffers[2:]]) if isinstance(data, InPieces) else start
 
     def _warn_of_loss(self) -> None:
         """Warn in the pool too, because under a union the reader may take the plain value for another member."""
-        annotation = words_of(self._converter.annotation)
+        annotation = format_annotation(self._converter.annotation)
         warn_once(f"a part of a result arrives as a plain value, because {annotation} does not identify its class")
 
     def _keeps_classes(self, data: bytes, result: Any) -> bool:
@@ -123,14 +123,15 @@ class Decoder:
     def _warn_of_enum(self, value: Any) -> None:
         if self.returns is not None and self.returns.is_left_plain(value):
             self._may_warn_of_enum = False
-            annotation = words_of(self.returns.annotation)
+            annotation = format_annotation(self.returns.annotation)
             warn_once(f"a result arrives as a plain value, and not as {annotation}: use @task(typed=True)")
 
     def _warn_of_class(self, value: Any) -> None:
         if self.returns is not None and self.returns.has_lost_class(value):
             self._may_warn_of_class = False
             warn_once(
-                f"a result arrives as a plain value, and not as {words_of(self.returns.annotation)}, so convert it: "
+                f"a result arrives as a plain value, and not as {format_annotation(self.returns.annotation)}, so "
+                "convert it: "
                 "Penstock rebuilds only a named tuple, Counter or OrderedDict that a pool of 0.10.0 or later has "
                 "returned, and only if no other class of the annotation has the same shape"
             )
@@ -154,7 +155,7 @@ class Decoder:
         if has_soft_mark:
             reading = MARKED_RESULT if is_converted else SOFTLY_MARKED_RESULT
         try:
-            return self.returns.rebuild(plain, _WHERE, reading)
+            return self.returns.rebuild(plain, _ERROR_LABEL, reading)
         except InvalidArgument as error:
             if not is_converted:
                 return values.unpack(data)
@@ -165,16 +166,20 @@ class Decoder:
 
     def result(self, data: bytes, is_whole: bool) -> Any:
         """Return a result with its decimals and enums, or with all its types if `is_whole` is true."""
-        value = self.decode(data) if is_whole else merged(values.unpack(data), self.decode(data), _decimal_or_enum)
+        value = (
+            self.decode(data)
+            if is_whole
+            else merge_parts(values.unpack(data), self.decode(data), _pick_decimal_or_enum)
+        )
         if is_whole and self._may_warn_of_class:
             self._warn_of_class(value)
         if self._has_plain_enum and self.returns is not None and not values.is_marked(data):
             # A `StrEnum` or `IntEnum` is sent without a mark. A result that does not fit was returned as it is.
             with suppress(InvalidArgument):
-                return merged(value, self.returns.rebuild(value, "", PACKED), _equal_enum)
+                return merge_parts(value, self.returns.rebuild(value, "", PACKED), _pick_equal_enum)
         return value
 
-    def argument(self, name: str, plain: Any) -> Any:
+    def decode_argument(self, name: str, plain: Any) -> Any:
         """Return an argument with its decimals and enums. It may come from Python or from JSON."""
         if self._signature is None or plain is None:
             return plain
@@ -182,24 +187,26 @@ class Decoder:
             value = self._signature.from_plain({name: plain}, is_json=False)
         except InvalidArgument:
             value = self._signature.from_plain({name: plain}, is_json=True)
-        return merged(plain, value[name], _decimal_or_enum if self._is_typed else _unless_number)
+        return merge_parts(plain, value[name], _pick_decimal_or_enum if self._is_typed else _pick_unless_number)
 
 
-def _decimal_or_enum(plain: Any, value: Any) -> Any:
+def _pick_decimal_or_enum(plain: Any, value: Any) -> Any:
     members = value if isinstance(value, set | frozenset) and value else [value]  # Some sets are sent as lists.
     return value if all(isinstance(member, Decimal | Enum) for member in members) else plain
 
 
-def _unless_number(plain: Any, value: Any) -> Any:
+def _pick_unless_number(plain: Any, value: Any) -> Any:
     """Keep a number that was given for a Decimal, because an untyped task has received that number."""
-    return plain if isinstance(value, Decimal) and type(plain) is not str else _decimal_or_enum(plain, value)
+    return plain if isinstance(value, Decimal) and type(plain) is not str else _pick_decimal_or_enum(plain, value)
 
 
-def _equal_enum(plain: Any, value: Any) -> Any:
+def _pick_equal_enum(plain: Any, value: Any) -> Any:
     return value if isinstance(value, Enum) and value == plain else plain
 
 
 def _can_be_marked(plain: Any) -> bool:
     if type(plain) is int:
         return -(1 << 31) <= plain < 1 << 63
-    return type(plain) in (dict, list, str) and len(plain) < (_LONG // 4 if type(plain) is str else _LONG)
+    return type(plain) in (dict, list, str) and len(plain) < (
+        _UNMARKABLE_LENGTH // 4 if type(plain) is str else _UNMARKABLE_LENGTH
+    )

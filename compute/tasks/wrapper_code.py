@@ -15,13 +15,13 @@ from functools import partial
 from types import CodeType, FunctionType, MethodType
 from typing import Any, Final
 
-from .wrapper_flow import ARGS, BOTH, KWARGS, STAR_CALL, Flow, Step, Value, merged
+from .wrapper_flow import ARGS, BOTH, KWARGS, STAR_CALL, Flow, Step, Value, merge_values
 
 _IGNORED: Final = ("EXTENDED_ARG", "TO_BOOL", "NOP", "NOT_TAKEN", "PRECALL", "MAKE_CELL", "COPY_FREE_VARS")
 _LOADS: Final = ("LOAD_FAST", "LOAD_DEREF", "LOAD_GLOBAL")
 _SEQUENCES: Final = ("BUILD_LIST", "BUILD_TUPLE")
-_NEWEST: Final = 3, 15  # The newest Python whose instructions have been checked.
-_OWN: Final = BOTH | {"", "VALUE", "ATTRIBUTE", "STORE", "REBIND", "CELL", "BINARY_SUBSCR"}
+_NEWEST_PYTHON: Final = 3, 15  # The newest Python whose instructions have been checked.
+_SYNTHETIC_OPS: Final = BOTH | {"", "VALUE", "ATTRIBUTE", "STORE", "REBIND", "CELL", "BINARY_SUBSCR"}
 _DEPTH_MAX: Final = 4  # How many calls deep the helpers of a wrapper are followed.
 _COLLECTING: Final = frozenset({"list", "tuple", "set", "dict", "sorted", "sum", "join"})
 _RUN_A_LOOP: Final = frozenset({"run", "run_until_complete", "run_until_future", "async_to_sync"})
@@ -84,13 +84,13 @@ class WrapperCode:
 
         self._inner = inner
         self._depth = depth
-        self._flow = flow = Flow(body, inner, self._follow)
+        self._flow = flow = Flow(body, inner, self._follow_helper)
         namespace = {**body.__globals__, **attributes}
         for name, cell in zip(body.__code__.co_freevars, body.__closure__ or (), strict=True):
             with suppress(ValueError):  # The variable has no value yet.
                 namespace[name] = cell.cell_contents
 
-        steps = [*_steps(body.__code__, {args: "ARGS", kwargs: "KWARGS"}, namespace, attributes), *[Step("")] * 4]
+        steps = [*_iter_steps(body.__code__, {args: "ARGS", kwargs: "KWARGS"}, namespace, attributes), *[Step("")] * 4]
         tested_variables = set()
         flow_steps = [*steps]
         for index, step in enumerate(steps):
@@ -105,12 +105,12 @@ class WrapperCode:
                 tested_variables.add(step.op)
                 flow_steps[index] = Step("VALUE", effect=1)
             elif step.op == "ARGS":
-                self._note_additions(previous, following)
+                self._record_additions(previous, following)
             elif step.op == "KWARGS":
-                if not self._reads_kwargs(previous, following):
+                if not self._record_kwargs_use(previous, following):
                     flow_steps[index] = Step("VALUE", effect=1)
             elif inner is not None and step.value is inner:
-                self.leading = max(self.leading, _leading(following))
+                self.leading = max(self.leading, _count_leading_arguments(following))
             elif step.op == "VALUE" and previous.op != "KWARGS":
                 names = step.value if type(step.value) is tuple else [step.value]
                 self.supplied.update(name for name in names if type(name) is str)
@@ -118,7 +118,7 @@ class WrapperCode:
                 self.adds_unknown = True
 
         flow.run(flow_steps)
-        self._result = merged(flow.returned)
+        self._result = merge_values(flow.returned)
         flow.use(*(value for value in flow.returned if not depth or value.holds != self._result.holds), as_key=True)
 
         ops = {step.op for step in steps}
@@ -130,7 +130,11 @@ class WrapperCode:
             flow.needs |= KWARGS
         elif "ARGS" in tested_variables and depth and "RAISE_VARARGS" in ops:
             flow.needs |= BOTH
-        if sys.version_info[:2] > _NEWEST or sys.implementation.name != "cpython" or ops - dis.opmap.keys() - _OWN:
+        if (
+            sys.version_info[:2] > _NEWEST_PYTHON
+            or sys.implementation.name != "cpython"
+            or ops - dis.opmap.keys() - _SYNTHETIC_OPS
+        ):
             flow.use(Value(holds=BOTH))  # The instructions may mean anything, so the user is asked.
         flow.makes_key |= bool(tested_variables)
 
@@ -141,7 +145,7 @@ class WrapperCode:
         self.passed = flow.passed
         self.keeps_order &= all(flow.in_order or [not self.needs_positions]) and args not in flow.replaced
 
-    def _follow(self, helper: FunctionType, arguments: Sequence[Value], is_spread: bool) -> Value | None:
+    def _follow_helper(self, helper: FunctionType, arguments: Sequence[Value], is_spread: bool) -> Value | None:
         """Record what a function that gets both variables does. Return its result, or None if that is unknown."""
         parameters = inspect.getargs(helper.__code__)
         count = helper.__code__.co_argcount
@@ -158,7 +162,7 @@ class WrapperCode:
             if len(arguments) >= count and not (args and kwargs):
                 self._flow.needs |= ARGS if args else KWARGS
 
-        bound_values = {name: value.known for name, value in bound.items()}
+        bound_values = {name: value.constant for name, value in bound.items()}
         code = WrapperCode(helper, args, kwargs, self._inner, bound_values, self._depth + 1)
         self.keys |= code.keys
         if code._flow.in_order:  # The helper calls `inner`.
@@ -168,18 +172,18 @@ class WrapperCode:
         self._flow.makes_key |= code._flow.makes_key
         return code._result
 
-    def _note_additions(self, previous: Step, following: Sequence[Step]) -> None:
+    def _record_additions(self, previous: Step, following: Sequence[Step]) -> None:
         """Record the arguments that one use of `args` adds."""
         if previous.op in ("LIST_EXTEND", "LIST_APPEND"):  # function(*others, *args)
             self.keeps_order = False
         if any(step.op == "REBIND" for step in following[:3]) and (
-            count := _length(previous)
+            count := _get_sequence_length(previous)
         ):  # args = (session, *args)
             self.leading = count
         elif following[0].op == "LIST_EXTEND" and following[1].op not in ("LIST_TO_TUPLE", "CALL_INTRINSIC_1"):
             self.adds_unknown = True  # function(*args, session)
 
-    def _reads_kwargs(self, previous: Step, following: Sequence[Step]) -> bool:
+    def _record_kwargs_use(self, previous: Step, following: Sequence[Step]) -> bool:
         """Record one use of `kwargs`, and return whether it may read any key."""
         if following[0].op == "DICT_MERGE":
             return True
@@ -210,30 +214,30 @@ class WrapperCode:
         return False
 
 
-def _length(step: Step) -> int:
+def _get_sequence_length(step: Step) -> int:
     """Return the length of the tuple or list that a step creates, or 0."""
     if step.op in _SEQUENCES:
         return int(step.value)
     return len(step.value) if step.op == "VALUE" and type(step.value) is tuple else 0
 
 
-def _leading(steps: Sequence[Step]) -> int:
+def _count_leading_arguments(steps: Sequence[Step]) -> int:
     """Count the values between the wrapped function and `*args`, as in `f(db, *args)` or `to_thread(f, db, *args)`."""
     depth = count = 0
     for index, step in enumerate(steps[steps[0].op == "PUSH_NULL" :], steps[0].op == "PUSH_NULL"):
         if step.op == "BUILD_LIST" and (steps[index + 1].op, steps[index + 2].op) == ("ARGS", "LIST_EXTEND"):
-            return min(depth, _length(step))
+            return min(depth, _get_sequence_length(step))
         depth += step.effect - (step.op == "JUMP_FORWARD")  # Only one branch of `a if b else c` leaves a value.
         if depth <= 0 and "JUMP" not in step.op and step.op != "POP_TOP":
             return count if step.op == STAR_CALL else 0
         if depth == 1 and steps[index + 1].op != "ARGS" and step.op != "BINARY_OP":
-            count = _length(step)  # f(db, **kwargs)
+            count = _get_sequence_length(step)  # f(db, **kwargs)
         elif depth == 1:
-            count = _length(step) or count  # f(*(db,) + args)
+            count = _get_sequence_length(step) or count  # f(*(db,) + args)
     return 0
 
 
-def _steps(
+def _iter_steps(
     code: CodeType, roles: Mapping[str | None, str], namespace: Mapping[str, Any], attributes: Mapping[str, Any]
 ) -> Iterator[Step]:
     """Yield the steps of a function, and then the steps of the functions that are defined inside it."""
@@ -261,4 +265,4 @@ def _steps(
     for nested in code.co_consts:
         if isinstance(nested, CodeType):
             shared: dict[Any, str] = {name: role for name, role in roles.items() if name in nested.co_freevars}
-            yield from _steps(nested, shared, namespace, attributes)
+            yield from _iter_steps(nested, shared, namespace, attributes)

@@ -44,7 +44,7 @@ class Step(NamedTuple):
 class Value(NamedTuple):
     """What is known about a value on the stack."""
 
-    known: Any = None
+    constant: Any = None
     name: str = ""
     holds: frozenset[str] = frozenset()  # The variables from which it was computed.
     is_whole: bool = False  # Whether it is one of the variables, apart from arguments that the wrapper has added.
@@ -83,19 +83,19 @@ class Flow:
                 operands = self._pop(1 - step.effect)
                 has_names = step.op == "CALL_KW" or steps[index - 1].op == "KW_NAMES"
                 if steps[index - 1].op == "GET_ITER" or operands[0].name == "<genexpr>":  # a comprehension
-                    self._stack.append(merged(operands))
+                    self._stack.append(merge_values(operands))
                 else:
                     callee = operands[1] if operands[0] is _UNKNOWN else operands[0]
-                    self._stack.append(self._call(callee, operands[2:], step.op == STAR_CALL, has_names))
+                    self._stack.append(self._analyze_call(callee, operands[2:], step.op == STAR_CALL, has_names))
             else:
-                results = self._results(step)
+                results = self._execute_step(step)
                 self._stack += results
 
     def _pop(self, count: int) -> list[Value]:
         """Take values from the stack. It can be too short between statements, because jumps are not followed."""
         return [self._stack.pop() if self._stack else _UNKNOWN for _ in range(count)][::-1]
 
-    def _results(self, step: Step) -> list[Value]:
+    def _execute_step(self, step: Step) -> list[Value]:
         """Take the operands of a step from the stack, and return the values that replace them."""
         op, value, effect, name = step
         if op in BOTH:
@@ -105,32 +105,35 @@ class Flow:
         if op == "ATTRIBUTE":
             (owner,) = self._pop(1)
             # A template with named or numbered fields may leave out some of its arguments.
-            is_text = owner.is_text or (type(owner.known) is str and not re.search(r"\{\w", owner.known))
-            attribute = Value(_attribute(owner.known, name), name, owner.holds, is_text=is_text)
+            is_text = owner.is_text or (type(owner.constant) is str and not re.search(r"\{\w", owner.constant))
+            attribute = Value(_get_static_attribute(owner.constant, name), name, owner.holds, is_text=is_text)
             return [*[_UNKNOWN] * effect, attribute]
         if op in ("MAKE_FUNCTION", "SET_FUNCTION_ATTRIBUTE") and sys.version_info >= (3, 15):
             *other_operands, function = self._pop(1 - effect)
             self.use(*other_operands)
-            return [Value(name=getattr(function.known, "co_name", function.name))]
+            return [Value(name=getattr(function.constant, "co_name", function.name))]
         if op in ("COPY", "SWAP"):
             operands = self._pop(value)
             return [*operands, operands[0]] if op == "COPY" else [operands[-1], *operands[1:-1], operands[0]]
         if op in ("FOR_ITER", "UNPACK_SEQUENCE", "UNPACK_EX"):
-            iterable = merged(self._pop(1))
+            iterable = merge_values(self._pop(1))
             self.use(*[iterable] * (iterable.holds == BOTH))
             return [iterable] * (1 + effect)
         if op == "GET_ITER":  # Since Python 3.15, an iterator takes two places.
-            return [merged(self._pop(1))] * (1 + effect)
+            return [merge_values(self._pop(1))] * (1 + effect)
         if op in ("LIST_APPEND", "SET_ADD", "MAP_ADD"):
             operands = self._pop(value - effect)
-            return [merged([operands[0], *operands[value:]])._replace(items=operands[0].items), *operands[1:value]]
+            return [
+                merge_values([operands[0], *operands[value:]])._replace(items=operands[0].items),
+                *operands[1:value],
+            ]
         if effect > 0 or op in ("LIST_TO_TUPLE", "CALL_INTRINSIC_1"):
             return [_UNKNOWN] * effect
         if op.startswith((*_WITHOUT_RESULT, "RETURN")):
             # Only one branch of `a if b else c` leaves a value, and the last round of a loop leaves none.
             self._consume(step, self._pop((op == "JUMP_FORWARD") - (op == "END_FOR") - effect))
             return []
-        return [self._computed(step, self._pop(1 - effect))]
+        return [self._compute_result(step, self._pop(1 - effect))]
 
     def _consume(self, step: Step, operands: Sequence[Value]) -> None:
         if step.op == "STORE":
@@ -139,9 +142,11 @@ class Flow:
                 old_value is not None and old_value.holds - new_value.holds
             ):  # Either assignment may be the one that counts.
                 self.use(*[old_value, new_value] * bool(new_value.holds), as_key=True)
-                new_value = merged([old_value, new_value])
-            is_ambiguous = old_value is not None and old_value.known is not new_value.known
-            self._variables[step.name] = new_value._replace(name="", known=None if is_ambiguous else new_value.known)
+                new_value = merge_values([old_value, new_value])
+            is_ambiguous = old_value is not None and old_value.constant is not new_value.constant
+            self._variables[step.name] = new_value._replace(
+                name="", constant=None if is_ambiguous else new_value.constant
+            )
         elif step.op == "RETURN_VALUE":
             self.returned += operands
         elif step.op in ("STORE_SUBSCR", "DELETE_SUBSCR"):
@@ -152,9 +157,9 @@ class Flow:
             if step.op == "REBIND":
                 self.replaced.add(step.name)
 
-    def _computed(self, step: Step, operands: Sequence[Value]) -> Value:
+    def _compute_result(self, step: Step, operands: Sequence[Value]) -> Value:
         op = step.op
-        result = merged(operands)
+        result = merge_values(operands)
         first = operands[0]
         if op in ("BUILD_LIST", "BUILD_TUPLE", "BUILD_MAP", "BUILD_CONST_KEY_MAP"):
             return result._replace(items=(*operands,))
@@ -162,27 +167,27 @@ class Flow:
             return result._replace(
                 is_whole=[operand.is_whole for operand in operands if operand.holds] == [True], items=first.items
             )
-        if op.startswith("FORMAT") or (op == "BINARY_OP" and type(first.known) is str):
+        if op.startswith("FORMAT") or (op == "BINARY_OP" and type(first.constant) is str):
             return result._replace(is_text=True)
-        if op == "BINARY_OP" and not first.holds and (first.items or type(first.known) is tuple):  # (db,) + args
-            return operands[1]._replace(known=None, items=first.items or (*map(Value, first.known),))
+        if op == "BINARY_OP" and not first.holds and (first.items or type(first.constant) is tuple):  # (db,) + args
+            return operands[1]._replace(constant=None, items=first.items or (*map(Value, first.constant),))
         if op.startswith(("BUILD", "CONVERT")) or op in ("BINARY_OP", "DICT_UPDATE"):
             return result
         self.use(first, as_key=op == "CONTAINS_OP")
         self.use(*operands[1:], as_key=op == "BINARY_SUBSCR")
         return _UNKNOWN
 
-    def _call(self, callee: Value, arguments: Sequence[Value], is_spread: bool, has_names: bool) -> Value:
-        function = callee.known
+    def _analyze_call(self, callee: Value, arguments: Sequence[Value], is_spread: bool, has_names: bool) -> Value:
+        function = callee.constant
         name = callee.name
-        library = library_of(callee.known)
-        result = merged([callee, *arguments])
+        library = library_of(callee.constant)
+        result = merge_values([callee, *arguments])
         carriers = [argument for argument in arguments if argument.holds]
         positional = arguments[0].items if is_spread else arguments
         is_whole = result.holds == BOTH and all(argument.is_whole for argument in carriers)
         is_standard = library in sys.stdlib_module_names
         is_inner = function is not None and function is self._inner
-        gets_inner = self._inner is not None and any(argument.known is self._inner for argument in positional)
+        gets_inner = self._inner is not None and any(argument.constant is self._inner for argument in positional)
 
         if is_inner:
             self.passed = {
@@ -200,7 +205,7 @@ class Flow:
 
         if is_whole and not (has_names or is_standard or library in _LIBRARIES):
             if not issubclass(type(function), (FunctionType, MethodType, type)):
-                function = _attribute(function, "__call__")
+                function = _get_static_attribute(function, "__call__")
             if type(function) is MethodType:
                 positional = [Value(function.__self__), *positional]
                 function = function.__func__
@@ -212,20 +217,20 @@ class Flow:
 
         if name in _LOGGING or (name in _BINDING and is_whole):
             return _UNKNOWN
-        if (is_standard or callee.known is None) and not is_spread:
+        if (is_standard or callee.constant is None) and not is_spread:
             if name in _SERIALIZING or callee.is_text or library == "_hashlib":
                 return result._replace(is_text=True)
             if name in _COPYING:
                 return result
 
-        is_trusted = library in _LIBRARIES or (self._is_library and callee.known is None)
+        is_trusted = library in _LIBRARIES or (self._is_library and callee.constant is None)
         if result.holds == BOTH and is_trusted and function is not partial:
             return _UNKNOWN
         self.use(callee, *arguments, as_key=name in _TAKING_KEYS and not callee.holds)
         return _UNKNOWN
 
 
-def merged(values: Sequence[Value]) -> Value:
+def merge_values(values: Sequence[Value]) -> Value:
     """Return a value that was computed from `values`."""
     carriers = [value for value in values if value.holds]
     holds = frozenset(name for value in carriers for name in value.holds)
@@ -244,7 +249,7 @@ def library_of(function: Any) -> str:
     return str(module).partition(".")[0]
 
 
-def _attribute(owner: Any, name: str) -> Any:
+def _get_static_attribute(owner: Any, name: str) -> Any:
     """Return an attribute, or None if it is unknown. This runs no property or other code of the user."""
     attribute = None if owner is None else inspect.getattr_static(owner, name, None)
     if type(attribute) in (FunctionType, staticmethod, classmethod, MemberDescriptorType):

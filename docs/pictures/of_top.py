@@ -12,7 +12,7 @@ from rich.text import Text
 
 import penstock
 from penstock.cli.live.figures import POOLS, QUEUES, History, take_sample
-from penstock.cli.live.screen import arranged, draw
+from penstock.cli.live.screen import draw, sort_queues
 from penstock.cli.live.view import View
 
 WIDTH = 104
@@ -44,7 +44,7 @@ def take(endpoints: list[str], folder: Path) -> None:
             overview.refresh()
             sample = take_sample(client, overview, {QUEUES, POOLS})
             history.add(sample)
-            queues.order = arranged(sample.queues, history, queues)
+            queues.order = sort_queues(sample.queues, history, queues)
     _write(folder / "top.svg", draw(sample, history, queues, WIDTH, 24).lines)
     _write(folder / "ranks.svg", draw(sample, history, pools, WIDTH, 12).lines)
 

@@ -205,7 +205,7 @@ def test_people_at_a_shell_read_nothing_of_the_client(
 def test_a_request_that_no_service_takes_brings_no_advice_about_pools(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("penstock.client.jobs.idle.PATIENCE_S", 0.01)
+    monkeypatch.setattr("penstock.client.jobs.idle.WARN_AFTER_S", 0.01)
     app = new_service("letters")
 
     def ask_nobody() -> None:

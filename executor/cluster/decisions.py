@@ -16,7 +16,7 @@ from ...alloc.allocation import SUBMITTING, WAITING, Allocation
 from ...alloc.allocator import Allocator
 from ...alloc.decisions import missing_nodes
 from ...alloc.demand import EAGER_HORIZON_S, longest_s
-from ...alloc.learned import Learned, Seen, estimated
+from ...alloc.learned import Learned, Observation, estimate_run_time
 from ...client.types.demand import KindDemand
 from ...protocol.job_needs import Needs
 from ..cluster_settings import Nodes
@@ -28,23 +28,25 @@ def needs_of(kind: KindDemand) -> Needs:
     return Needs(kind.ranks, kind.cores, kind.gpus, kind.memory_bytes)
 
 
-def fitting(demand: Sequence[KindDemand], nodes: Nodes) -> list[tuple[KindDemand, int]]:
+def select_fitting_kinds(demand: Sequence[KindDemand], nodes: Nodes) -> list[tuple[KindDemand, int]]:
     """Return the kinds of calls that can run on these nodes, each with its width in nodes, the widest first."""
-    kinds = (kind for kind in demand if nodes.misfit(needs_of(kind), round(1000 * kind.time_s)) is None)
-    return sorted(((kind, nodes.needed_for(needs_of(kind))) for kind in kinds), key=lambda entry: -entry[1])
+    kinds = (kind for kind in demand if nodes.find_misfit(needs_of(kind), round(1000 * kind.time_s)) is None)
+    return sorted(((kind, nodes.count_nodes_for(needs_of(kind))) for kind in kinds), key=lambda entry: -entry[1])
 
 
-class Wanted(NamedTuple):
+class AllocationPlan(NamedTuple):
     """The sizes of the allocations to submit, the pending ones that are in the way, and those that are not needed."""
 
     submit: list[int]
-    in_the_way: list[Allocation]
+    blocking: list[Allocation]
     spare: list[Allocation]
 
 
-def wanted(settings: Allocator, nodes: Nodes, learned: Learned, alive: Sequence[Allocation], seen: Seen) -> Wanted:
+def plan_allocations(
+    settings: Allocator, nodes: Nodes, learned: Learned, alive: Sequence[Allocation], seen: Observation
+) -> AllocationPlan:
     """Compare the allocations of a program with its calls. Wide calls come first, or they might wait forever."""
-    kinds = fitting(seen.demand, nodes)
+    kinds = select_fitting_kinds(seen.demand, nodes)
     now_ms = seen.now_ms
     # All pools of a larger allocation may be stopping only because it is about to join its nodes in another way.
     free_nodes = {
@@ -58,7 +60,7 @@ def wanted(settings: Allocator, nodes: Nodes, learned: Learned, alive: Sequence[
     is_blocked = False
     for kind, width in (entry for entry in kinds if entry[1] > 1):
         call_count = kind.ready + kind.leased
-        seconds = estimated(kind, learned, now_ms).seconds_each
+        seconds = estimate_run_time(kind, learned, now_ms).seconds_each
         call_count = (
             call_count if seconds is None else min(call_count, ceil(call_count * seconds / EAGER_HORIZON_S) or 1)
         )
@@ -68,7 +70,7 @@ def wanted(settings: Allocator, nodes: Nodes, learned: Learned, alive: Sequence[
             candidates = [
                 allocation
                 for allocation, count in free_nodes.items()
-                if count >= width and allocation.left_ms(now_ms) >= needed_ms
+                if count >= width and allocation.remaining_ms(now_ms) >= needed_ms
             ]
             if candidates:
                 free_nodes[min(candidates, key=free_nodes.__getitem__)] -= width
@@ -84,7 +86,7 @@ def wanted(settings: Allocator, nodes: Nodes, learned: Learned, alive: Sequence[
         if allocation.state == WAITING and free_nodes[allocation] == allocation.nodes
     ]
     if is_blocked and not sizes:
-        return Wanted([], pending, [])
+        return AllocationPlan([], pending, [])
 
     narrow = seen._replace(demand=[kind for kind, width in kinds if width == 1])
     leftovers = [replace(allocation, nodes=count, was_busy=False) for allocation, count in free_nodes.items()]
@@ -96,10 +98,10 @@ def wanted(settings: Allocator, nodes: Nodes, learned: Learned, alive: Sequence[
 
     spare = [allocation for allocation in pending if (missing_count := missing_count + allocation.nodes) <= 0]
     queued = sum(allocation.state in (SUBMITTING, WAITING) for allocation in alive)
-    return Wanted(sizes[: max(0, settings.waiting - queued)], [], spare)
+    return AllocationPlan(sizes[: max(0, settings.waiting - queued)], [], spare)
 
 
-def released(
+def select_releasable(
     settings: Allocator, nodes: Nodes, alive: Sequence[Allocation], idle_ms: Mapping[str, int], unused_ms: int,
     demand: Sequence[KindDemand],
 ) -> list[Allocation]:  # fmt: skip
@@ -107,7 +109,7 @@ def released(
 
     `idle_ms` says for how long each allocation has been idle, and `unused_ms` for how long calls have been waiting.
     """
-    widths = [width for kind, width in fitting(demand, nodes) if kind.ready]
+    widths = [width for kind, width in select_fitting_kinds(demand, nodes) if kind.ready]
     is_quiet = not any(kind.leased for kind in demand)  # This is certain, whereas the reports of pools are a bit old.
 
     releasable = []
@@ -131,7 +133,7 @@ class Pool(NamedTuple):
     is_leaving: bool = False
 
 
-def arranged(
+def plan_pools(
     usable_nodes: Sequence[int], pools: Sequence[Pool], kinds: Sequence[tuple[KindDemand, int]]
 ) -> tuple[list[tuple[int, ...]], list[Pool]]:
     """Return the nodes of each pool that an allocation should start, and the pools that should finish and exit."""

@@ -16,26 +16,26 @@ from pathlib import Path
 from typing import Final
 
 from ...alloc.manager import ManagerFailed, Node, run_program
-from ...alloc.slurm import OF_GPUS, gres_of
+from ...alloc.slurm import GPU_VARIABLE, gres_of
 from ...client import Client
 from ...client.jobs.functions import FUNCTIONS_QUEUE
 from ...common.errors import PenstockError
 from ...common.installation import python_command
 from ...common.own_main import run_main
-from ...compute.process.lone_mpi import HOLDS_NO_CPUS, OF_A_RANK, is_in_step
+from ...compute.process.lone_mpi import HOLDS_NO_CPUS, RANK_VARIABLE, is_in_step
 from ...compute.process.resources import OF_FIRST_HOST, gpus_of
 from ...protocol.job_needs import Room
 from ..client_access import connection_of
 from ..cluster_settings import Nodes
-from .decisions import Pool, arranged, fitting
-from .node_pool import GRACE_S, REACH_S, UNREACHABLE, run_node_pool
-from .run import NAME, RETIRE, STOP, TABLE, Run, exports_of, last_lines, write_private
+from .decisions import Pool, plan_pools, select_fitting_kinds
+from .node_pool import CONNECT_TIMEOUT_S, GRACE_S, UNREACHABLE, run_node_pool
+from .run import NAME, RETIRE, STOP, TABLE, Run, exports_of, read_log_tail, write_private
 from .setup import mark_variables
 
-LOOK_S: Final = 0.2
+POLL_INTERVAL_S: Final = 0.2
 QUIET_S: Final = 3.0  # A shorter wait for other calls is not mentioned.
 # The variables of the step that the program itself may run in. They would misplace the pools and their MPI ranks.
-_OF_A_STEP: Final = re.compile(
+_STEP_VARIABLE: Final = re.compile(
     r"SLURM_(STEP|CPU_BIND|PROCID|LOCALID|GTIDS|SRUN_|TRES_PER_TASK|DISTRIBUTION|NTASKS|NPROCS)"
 )
 
@@ -58,20 +58,22 @@ class Lead:
         self._run = run
         self._client = client
         self._tag = tag
-        self._own = job_nodes
+        self._job_nodes = job_nodes
         self._table, self._log = client.table(TABLE), run.log_of(tag)
         self._children: list[_Child] = []
-        self._usable = [*range(len(job_nodes))]
+        self._usable_nodes = [*range(len(job_nodes))]
         self.error = ""  # why the latest node was given up
-        self._explain_s = math.inf  # when to tell the program that an MPI call is waiting for other calls
+        self._explain_at_s = math.inf  # when to tell the program that an MPI call is waiting for other calls
 
         self._environment = {
-            name: value for name, value in os.environ.items() if not (_OF_A_STEP.match(name) or OF_A_RANK.match(name))
+            name: value
+            for name, value in os.environ.items()
+            if not (_STEP_VARIABLE.match(name) or RANK_VARIABLE.match(name))
         }
         self._environment["SLURM_EXPORT_ENV"] = "ALL"
-        self._of_wide_pools = self._environment | (_THROUGH_SRUN if run.settings.manager == "slurm" else {})
+        self._wide_environment = self._environment | (_THROUGH_SRUN if run.settings.manager == "slurm" else {})
         if "SLURM_GPUS_ON_NODE" in os.environ and (variable := gpus_of(os.environ)[0]) in os.environ:
-            self._of_wide_pools[OF_FIRST_HOST + variable] = self._of_wide_pools.pop(variable)
+            self._wide_environment[OF_FIRST_HOST + variable] = self._wide_environment.pop(variable)
         with suppress(ManagerFailed):  # If srun does not work, the start of the first pool says why.
             if len(job_nodes) > 1 and not is_in_step(os.environ) and not run.manager.pools_hold_cpus(run_program):
                 self._environment[HOLDS_NO_CPUS] = "1"
@@ -82,40 +84,40 @@ class Lead:
 
     @property
     def is_over(self) -> bool:
-        return not self._children and not self._usable
+        return not self._children and not self._usable_nodes
 
     def turn(self) -> None:
         for child in [child for child in self._children if child.process.poll() is not None]:
             self._children.remove(child)
-            self._exited(child)
+            self._on_pool_exit(child)
 
-        kinds = fitting(self._client.demand(FUNCTIONS_QUEUE), self._nodes)
-        if self.error and any(kind.ready and width > len(self._usable) for kind, width in kinds):
-            self._report(self.error, len(self._usable) + 1)
+        kinds = select_fitting_kinds(self._client.demand(FUNCTIONS_QUEUE), self._nodes)
+        if self.error and any(kind.ready and width > len(self._usable_nodes) for kind, width in kinds):
+            self._report(self.error, len(self._usable_nodes) + 1)
 
-        busy_nodes = self._busy_nodes() if any(width > 1 for _, width in kinds) else set()
+        busy_nodes = self._find_busy_nodes() if any(width > 1 for _, width in kinds) else set()
         pools = {
             Pool(child.nodes, not busy_nodes.isdisjoint(child.nodes), child.is_leaving): child
             for child in self._children
         }
-        to_start, to_retire = arranged(self._usable, [*pools], kinds)
+        to_start, to_retire = plan_pools(self._usable_nodes, [*pools], kinds)
         for pool in to_retire:
-            self._order(pools[pool], RETIRE)
+            self._send_order(pools[pool], RETIRE)
         for nodes in to_start:
-            self._start(nodes)
+            self._start_pool(nodes)
 
         width = next((width for kind, width in kinds if kind.ready), 0)
-        if not 1 < width <= len(self._usable) or not any(pool.is_busy and pool.is_leaving for pool in pools):
-            self._explain_s = time.monotonic() + QUIET_S
-        elif time.monotonic() > self._explain_s:
-            self._explain_s = math.inf
+        if not 1 < width <= len(self._usable_nodes) or not any(pool.is_busy and pool.is_leaving for pool in pools):
+            self._explain_at_s = time.monotonic() + QUIET_S
+        elif time.monotonic() > self._explain_at_s:
+            self._explain_at_s = math.inf
             self._report(f"waiting for {width} nodes: an MPI call starts when the calls on them have finished", 0)
 
     def stop(self, timeout_s: float) -> None:
         """Let the running calls save their state, and wait at most `timeout_s` for the pools to exit."""
         with suppress(PenstockError):
             for child in self._children:
-                self._order(child, STOP)
+                self._send_order(child, STOP)
         self.wait(timeout_s)
         for child in self._children:
             child.process.terminate()
@@ -129,19 +131,19 @@ class Lead:
             time.sleep(0.01)
         return True
 
-    def _busy_nodes(self) -> set[int]:
+    def _find_busy_nodes(self) -> set[int]:
         pools = (pool for pool in self._client.pools() if pool.name == f"{NAME}/{self._tag}" and pool.in_hand)
         hosts = {host.partition(".")[0] for pool in pools for host in pool.hosts or [pool.host]}
-        return {number for number, node in enumerate(self._own) if node.name.partition(".")[0] in hosts}
+        return {number for number, node in enumerate(self._job_nodes) if node.name.partition(".")[0] in hosts}
 
-    def _order(self, child: _Child, order: str) -> None:
+    def _send_order(self, child: _Child, order: str) -> None:
         child.is_leaving = True
         self._table.put(f"orders/{child.id}", order)
 
-    def _start(self, numbers: tuple[int, ...]) -> None:
+    def _start_pool(self, numbers: tuple[int, ...]) -> None:
         run = self._run
         id = secrets.token_hex(4)
-        nodes = [self._own[number] for number in numbers]
+        nodes = [self._job_nodes[number] for number in numbers]
         cpus = nodes[0].cpus if len(nodes) == 1 else self._nodes.room.cores
         hosts = ",".join(f"{node.name}:{run.settings.ranks or node.cpus}" for node in nodes) if len(nodes) > 1 else ""
         command = [
@@ -181,17 +183,19 @@ class Lead:
     def _environment_of(self, nodes: list[Node]) -> dict[str, str]:
         """Return the variables of a pool on several nodes, whose MPI launcher calls srun itself."""
         if nodes[0].gpus is None:
-            return self._of_wide_pools
-        environment = {name: value for name, value in self._of_wide_pools.items() if not OF_GPUS.fullmatch(name)}
+            return self._wide_environment
+        environment = {
+            name: value for name, value in self._wide_environment.items() if not GPU_VARIABLE.fullmatch(name)
+        }
         return environment | {"SLURM_GRES": gres_of(min(node.gpus or 0 for node in nodes))}
 
-    def _exited(self, child: _Child) -> None:
+    def _on_pool_exit(self, child: _Child) -> None:
         """Decide whether the nodes of a pool get new pools. They do, unless its time is up or it cannot start."""
         if child.is_leaving:
             return
 
-        names = ", ".join(self._own[number].name for number in child.nodes)
-        log_tail = last_lines(self._log, child.log_start)
+        names = ", ".join(self._job_nodes[number].name for number in child.nodes)
+        log_tail = read_log_tail(self._log, child.log_start)
         has_died = self._run.settings.manager == "pbs" and self._table.get(f"ended/{child.id}") is None
         if self._table.get(f"ready/{child.id}") is None:
             text = f"the pool on {names} has not started. {self._log} ends with:\n{log_tail}"
@@ -200,12 +204,12 @@ class Lead:
                 time.sleep(1.0)  # The program needs a moment to cancel these calls.
                 return
             self.error = text
-            self._usable.remove(child.nodes[0])
-            self._report(text, 0 if self._usable else 1)
+            self._usable_nodes.remove(child.nodes[0])
+            self._report(text, 0 if self._usable_nodes else 1)
         elif child.process.returncode or has_died or self._run.job:
             self._report(f"the pool on {names} has died, and is replaced. {self._log} ends with:\n{log_tail}", 0)
         else:
-            self._usable = [number for number in self._usable if number not in child.nodes]
+            self._usable_nodes = [number for number in self._usable_nodes if number not in child.nodes]
 
     def _report(self, text: str, width: int) -> None:
         """Fail the waiting calls that need at least `width` nodes. With 0, only warn the program."""
@@ -216,15 +220,15 @@ class Lead:
 def main(run: Run, tag: str) -> int:
     """Lead the pools of an allocation. Return the exit code of its batch script."""
     if run.settings.setup:
-        mark_variables(run.settings.setup, run.exported(), run.path)
-    job_nodes = run.own_nodes()
+        mark_variables(run.settings.setup, run.read_exports(), run.path)
+    job_nodes = run.list_job_nodes()
     if len(job_nodes) == 1:
         run_node_pool(run, tag, tag, job_nodes[0].cpus)
 
     stop_signals: list[int] = []
     signal.signal(signal.SIGTERM, lambda number, frame: stop_signals.append(number))
     try:
-        client = run.connect(f"lead of {NAME}/{tag}", REACH_S)
+        client = run.connect(f"lead of {NAME}/{tag}", CONNECT_TIMEOUT_S)
     except PenstockError as error:
         raise PenstockError(error.message, UNREACHABLE if error.retryable else error.hint) from error
     connection_of(client).is_impatient = True
@@ -233,7 +237,7 @@ def main(run: Run, tag: str) -> int:
     try:
         while not (stop_signals or lead.is_over):
             lead.turn()
-            time.sleep(LOOK_S)
+            time.sleep(POLL_INTERVAL_S)
     finally:
         if stop_signals and not lead.wait(1.0):  # The batch system has usually told the pools too.
             lead.stop(GRACE_S * 2)

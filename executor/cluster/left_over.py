@@ -16,10 +16,10 @@ from ..study import ALLOCATIONS
 log = logging.getLogger("penstock")
 
 
-def remember(study: Path, manager: Manager, tag: str) -> None:
+def record_batch_job(study: Path, manager: Manager, tag: str) -> None:
     """Note a batch job. Call this before submitting it."""
     (study / ALLOCATIONS).mkdir(exist_ok=True)
-    (study / ALLOCATIONS / f"{tag}.{manager.NAME}").write_text(_identity(study))
+    (study / ALLOCATIONS / f"{tag}.{manager.NAME}").write_text(_identity_of(study))
 
 
 def cancel_left_over(study: Path) -> None:
@@ -27,12 +27,16 @@ def cancel_left_over(study: Path) -> None:
     for name, manager in MANAGERS.items():
         files = [*(study / ALLOCATIONS).glob(f"*.{name}")]
         # A copy of a study must not cancel the jobs of the original.
-        our_jobs = {job_name(file.stem): "" for file in files if file.read_text() == _identity(study)}
+        our_jobs = {job_name(file.stem): "" for file in files if file.read_text() == _identity_of(study)}
         try:
             if our_jobs and shutil.which(manager.CANCEL):
-                cancel(
+                cancel_jobs(
                     manager,
-                    [listed.job for listed in manager.listing(run_program, our_jobs).values() if listed.state != ENDED],
+                    [
+                        listed.job
+                        for listed in manager.query_jobs(run_program, our_jobs).values()
+                        if listed.state != ENDED
+                    ],
                 )
         except ManagerFailed as error:
             log.warning("the batch jobs %s may still exist: %s", ", ".join(our_jobs), error.message)
@@ -42,10 +46,10 @@ def cancel_left_over(study: Path) -> None:
                 file.unlink()
 
 
-def cancel(manager: Manager, jobs: Sequence[str]) -> None:
+def cancel_jobs(manager: Manager, jobs: Sequence[str]) -> None:
     for first in range(0, len(jobs), IDS_MAX):
         run_program([manager.CANCEL, *jobs[first : first + IDS_MAX]])
 
 
-def _identity(study: Path) -> str:
+def _identity_of(study: Path) -> str:
     return str(study.stat().st_ino)

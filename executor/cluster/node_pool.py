@@ -20,7 +20,7 @@ from ...common.system import system
 from ...compute.pool.config import PoolConfig, resources_of
 from ...compute.pool.forked_workers import fork_workers
 from ...compute.pool.launcher import pass_on_options
-from ...compute.pool.pool import run_and_tell
+from ...compute.pool.pool import run_with_callbacks
 from ...compute.pool.supervisor import Supervisor
 from ...compute.process import program_runner
 from ...compute.protocol.job_errors import LOG_FILE
@@ -28,8 +28,8 @@ from ..client_access import connection_of
 from .run import NAME, RETIRE, STOP, TABLE, Run
 from .setup import path_after_setup
 
-LOOK_S: Final = 0.25
-REACH_S: Final = 20.0  # How long a new pool tries to reach the program.
+POLL_INTERVAL_S: Final = 0.25
+CONNECT_TIMEOUT_S: Final = 20.0  # How long a new pool tries to reach the program.
 SILENCE_S: Final = 25.0  # A pool exits if it has not reached the program for this long.
 # The time for calls to save their state, in an allocation and in the program's own job.
 GRACE_S = 10.0
@@ -76,22 +76,22 @@ def run_node_pool(run: Run, tag: str, id: str, cpus: int, hosts: str = "") -> No
         program_runner.adopt_orphans()
 
     try:
-        follower = _Watch(run, tag, id, config, directory)
+        follower = _OrderFollower(run, tag, id, config, directory)
         threading.Thread(target=follower.follow, name="penstock orders", daemon=True).start()
-        status = run_and_tell(config, None, follower.started)
+        status = run_with_callbacks(config, None, follower.on_start)
         if not status and settings.manager == "pbs" and not run.job and id != tag:
-            follower.note_end()
+            follower.record_end()
     except PenstockError as error:
         sys.stderr.write(f"penstock: the pool on {os.uname().nodename} cannot start: {error}\n")
     _exit(directory, status)
 
 
-class _Watch:
+class _OrderFollower:
     """The second connection of a pool. Raises PenstockError if the program cannot be reached."""
 
     def __init__(self, run: Run, tag: str, id: str, config: PoolConfig, directory: str) -> None:
         try:
-            self._client = run.connect(f"orders of {config.name}", REACH_S)
+            self._client = run.connect(f"orders of {config.name}", CONNECT_TIMEOUT_S)
         except PenstockError as error:
             raise PenstockError(error.message, UNREACHABLE if error.retryable else error.hint) from error
         connection_of(self._client).retry_for(round(1000 * SILENCE_S))
@@ -103,12 +103,12 @@ class _Watch:
         self._supervisor: Supervisor | None = None
         self._is_ready = threading.Event()
 
-    def started(self, supervisor: Supervisor) -> None:
+    def on_start(self, supervisor: Supervisor) -> None:
         if supervisor.is_ready:
             self._supervisor = supervisor
             self._is_ready.set()
 
-    def note_end(self) -> None:
+    def record_end(self) -> None:
         with suppress(PenstockError):  # The program has gone.
             self._client.table(TABLE).put(f"ended/{self._id}", True)
 
@@ -118,7 +118,7 @@ class _Watch:
         has_reported_ready = False
         try:
             while True:
-                time.sleep(LOOK_S) if has_reported_ready else self._is_ready.wait(LOOK_S)
+                time.sleep(POLL_INTERVAL_S) if has_reported_ready else self._is_ready.wait(POLL_INTERVAL_S)
                 if self._supervisor is not None and not has_reported_ready:
                     room = None if config.hosts else resources_of(config, os.environ).room(config.ranks)
                     for name in {self._tag, self._id}:

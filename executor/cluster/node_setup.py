@@ -33,7 +33,7 @@ _READS: Final = re.compile(r"(?:os\.)?(?:environ\[|environ\.get\(|getenv\()'(\w+
 
 def digest_of_setup(setup: str) -> str:
     """Return the digest of some shell commands, of the files that they `source`, and of the variables that they use."""
-    full_text = "\n".join(_with_sourced(setup, dict(os.environ), set()))
+    full_text = "\n".join(_expand_sourced(setup, dict(os.environ), set()))
     # Files such as a virtual environment's `activate` also test many variables that do not matter.
     used_names = re.findall(r"\$\{?(\w+)", "\n".join([setup, *re.findall(r"(?m)^export \w+=.*", full_text)]))
     values = [
@@ -46,7 +46,7 @@ def digest_of_setup(setup: str) -> str:
 
 def warn_of_early_reads(setup: str) -> None:
     """Warn about each variable that `setup` may set, but that the script reads or sets itself."""
-    full_text = "\n".join(_with_sourced(setup, dict(os.environ), set()))
+    full_text = "\n".join(_expand_sourced(setup, dict(os.environ), set()))
     for text in script_texts():
         with suppress(SyntaxError, ValueError):  # A notebook's cell may have a mistake.
             stores = (node for node in ast.walk(ast.parse(text)) if isinstance(getattr(node, "ctx", None), ast.Store))
@@ -64,13 +64,13 @@ def warn_of_early_reads(setup: str) -> None:
                     warn_once(f"the script reads {name} without `setup`, which applies only inside the calls")
 
 
-def _with_sourced(text: str, variables: dict[str, str], seen: set[str]) -> Iterator[str]:
+def _expand_sourced(text: str, variables: dict[str, str], seen: set[str]) -> Iterator[str]:
     """Yield some shell commands, the files that they `source`, and the targets of the links that they assign."""
     yield text
     inherited = dict.fromkeys(_EXTENDED.findall(text), "")  # Search paths differ between shells.
     files = [*_INSERTED.findall(text), *(pattern for _, pattern in _LOOP.findall(text))]
     for file, name, value in [*_STEP.findall(text), *((pattern, "", "") for pattern in files)]:
-        expanded = _expanded(file or value, variables | inherited)
+        expanded = _expand_word(file or value, variables | inherited)
         if name:
             variables[name] = expanded[:4096]
             for path in (entry for entry in expanded.split(os.pathsep) if "/" in entry and "\0" not in entry):
@@ -80,8 +80,8 @@ def _with_sourced(text: str, variables: dict[str, str], seen: set[str]) -> Itera
             for path in sorted(glob.glob(expanded)) or [expanded]:
                 if path not in seen and os.path.isfile(path) and os.access(path, os.R_OK):
                     seen.add(path)
-                    yield from _with_sourced(os.fsdecode(Path(path).read_bytes()), variables, seen)
+                    yield from _expand_sourced(os.fsdecode(Path(path).read_bytes()), variables, seen)
 
 
-def _expanded(word: str, variables: dict[str, str]) -> str:
+def _expand_word(word: str, variables: dict[str, str]) -> str:
     return os.path.expanduser(Template(re.sub("[\"']", "", word)).safe_substitute(variables))

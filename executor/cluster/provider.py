@@ -29,10 +29,10 @@ from ...alloc.allocation import (
     WORKING,
     Allocation,
     Listed,
-    followed,
+    update_allocation,
 )
 from ...alloc.decisions import SPARE_MS
-from ...alloc.learned import PAUSE_MS, Learned, Seen, with_running
+from ...alloc.learned import PAUSE_MS, Learned, Observation, with_running
 from ...alloc.manager import ManagerFailed, ManagerTimedOut, run_program
 from ...alloc.script import job_name
 from ...client import Client, connect
@@ -44,20 +44,20 @@ from ...compute.process.worker_exit import UNFINISHED
 from ...protocol.job_needs import Room
 from ..cluster_settings import Nodes
 from . import lead
-from .decisions import fitting, released, wanted
-from .left_over import cancel, cancel_left_over, remember
+from .decisions import plan_allocations, select_fitting_kinds, select_releasable
+from .left_over import cancel_jobs, cancel_left_over, record_batch_job
 from .node_pool import SAVE_S
-from .run import ENVIRONMENT, NAME, TABLE, Run, last_lines
-from .setup import traced
+from .run import ENVIRONMENT, NAME, TABLE, Run, read_log_tail
+from .setup import trace_sourced_files
 
 # The pause between turns while there is no allocation, and afterwards.
-FIRST_LOOK_S = 0.02
-LOOK_S = 0.2
+FAST_POLL_S = 0.02
+POLL_INTERVAL_S = 0.2
 # The batch system is asked less often the longer nothing has changed.
 LIST_MIN_MS = 1_000
 LIST_MAX_MS = 30_000
 QUIET_MS: Final = 3_000  # A shorter wait for nodes is not mentioned.
-AGAIN_MS: Final = 60_000  # The least time between two notes about waiting.
+NOTE_INTERVAL_MS: Final = 60_000  # The least time between two notes about waiting.
 UNLISTED_MS: Final = 10_000  # A submission without an answer has failed if its job is not listed after this time.
 FAILURES_MAX: Final = 5  # So many allocations may fail in a row if one of their size has worked before.
 STOP_S: Final = SAVE_S + 2.0
@@ -69,8 +69,8 @@ def provide(run: Run, nodes: Nodes, endpoint: str, events_fd: int) -> None:
     stop_signals: list[int] = []
     signal.signal(signal.SIGTERM, lambda number, frame: stop_signals.append(number))
     with connect(endpoint, name="penstock nodes") as client:
-        reporter = News(client, nodes, events_fd)
-        source = _own_job(run, client, reporter) if run.job else Allocations(run, client, reporter)
+        reporter = Reporter(client, nodes, events_fd)
+        source = _lead_current_job(run, client, reporter) if run.job else Allocations(run, client, reporter)
         is_idle = False
         logs = run.log_of("").parent
         log_offsets = {path: path.stat().st_size for path in logs.glob("*.log")}
@@ -79,46 +79,46 @@ def provide(run: Run, nodes: Nodes, endpoint: str, events_fd: int) -> None:
             while not stop_signals:
                 source.turn()
                 reporter.turn()
-                time.sleep(FIRST_LOOK_S if isinstance(source, Allocations) and not source.alive else LOOK_S)
+                time.sleep(FAST_POLL_S if isinstance(source, Allocations) and not source.alive else POLL_INTERVAL_S)
             is_idle = not any(queue.leased for queue in client.list_queues())
         finally:
             source.stop(IDLE_STOP_S if is_idle else STOP_S)
             if incomplete_logs := [
-                path for path in logs.glob("*.log") if UNFINISHED in last_lines(path, log_offsets.get(path, 0))
+                path for path in logs.glob("*.log") if UNFINISHED in read_log_tail(path, log_offsets.get(path, 0))
             ]:
-                reporter.note(f"{UNFINISHED} in time, so its output may be incomplete: see {min(incomplete_logs)}")
+                reporter.send_note(f"{UNFINISHED} in time, so its output may be incomplete: see {min(incomplete_logs)}")
 
 
-def _own_job(run: Run, client: Client, reporter: News) -> lead.Lead:
+def _lead_current_job(run: Run, client: Client, reporter: Reporter) -> lead.Lead:
     with suppress(ManagerFailed):  # Without the end, calls are only not told to save their state before it.
-        if "SLURM_JOB_END_TIME" not in os.environ and (end := run.manager.own_end(run_program, run.job)):
+        if "SLURM_JOB_END_TIME" not in os.environ and (end := run.manager.query_end_time(run_program, run.job)):
             os.environ.setdefault("PENSTOCK_ENDS", end)
-    job_nodes = run.own_nodes()
+    job_nodes = run.list_job_nodes()
     if len(gpu_counts := {node.gpus or 0 for node in job_nodes}) > 1:
-        reporter.note(
+        reporter.send_note(
             f"the nodes of this job have {min(gpu_counts)} to {max(gpu_counts)} GPUs, but all get the same number of "
             "workers: request the GPUs with --gpus-per-node to give each call one GPU"
         )
     return lead.Lead(run, client, f"job-{run.job}", job_nodes)
 
 
-class News:
+class Reporter:
     """Tells the program about its nodes. `nodes` gains what the first pool reports about its node."""
 
     def __init__(self, client: Client, nodes: Nodes, events_fd: int) -> None:
         self.nodes = nodes
         self._client = client
-        self._events = events_fd
+        self._events_fd = events_fd
         self._table = client.create_table(TABLE, exist_ok=True)
         self._has_room = False
         self._refused_s = 0.0
         for row in [*self._table.scan()]:
             self._table.delete(row.key)
 
-    def note(self, text: str) -> None:
+    def send_note(self, text: str) -> None:
         self._send(note=text)
 
-    def error(self, text: str, hint: str, width: int) -> None:
+    def send_error(self, text: str, hint: str, width: int) -> None:
         """Fail the waiting calls that need at least `width` nodes."""
         self._send(error=text, hint=hint, width=width)
 
@@ -126,7 +126,7 @@ class News:
         for row in [*self._table.scan("errors/")]:
             self._table.delete(row.key)
             text, width = row.value
-            self.error(text, "", width) if width else self.note(text)
+            self.send_error(text, "", width) if width else self.send_note(text)
 
         if not self._has_room and (room := next((row.value for row in self._table.scan("ready/") if row.value), None)):
             known_room = self.nodes.room
@@ -137,7 +137,7 @@ class News:
             self._send()
 
         ready = [kind for kind in self._client.demand(FUNCTIONS_QUEUE) if kind.ready]
-        if len(fitting(ready, self.nodes)) < len(ready) and time.monotonic() > self._refused_s + 1:
+        if len(select_fitting_kinds(ready, self.nodes)) < len(ready) and time.monotonic() > self._refused_s + 1:
             self._refused_s = time.monotonic()
             self._send()  # The program fails the calls that do not fit.
 
@@ -146,17 +146,17 @@ class News:
 
     def _send(self, **event: Any) -> None:
         with suppress(BrokenPipeError):  # The program has been killed, so this process is about to be stopped.
-            os.write(self._events, json.dumps({**event, "nodes": self.nodes}).encode() + b"\n")
+            os.write(self._events_fd, json.dumps({**event, "nodes": self.nodes}).encode() + b"\n")
 
 
 class Allocations:
     """The allocations of a program on a login node. Call `turn` several times a second."""
 
-    def __init__(self, run: Run, client: Client, reporter: News) -> None:
+    def __init__(self, run: Run, client: Client, reporter: Reporter) -> None:
         self.alive: list[Allocation] = []
         self._run = run
         self._client = client
-        self._news = reporter
+        self._reporter = reporter
         self._manager = run.manager
         self._learned = Learned()
         self._measured: set[str] = set()  # the tags of the allocations that were compared with their partition
@@ -164,58 +164,58 @@ class Allocations:
         self._changed_ms = self._listed_ms = self._noted_ms = 0
         self._state: object = None
         self._next_ms: dict[int, int] = {}  # for each size of allocations, the earliest time for the next submission
-        self._failures, self._proven = Counter[int](), set[int]()
-        self._note = self._unlisted = self._timeout = ""
+        self._failures, self._proven_sizes = Counter[int](), set[int]()
+        self._last_note = self._listing_error = self._timeout_error = ""
 
     def turn(self) -> None:
         now_ms = time.time_ns() // 1_000_000
-        nodes = self._news.nodes
+        nodes = self._reporter.nodes
         demand = self._client.demand(FUNCTIONS_QUEUE)
         pools: dict[str, list[PoolInfo]] = {}
         if self.alive:
             for pool in self._client.pools():
                 pools.setdefault(pool.name.removeprefix(f"{NAME}/"), []).append(pool)
 
-        seen = Seen(now_ms, self._listing(pools, now_ms), pools, demand)
-        self._follow(seen)
+        seen = Observation(now_ms, self._poll_manager(pools, now_ms), pools, demand)
+        self._update_allocations(seen)
         self._learned = with_running(self._learned, seen)
 
         ranks, cores, gpus, memory_bytes, _ = nodes.room
         settings = replace(self._run.settings, ranks=ranks, cpus=cores, gpus=gpus or 0, memory_bytes=memory_bytes)
-        sizes, blocking, spare = wanted(settings, nodes, self._learned, self.alive, seen)
+        sizes, blocking, spare = plan_allocations(settings, nodes, self._learned, self.alive, seen)
 
         idle_tags = [
             tag
             for tag, tag_pools in pools.items()
             if all(pool.phase == "ready" and not pool.in_hand for pool in tag_pools)
         ]
-        is_waiting = any(kind.ready for kind, _ in fitting(demand, nodes))
+        is_waiting = any(kind.ready for kind, _ in select_fitting_kinds(demand, nodes))
         finished_counts = {tag: sum(pool.done + pool.failed for pool in pools[tag]) for tag in idle_tags}
-        ages = self._ages([*finished_counts.items(), *spare, *["calls"] * is_waiting], now_ms)
+        ages = self._update_ages([*finished_counts.items(), *spare, *["calls"] * is_waiting], now_ms)
         idle_ms = {tag: ages[tag, done] for tag, done in finished_counts.items()}
 
-        unused = released(settings, nodes, self.alive, idle_ms, ages.get("calls", 0), demand)
+        unused = select_releasable(settings, nodes, self.alive, idle_ms, ages.get("calls", 0), demand)
         self._cancel([*blocking, *(allocation for allocation in spare if ages[allocation] >= SPARE_MS), *unused])
-        if not self._unlisted:
+        if not self._listing_error:
             for size in sizes:
                 if now_ms >= self._next_ms.get(size, 0):
                     self._submit(size, now_ms)
 
         if ages.get("calls", 0) >= QUIET_MS:
-            self._explain(demand, now_ms, is_fresh=seen.listing is not None)
+            self._explain_wait(demand, now_ms, is_fresh=seen.listing is not None)
 
     def stop(self, timeout_s: float) -> None:
         """Cancel all allocations, and give their calls `timeout_s` to save their state."""
         cancel_left_over(self._run.study)
         end_s = time.monotonic() + timeout_s
         while self.alive and time.monotonic() < end_s and self._client.pools():
-            time.sleep(FIRST_LOOK_S)
+            time.sleep(FAST_POLL_S)
 
-    def _ages(self, conditions: Sequence[object], now_ms: int) -> dict[object, int]:
+    def _update_ages(self, conditions: Sequence[object], now_ms: int) -> dict[object, int]:
         self._since_ms = {condition: self._since_ms.get(condition, now_ms) for condition in conditions}
         return {condition: now_ms - since_ms for condition, since_ms in self._since_ms.items()}
 
-    def _listing(self, pools: dict[str, list[PoolInfo]], now_ms: int) -> dict[str, Listed] | None:
+    def _poll_manager(self, pools: dict[str, list[PoolInfo]], now_ms: int) -> dict[str, Listed] | None:
         """Ask the batch system about the allocations if that is due, and otherwise return None."""
         if (
             state := [
@@ -232,33 +232,33 @@ class Allocations:
 
         self._listed_ms = now_ms
         try:
-            listed_jobs = self._manager.listing(
+            listed_jobs = self._manager.query_jobs(
                 run_program, {job_name(allocation.tag): allocation.job for allocation in self.alive}
             )
         except ManagerFailed as error:
-            if self._unlisted != error.message:
-                self._news.note(f"no more nodes are requested until this works again: {error.message}")
-            self._unlisted = error.message
+            if self._listing_error != error.message:
+                self._reporter.send_note(f"no more nodes are requested until this works again: {error.message}")
+            self._listing_error = error.message
             return None
-        self._unlisted = ""
+        self._listing_error = ""
         return {
             allocation.tag: listed_jobs[job_name(allocation.tag)]
             for allocation in self.alive
             if job_name(allocation.tag) in listed_jobs
         }
 
-    def _follow(self, seen: Seen) -> None:
+    def _update_allocations(self, seen: Observation) -> None:
         previous = self.alive
         self.alive = []
         for old in previous:
-            self.alive.append(new := followed(old, seen.listing, seen.pools.get(old.tag, ()), seen.now_ms))
+            self.alive.append(new := update_allocation(old, seen.listing, seen.pools.get(old.tag, ()), seen.now_ms))
             if new.was_ready and not old.was_ready:
-                self._proven.add(new.nodes)
+                self._proven_sizes.add(new.nodes)
                 self._failures[new.nodes] = 0
 
         for old, new in zip(previous, [*self.alive], strict=True):
             if new.reason and not old.reason:
-                self._ended(new, seen.now_ms)
+                self._report_end(new, seen.now_ms)
                 self._cancel([new] * new.is_alive)
         self.alive = [allocation for allocation in self.alive if allocation.is_alive]
 
@@ -269,7 +269,9 @@ class Allocations:
                 seen.now_ms - allocation.made_ms > UNLISTED_MS
             ):  # If the job appears after all, it is cancelled at the end.
                 self.alive.remove(allocation)
-                self._failed(allocation.nodes, self._timeout, "", seen.now_ms - PAUSE_MS, True, is_temporary=True)
+                self._on_failure(
+                    allocation.nodes, self._timeout_error, "", seen.now_ms - PAUSE_MS, True, is_temporary=True
+                )
         for allocation in [
             candidate
             for candidate in self.alive
@@ -281,36 +283,44 @@ class Allocations:
         """Give up a job that is larger than its partition. Slurm gives the same reason if nodes are only down."""
         self._measured.add(allocation.tag)
         try:
-            max_nodes = self._manager.most_nodes(run_program, allocation.job)
+            max_nodes = self._manager.query_max_nodes(run_program, allocation.job)
         except ManagerFailed as error:
-            self._news.note(error.message)
+            self._reporter.send_note(error.message)
             return
         if max_nodes is not None and max_nodes < allocation.nodes and not allocation.reason:
             self._cancel([allocation])
             text = f"a job of {allocation.nodes} nodes can never start, because its partition allows {max_nodes}"
-            self._failed(allocation.nodes, text, "use fewer ranks or nodes, more cpus, or another partition", now_ms)
+            self._on_failure(
+                allocation.nodes, text, "use fewer ranks or nodes, more cpus, or another partition", now_ms
+            )
 
-    def _ended(self, allocation: Allocation, now_ms: int) -> None:
+    def _report_end(self, allocation: Allocation, now_ms: int) -> None:
         """Tell the program why an allocation has ended, unless that was to be expected."""
         reason = allocation.reason
         log = self._run.log_of(allocation.tag)
         job = f"the {self._manager.NAME} job {allocation.job}"
-        log_text = f"{log} ends with:\n{text}" if (text := last_lines(log)) else ""
+        log_text = f"{log} ends with:\n{text}" if (text := read_log_tail(log)) else ""
 
         if reason == REFUSED:
-            self._failed(allocation.nodes, f"{job} can never start: {allocation.note}", "", now_ms)
-        elif allocation.was_ready or self._news.has_started(allocation.tag):
+            self._on_failure(allocation.nodes, f"{job} can never start: {allocation.note}", "", now_ms)
+        elif allocation.was_ready or self._reporter.has_started(allocation.tag):
             if reason in (FAILED, FAILED_START, NODE_LOST, PREEMPTED, CANCELLED):
                 message = f"{job} has ended ({reason.replace('_', ' ')}), and its unfinished calls start again"
-                self._news.note(f"{message}. {log_text}" if reason != CANCELLED or "memory" in log_text else message)
+                self._reporter.send_note(
+                    f"{message}. {log_text}" if reason != CANCELLED or "memory" in log_text else message
+                )
         elif reason == CANCELLED:
-            self._proven.add(allocation.nodes)  # Somebody has cancelled it, so the next one may well work.
-            self._failed(allocation.nodes, f"{job} was cancelled before its pool had started", "", now_ms - PAUSE_MS)
+            self._proven_sizes.add(allocation.nodes)  # Somebody has cancelled it, so the next one may well work.
+            self._on_failure(
+                allocation.nodes, f"{job} was cancelled before its pool had started", "", now_ms - PAUSE_MS
+            )
         else:
             hint = "" if log_text else f"nothing was written to {log}: do the nodes see this directory?"
-            self._failed(allocation.nodes, f"no pool has started in {job}. {log_text or allocation.note}", hint, now_ms)
+            self._on_failure(
+                allocation.nodes, f"no pool has started in {job}. {log_text or allocation.note}", hint, now_ms
+            )
 
-    def _failed(
+    def _on_failure(
         self, size: int, text: str, hint: str, now_ms: int, is_submission: bool = False, is_temporary: bool = False
     ) -> None:
         """Give up the waiting calls that need an allocation of this size, unless there is still hope for them."""
@@ -320,14 +330,14 @@ class Allocations:
             for allocation in self.alive
             if allocation.nodes >= size and not allocation.reason and (allocation.started_ms or is_submission)
         ]
-        if alternatives or ((is_temporary or size in self._proven) and self._failures[size] < FAILURES_MAX):
+        if alternatives or ((is_temporary or size in self._proven_sizes) and self._failures[size] < FAILURES_MAX):
             self._next_ms[size] = now_ms + (PAUSE_MS << min(self._failures[size] - 1, 4))
             if self._failures[size] == 1 or not alternatives:
-                self._news.note(text + "; trying again" * is_temporary)
+                self._reporter.send_note(text + "; trying again" * is_temporary)
             return
 
         self._failures[size], self._next_ms[size] = 0, time.time_ns() // 1_000_000 + QUIET_MS
-        self._news.error(text.strip(), hint, 1 if size == self._run.settings.nodes else size)
+        self._reporter.send_error(text.strip(), hint, 1 if size == self._run.settings.nodes else size)
 
     def _submit(self, size: int, now_ms: int) -> None:
         run = self._run
@@ -338,39 +348,39 @@ class Allocations:
         command = shlex.join([*python_command(), "-P", "-m", lead.__name__, str(run.directory), tag])
         lines = ["#!/bin/bash", *manager.header(settings, job_name(tag), str(run.log_of(tag))), "set -e"]
         lines += [f". {shlex.quote(str(run.directory / ENVIRONMENT))}", f"cd {shlex.quote(settings.folder)}"]
-        lines += [traced(settings.setup), f"export PENSTOCK_ENDS={manager.ends(settings)}"]
+        lines += [trace_sourced_files(settings.setup), f"export PENSTOCK_ENDS={manager.end_time_expression(settings)}"]
         lines += [manager.as_step(settings, command) if size == 1 else f"exec {command}", ""]
 
         allocation = Allocation(tag, size, settings.time_ms, now_ms, since_ms=now_ms)
-        remember(run.study, manager, tag)
+        record_batch_job(run.study, manager, tag)
         try:
             allocation = replace(allocation, state=WAITING, job=manager.submit("\n".join(lines), run_program))
         except ManagerTimedOut as error:  # The next listing shows whether the job exists.
             allocation = replace(allocation, made_ms=time.time_ns() // 1_000_000)
-            self._timeout = error.message
-            self._news.note(f"{error.message}; checking whether the job exists")
+            self._timeout_error = error.message
+            self._reporter.send_note(f"{error.message}; checking whether the job exists")
         except ManagerFailed as error:
             is_unreachable = (
                 re.search("Unable to contact|standby mode|cannot connect to server", error.message) is not None
             )
-            self._failed(size, error.message, error.hint, now_ms, is_submission=True, is_temporary=is_unreachable)
+            self._on_failure(size, error.message, error.hint, now_ms, is_submission=True, is_temporary=is_unreachable)
             return
         self.alive.append(allocation)
         self._listed_ms = now_ms
 
     def _cancel(self, allocations: Sequence[Allocation]) -> None:
         try:
-            cancel(self._manager, [allocation.job for allocation in allocations if allocation.job])
+            cancel_jobs(self._manager, [allocation.job for allocation in allocations if allocation.job])
         except ManagerFailed as error:  # They are cancelled again at the end.
-            self._news.note(error.message)
+            self._reporter.send_note(error.message)
         self.alive = [
             replace(allocation, reason=allocation.reason or IDLE) if allocation in allocations else allocation
             for allocation in self.alive
         ]
 
-    def _explain(self, demand: Sequence[KindDemand], now_ms: int, is_fresh: bool) -> None:
+    def _explain_wait(self, demand: Sequence[KindDemand], now_ms: int, is_fresh: bool) -> None:
         """Say what the calls are waiting for. `is_fresh` means that the batch system has just listed the jobs."""
-        width = max(width for kind, width in fitting(demand, self._news.nodes) if kind.ready)
+        width = max(width for kind, width in select_fitting_kinds(demand, self._reporter.nodes) if kind.ready)
         candidates = [allocation for allocation in self.alive if allocation.nodes >= width and not allocation.reason]
         if any(allocation.state == WORKING for allocation in candidates):
             return
@@ -389,7 +399,7 @@ class Allocations:
         else:
             return
 
-        if text != self._note and now_ms - self._noted_ms >= AGAIN_MS:
-            self._note = text
+        if text != self._last_note and now_ms - self._noted_ms >= NOTE_INTERVAL_MS:
+            self._last_note = text
             self._noted_ms = now_ms
-            self._news.note(text)
+            self._reporter.send_note(text)

@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from ...alloc.allocator import Allocator
-from ...alloc.demand import STARTED_MS
-from ...alloc.manager import Manager, Node, passed_on, run_program
-from ...alloc.managers import MANAGERS, check_options, found_manager
+from ...alloc.demand import STARTUP_MS
+from ...alloc.manager import Manager, Node, filter_environment, run_program
+from ...alloc.managers import MANAGERS, check_options, detect_manager
 from ...capture.code.variables import SETUP
 from ...client import Client, connect
 from ...client.login.keys import KEY_FILE
@@ -60,7 +60,7 @@ class Run:
     address: str
 
     @classmethod
-    def planned(cls, directory: Path, request: Mapping[str, Any]) -> Run | None:
+    def plan(cls, directory: Path, request: Mapping[str, Any]) -> Run | None:
         """Check what a program has asked for, and return None if there is no batch system. Raises InvalidArgument."""
         fields = {**request["cluster"], "queues": (), "folder": os.getcwd()}
         address = fields.pop("address")
@@ -69,7 +69,7 @@ class Run:
             name for name, manager in MANAGERS.items() if os.environ.get(manager.JOB) and manager_name in (None, name)
         ]
         with suppress(InvalidArgument):
-            manager_name = enclosing[0] if enclosing else manager_name or found_manager()
+            manager_name = enclosing[0] if enclosing else manager_name or detect_manager()
 
         # Inside a batch job, and without a batch system, only the settings that apply everywhere can be wrong.
         settings = Allocator(**fields, manager=manager_name if manager_name and not enclosing else "")
@@ -85,8 +85,8 @@ class Run:
 
         gpus = settings.gpus
         if job:
-            gpus = _gpus_each(
-                MANAGERS[manager_name].own_nodes(run_program, os.environ) if manager_name == "slurm" else []
+            gpus = _count_gpus_per_node(
+                MANAGERS[manager_name].list_job_nodes(run_program, os.environ) if manager_name == "slurm" else []
             )
         fields |= {"cpus": 1} if job else {}
         settings = Allocator(**fields | {"ranks": settings.ranks or gpus or None}, manager=manager_name)
@@ -118,7 +118,7 @@ class Run:
         address = self.address if re.search(r":\d+$", self.address) else f"{self.address or '0.0.0.0'}:{ANY_PORT}"
         return parse(to_listen(f"tcp://{address}", "address"))
 
-    def exported(self) -> dict[str, str]:
+    def read_exports(self) -> dict[str, str]:
         """Return the variables that an allocation gets from the program."""
         tokens = shlex.split(os.fsdecode((self.directory / ENVIRONMENT).read_bytes()))
         return {name: value for name, _, value in (assignment.partition("=") for assignment in tokens[1::2])}
@@ -129,34 +129,34 @@ class Run:
     def connect(self, name: str, retry_for: float) -> Client:
         return connect(self.endpoint, name=name, retry_for=retry_for)
 
-    def own_nodes(self) -> list[Node]:
+    def list_job_nodes(self) -> list[Node]:
         """Return the nodes of the batch job that this process is in. Raises ManagerFailed."""
-        nodes = self.manager.own_nodes(run_program, os.environ)
+        nodes = self.manager.list_job_nodes(run_program, os.environ)
         return (
             nodes if self.job or not self.settings.cpus else [node._replace(cpus=self.settings.cpus) for node in nodes]
         )
 
-    def nodes(self) -> Nodes:
+    def describe_nodes(self) -> Nodes:
         """Return what is known about the nodes before any pool has started. Raises ManagerFailed."""
         settings = self.settings
         if not self.job:
             ranks = settings.node_ranks
-            time_ms = settings.time_ms - settings.save_ms - STARTED_MS
+            time_ms = settings.time_ms - settings.save_ms - STARTUP_MS
             gpus = settings.gpus // ranks * ranks if ranks else settings.gpus
             return Nodes(Room(ranks, settings.cpus, gpus, settings.memory_bytes, time_ms), settings.max_nodes)
 
-        job_nodes = self.own_nodes()
+        job_nodes = self.list_job_nodes()
         cpus = min(node.cpus for node in job_nodes)
         ranks = settings.ranks or cpus
         is_on_node = "SLURMD_NODENAME" in os.environ or settings.manager == "pbs"
-        gpus = _gpus_each(job_nodes) // ranks * ranks
+        gpus = _count_gpus_per_node(job_nodes) // ranks * ranks
         room = Room(ranks, cpus, *((gpus, memory_of(os.environ)) if is_on_node else ()))
         return Nodes(room, len(job_nodes), True, sum(settings.ranks or node.cpus for node in job_nodes))
 
     def write(self, keys: Keys, port: str) -> None:
         """Write the files that the nodes need, once the broker listens at `port`."""
-        hosts = [self.listen.host] if self.listen.host not in ("0.0.0.0", "::") else _own_addresses()
-        address = Address("", {str(Endpoint(host, port)): keys.own.public for host in hosts})
+        hosts = [self.listen.host] if self.listen.host not in ("0.0.0.0", "::") else _find_local_addresses()
+        address = Address("", {str(Endpoint(host, port)): keys.broker.public for host in hosts})
         fields = {name: value for name, value in vars(self).items() if name != "directory"}
         # The calls get the program's own PENSTOCK variables, as they do with `Executor.local`.
         penstock_variables = {name: value for name, value in os.environ.items() if name.startswith("PENSTOCK_")}
@@ -164,7 +164,7 @@ class Run:
             (_KEY, str(Token(address, keys.pools.secret))),
             (READERS_KEY, str(Token(address, keys.readers.secret))),
             (_SETTINGS, json.dumps(fields | {"settings": self.settings.to_row()})),
-            (ENVIRONMENT, exports_of(passed_on(os.environ) | penstock_variables)),
+            (ENVIRONMENT, exports_of(filter_environment(os.environ) | penstock_variables)),
         ):
             write_private(self.directory / name, text)
         self.log_of("").parent.mkdir(exist_ok=True)
@@ -174,10 +174,10 @@ class Keys:
     """The key pairs of the broker, of the pools, and of `penstock look` on other hosts."""
 
     def __init__(self) -> None:
-        self.own, self.pools, self.readers = new_keys(), new_keys(), new_keys()
+        self.broker, self.pools, self.readers = new_keys(), new_keys(), new_keys()
 
 
-def _gpus_each(nodes: list[Node]) -> int:
+def _count_gpus_per_node(nodes: list[Node]) -> int:
     """Return the number of GPUs that every node of this batch job has, apart from nodes without any."""
     return min((node.gpus for node in nodes if node.gpus), default=len(gpus_of(os.environ)[1]))
 
@@ -193,7 +193,7 @@ def write_private(path: Path, text: str) -> None:
         file.write(os.fsencode(text))
 
 
-def last_lines(path: Path, start: int = 0) -> str:
+def read_log_tail(path: Path, start: int = 0) -> str:
     """Return the end of a log from the position `start` on, or "" if there is none."""
     with suppress(OSError), path.open("rb") as file:
         file.seek(max(start, file.seek(0, os.SEEK_END) - 2_000))
@@ -201,7 +201,7 @@ def last_lines(path: Path, start: int = 0) -> str:
     return ""
 
 
-def _own_addresses() -> list[str]:
+def _find_local_addresses() -> list[str]:
     """Return this machine's name and its IPv4 addresses. On a cluster with several networks, only some may work."""
     output = ""
     with suppress(OSError):

@@ -28,14 +28,14 @@ from ...capture.code.variables import (
     digest_of_variable,
 )
 from ...capture.inputs.origins import is_data
-from ...capture.inputs.record import LINK, LISTED, READ, Record, state_of, text_in
+from ...capture.inputs.record import LINK, LISTED, READ, Record, read_metadata_file, state_of
 from ...common.errors import InvalidArgument
 
 _SOURCED: Final = "PENSTOCK_SOURCED"  # Each of its lines has a working directory, a tab, and a file that bash has run.
 _ASSIGNS: Final = re.compile(r"""\s*(export\s+)?(\w+=[\w$/:.,+~{}"'-]*(\s+|$))*""")
 
 
-def traced(setup: str) -> str:
+def trace_sourced_files(setup: str) -> str:
     """Return a bash script that runs `setup`, and exports the names of the files that it has read with `source`."""
     lines = [
         f"{_SOURCED}=",
@@ -52,7 +52,7 @@ def run_setup(setup: str, path: list[str]) -> None:
     old_environment = dict(os.environ)
     with TemporaryFile() as file:
         report = f"import json, os; os.write({file.fileno()}, json.dumps(dict(os.environ)).encode())"
-        script = f"set -e\n{traced(setup)}\nexec {shlex.join([sys.executable, '-I', '-S', '-c', report])}"
+        script = f"set -e\n{trace_sourced_files(setup)}\nexec {shlex.join([sys.executable, '-I', '-S', '-c', report])}"
         # The commands are no argument, because all users can read those.
         bash = ["bash", "-c", 'eval "$(cat)"']
         result = subprocess.run(bash, input=os.fsencode(script), stdout=2, pass_fds=[file.fileno()], check=False)
@@ -67,7 +67,7 @@ def run_setup(setup: str, path: list[str]) -> None:
 
 def mark_variables(setup: str, old_environment: Mapping[str, str], path: list[str]) -> None:
     """Tell the workers what `setup` has changed, since the program cannot check that. `path` is its `sys.path`."""
-    files = [(kind, name, state_of(kind, name)) for kind, name in sorted({*_files_used(setup, old_environment)})]
+    files = [(kind, name, state_of(kind, name)) for kind, name in sorted({*_find_used_files(setup, old_environment)})]
     only_assigns = all(map(_ASSIGNS.fullmatch, re.split(r"[;\n]", setup)))
     os.environ[SETUP_FILES] = (
         "" if only_assigns else Record((*files,), "", socket.gethostname(), "", False).pack().hex()
@@ -78,8 +78,8 @@ def mark_variables(setup: str, old_environment: Mapping[str, str], path: list[st
     os.environ[PATH_BEFORE] = old_environment.get("PATH", "")
     os.environ[LIBRARY_PATH_BEFORE] = old_environment.get("LD_LIBRARY_PATH", "")
 
-    old_entries = _entries(old_environment.get("PYTHONPATH", ""))
-    new_entries = _entries(os.environ.get("PYTHONPATH", ""))
+    old_entries = _split_path(old_environment.get("PYTHONPATH", ""))
+    new_entries = _split_path(os.environ.get("PYTHONPATH", ""))
     added = [
         entry
         for entry in new_entries
@@ -87,7 +87,7 @@ def mark_variables(setup: str, old_environment: Mapping[str, str], path: list[st
     ]
     os.environ[SETUP_PATH] = os.pathsep.join(added)
     os.environ[SETUP_WARNINGS] = "".join(
-        f"{text}: run the commands of `setup` before you start the script\n" for text in _conflicts(added, path)
+        f"{text}: run the commands of `setup` before you start the script\n" for text in _find_conflicts(added, path)
     )
 
 
@@ -95,13 +95,13 @@ def path_after_setup(path: list[str]) -> list[str]:
     """Return the program's `sys.path` as it would be if the program had started after `setup`."""
     if not os.environ.get(SETUP_PATH):
         return path
-    entries = _entries(os.environ.get("PYTHONPATH", ""))
+    entries = _split_path(os.environ.get("PYTHONPATH", ""))
     later_entries = {*entries, sysconfig.get_path("stdlib")}
     position = next((number for number, entry in enumerate(path) if number and entry in later_entries), len(path))
     return [*dict.fromkeys([*path[:position], *entries, *path[position:]])]
 
 
-def _files_used(setup: str, old_environment: Mapping[str, str]) -> Iterator[tuple[int, str]]:
+def _find_used_files(setup: str, old_environment: Mapping[str, str]) -> Iterator[tuple[int, str]]:
     """Yield the scripts and environment modules that `setup` has loaded, and the files that select default modules."""
     paths = (os.path.join(*line.split("\t")) for line in os.environ.pop(_SOURCED, "").splitlines())
     # The scripts of the system may differ between nodes.
@@ -110,15 +110,19 @@ def _files_used(setup: str, old_environment: Mapping[str, str]) -> Iterator[tupl
 
     # Both Lmod and Environment Modules set these variables.
     names, files = (os.environ.get(variable, "").split(":") for variable in ("LOADEDMODULES", "_LMFILES_"))
-    load_commands = re.findall(r"\b(?:load|add|depends.on|prereq)\b.*", "\n".join(text_in("", path) for path in files))
+    load_commands = re.findall(
+        r"\b(?:load|add|depends.on|prereq)\b.*", "\n".join(read_metadata_file("", path) for path in files)
+    )
     mentioned_names = {
-        *re.findall(r"[\w./+-]+", "\n".join([setup, *load_commands, *(text_in("", path) for path in scripts)]))
+        *re.findall(
+            r"[\w./+-]+", "\n".join([setup, *load_commands, *(read_metadata_file("", path) for path in scripts)])
+        )
     }
 
     for name, file in zip(names, files, strict=False):
         is_default = name not in mentioned_names and os.path.dirname(name) in mentioned_names
         if is_default or name in mentioned_names or file not in ["", *old_environment.get("_LMFILES_", "").split(":")]:
-            included = re.findall(r"""\b(?:source|dofile)\b[^/\n]*[\s"'](/[^\s"']+)""", text_in("", file))
+            included = re.findall(r"""\b(?:source|dofile)\b[^/\n]*[\s"'](/[^\s"']+)""", read_metadata_file("", file))
             yield from ((READ, path) for path in [file, *included])
         if is_default:
             directory = os.path.dirname(file)
@@ -126,7 +130,7 @@ def _files_used(setup: str, old_environment: Mapping[str, str]) -> Iterator[tupl
             yield from ((READ, f"{directory}/{filename}") for filename in (".version", ".modulerc", ".modulerc.lua"))
 
 
-def _conflicts(added: list[str], path: list[str]) -> Iterator[str]:
+def _find_conflicts(added: list[str], path: list[str]) -> Iterator[str]:
     """Yield a warning if `setup` selects another Python interpreter, or other copies of the program's modules."""
     for name in ("python", "python3"):
         python = shutil.which(name)
@@ -145,5 +149,5 @@ def _file_of(module: str, path: list[str]) -> str | None:
     return os.path.realpath(spec.origin) if spec and spec.origin else None
 
 
-def _entries(path: str) -> list[str]:
+def _split_path(path: str) -> list[str]:
     return [os.path.abspath(entry) for entry in path.split(os.pathsep) if entry]

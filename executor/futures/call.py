@@ -133,7 +133,7 @@ class Call(Sample):
             definition
             for definitions in self.code
             for definition in definitions
-            if isinstance(definition, type) and _is_of_script(definition)
+            if isinstance(definition, type) and _is_script_class(definition)
         ]
         reader = self.reader
         spans = [(self.receipt.wait(), 1)]
@@ -149,9 +149,9 @@ class Call(Sample):
         if self.reader.keep_as_input(self):
             return future
         wait([future])
-        return future if future.cancelled() or future.exception() is not None else self.unchanged_result(future)
+        return future if future.cancelled() or future.exception() is not None else self.get_original_result(future)
 
-    def unchanged_result(self, future: Future[Any]) -> Any:
+    def get_original_result(self, future: Future[Any]) -> Any:
         """Return the result as the call has returned it, or warn if only the copy that the program has read is left."""
         if self._original is not None and self.is_read:
             with suppress(PenstockError):  # A large result may have been deleted.
@@ -191,7 +191,7 @@ class Call(Sample):
         try:
             error: Exception | None = outcome.error
             if error is None:
-                value = (loader.unloaded if self.is_input else loader.value_of)(outcome, is_pickled, self.classes)
+                value = (loader.defer_loading if self.is_input else loader.value_of)(outcome, is_pickled, self.classes)
             elif first_error is not None and first_error.status == JobStatus.DEAD:
                 error = loader.exception_of_stage(
                     first_error, is_pickled and first_error.id.startswith(f"{outcome.queue}/")
@@ -230,12 +230,12 @@ class Call(Sample):
                 future.set_running_or_notify_cancel()
             self._future = None
 
-    def forked(self, error: Exception) -> None:
+    def on_fork(self, error: Exception) -> None:
         """Fail the future in the child of a fork. A thread of the parent may have held the future's lock."""
         if self._future is not None:
             self._future._condition = threading.Condition()  # noqa: SLF001  # The standard library has no other way.
         self.fail(error)
 
 
-def _is_of_script(cls: type) -> bool:
+def _is_script_class(cls: type) -> bool:
     return cls.__module__ == "__main__" or "<locals>" in cls.__qualname__

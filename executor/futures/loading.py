@@ -17,23 +17,23 @@ from ...client.connection.steps import Steps
 from ...client.jobs.first_errors import FirstError
 from ...client.jobs.outcomes import JobOutcome
 from ...client.large.files import files_of
-from ...client.large.stubs import opened_pickle, saved_whole, whole
-from ...client.types.job_errors import INITIALIZER_FAILED, SAVED_ERROR, is_crash, kind_of, original
+from ...client.large.stubs import open_pickle, read_inline, read_saved_inline
+from ...client.types.job_errors import INITIALIZER_FAILED, SAVED_ERROR, is_crash, kind_of, rebuild_exception
 from ...client.types.job_ids import parse_id
 from ...common.errors import JobFailed, NoQuorum, PenstockError, SessionExpired, Timeout
 from ...protocol import values
-from ...protocol.large_values import MARK, MARK_AT, is_stub
+from ...protocol.large_values import MARK, MARK_OFFSET, is_stub
 from ..client_access import warn_of_other_code
 from .old_slots import load_result
 
 log = logging.getLogger("penstock")
 
-OPEN_MAX = 200  # the most results of a closed executor that are kept as open files
+OPEN_FILES_MAX = 200  # the most results of a closed executor that are kept as open files
 
 T = TypeVar("T")
 
 
-def broken_pool(cause: Exception) -> Exception:
+def make_broken_pool_error(cause: Exception) -> Exception:
     """Return the exception that `ProcessPoolExecutor` raises when it cannot run any call."""
     from concurrent.futures.process import BrokenProcessPool  # imported here because importing it is slow
 
@@ -42,14 +42,14 @@ def broken_pool(cause: Exception) -> Exception:
     return error
 
 
-def process_lost(message: str, traceback: str = "", rank: int | None = None) -> JobFailed:
+def make_process_lost_error(message: str, traceback: str = "", rank: int | None = None) -> JobFailed:
     """Return an exception that is both a `JobFailed` and a `BrokenProcessPool`."""
     from .crashes import ProcessLost
 
     return ProcessLost(message, traceback=traceback, rank=rank)
 
 
-def _unpickled(classes: namesakes.Reached | None, load: Callable[..., Any], *arguments: Any) -> Any:
+def _unpickle(classes: namesakes.Reached | None, load: Callable[..., Any], *arguments: Any) -> Any:
     """Call a function that unpickles an outcome. An exception such as SystemExit must not end the calling thread."""
     token = namesakes.reached.set(classes)  # `namesakes.using` is too slow to use for every result.
     try:
@@ -58,28 +58,30 @@ def _unpickled(classes: namesakes.Reached | None, load: Callable[..., Any], *arg
         is_ctrl_c = isinstance(error, KeyboardInterrupt) and threading.current_thread() is threading.main_thread()
         if isinstance(error, Exception) or is_ctrl_c:
             raise
-        raise process_lost(f"unpickling the outcome of a call raised {error!r}") from error
+        raise make_process_lost_error(f"unpickling the outcome of a call raised {error!r}") from error
     finally:
         namesakes.reached.reset(token)
 
 
 def exception_of(outcome: JobOutcome, error: Exception, pickled: bool, classes: namesakes.Reached | None) -> Exception:
     """Return the exception that a future raises for an outcome with this `error`. Unpickling can raise anything."""
-    raised = _as_raised(outcome, error, pickled, classes)
+    raised = _rebuild_exception(outcome, error, pickled, classes)
     if outcome.data and kind_of(outcome.data) and (path := values.unpack(outcome.data).get("log")):
         raised.add_note(f"The output of the call, including its subprocesses and compiled code, is in {path}")
     return raised
 
 
-def _as_raised(outcome: JobOutcome, error: Exception, pickled: bool, classes: namesakes.Reached | None) -> Exception:
-    raised: Exception | None = _unpickled(classes, original, outcome.data, pickled)
+def _rebuild_exception(
+    outcome: JobOutcome, error: Exception, pickled: bool, classes: namesakes.Reached | None
+) -> Exception:
+    raised: Exception | None = _unpickle(classes, rebuild_exception, outcome.data, pickled)
     if raised is not None:
         raised.__cause__ = error
         return raised
     if kind_of(outcome.data) == INITIALIZER_FAILED:
-        return broken_pool(error)
+        return make_broken_pool_error(error)
     if isinstance(error, JobFailed) and is_crash(outcome.data, outcome.reason):
-        return process_lost(error.message, error.traceback, error.rank)
+        return make_process_lost_error(error.message, error.traceback, error.rank)
     return error
 
 
@@ -117,7 +119,7 @@ class ResultLoader:
     def __init__(self, connection: Connection, queue: str) -> None:
         self._connection = connection
         self._queue = queue
-        self._later: Connection | None = None
+        self._late_connection: Connection | None = None
         # The results that are not loaded, and that disappear with a private broker.
         self._in_broker: weakref.WeakKeyDictionary[Unloaded, tuple[Any, ...]] = weakref.WeakKeyDictionary()
 
@@ -131,31 +133,31 @@ class ResultLoader:
 
     def value_of(self, outcome: JobOutcome, pickled: bool, classes: namesakes.Reached | None) -> Any:
         """Return the value of a job that is done. `classes` is set if the outcome comes from another call."""
-        if outcome.data is None or not outcome.data.startswith(MARK, MARK_AT):
-            return _unpickled(classes, load_result, outcome.value) if pickled else outcome.value
+        if outcome.data is None or not outcome.data.startswith(MARK, MARK_OFFSET):
+            return _unpickle(classes, load_result, outcome.value) if pickled else outcome.value
 
         stub = outcome.data
         outcome = copy(outcome)
         if not pickled:
-            outcome.data = self._download(partial(whole, self._queue, outcome.offset, stub))
+            outcome.data = self._download(partial(read_inline, self._queue, outcome.offset, stub))
             return outcome.value
 
         warn_of_other_code(outcome)
         files = files_of(self._connection)
-        with opened_pickle(self._download, files, self._queue, outcome.offset, stub, classes is not None) as file:
-            return _unpickled(classes, load_result, file)
+        with open_pickle(self._download, files, self._queue, outcome.offset, stub, classes is not None) as file:
+            return _unpickle(classes, load_result, file)
 
     def with_whole_error(self, outcome: JobOutcome, pickled: bool) -> JobOutcome:
         """Return a dead job's outcome with the whole pickle of its exception, which the job saves if it is large."""
         if pickled and outcome.data and SAVED_ERROR.encode() in outcome.data:
             error = values.unpack(outcome.data)
             if bytes(error.get("pickle") or b"").endswith(SAVED_ERROR.encode()):
-                data = self._download(partial(saved_whole, outcome.queue, outcome.offset, SAVED_ERROR))
+                data = self._download(partial(read_saved_inline, outcome.queue, outcome.offset, SAVED_ERROR))
                 outcome = copy(outcome)
                 outcome.data = values.pack(error | {"pickle": values.unpack(data)}) if data else outcome.data
         return outcome
 
-    def unloaded(self, outcome: JobOutcome, pickled: bool, classes: namesakes.Reached | None) -> Unloaded:
+    def defer_loading(self, outcome: JobOutcome, pickled: bool, classes: namesakes.Reached | None) -> Unloaded:
         """Return the value of a job that is done, in a form that loads it on request."""
         value = Unloaded(partial(self.value_of, outcome, pickled, classes))
         files = files_of(self._connection)
@@ -168,8 +170,8 @@ class ResultLoader:
         files = files_of(self._connection)
         for number, (value, (outcome, pickled, classes)) in enumerate([*self._in_broker.items()]):
             with suppress(PenstockError, OSError):  # The future then raises the error when it loads the result.
-                if value.load is not None and pickled and number < OPEN_MAX:
-                    file = opened_pickle(self._download, files, self._queue, outcome.offset, outcome.data, False)
+                if value.load is not None and pickled and number < OPEN_FILES_MAX:
+                    file = open_pickle(self._download, files, self._queue, outcome.offset, outcome.data, False)
                     value.load = partial(_load_and_close, file, classes)
                     weakref.finalize(value, file.close)
                     continue
@@ -190,14 +192,14 @@ class ResultLoader:
         closed_connection = self._connection
         if closed_connection.session.files is not None:
             return self._connection.run(steps)
-        if self._later is None:
-            self._later = closed_connection.open_another()
-            weakref.finalize(self, self._later.close)
-        return self._later.run(steps)
+        if self._late_connection is None:
+            self._late_connection = closed_connection.open_another()
+            weakref.finalize(self, self._late_connection.close)
+        return self._late_connection.run(steps)
 
 
 def _load_and_close(file: BinaryIO, classes: namesakes.Reached | None) -> Any:
     file.seek(0)
-    value = _unpickled(classes, load_result, file)
+    value = _unpickle(classes, load_result, file)
     file.close()
     return value

@@ -15,7 +15,7 @@ from ...common.warnings import warn
 from ...protocol.job_status import JobStatus
 from ...protocol.log_lines import NOTE, STDERR
 
-AT_ONCE: Final = 100  # the number of job logs that are requested concurrently
+CONCURRENT_REQUESTS: Final = 100  # the number of job logs that are requested concurrently
 
 
 class LogPrinter:
@@ -31,14 +31,14 @@ class LogPrinter:
         """Print the new log lines of the jobs in `offsets` that are currently running."""
         if self._prints and offsets:
             filters = {"status": JobStatus.RUNNING}
-            page = yield from search_jobs(self._queue, False, AT_ONCE, min(offsets) - 1, False, filters)  # type: ignore[arg-type]
+            page = yield from search_jobs(self._queue, False, CONCURRENT_REQUESTS, min(offsets) - 1, False, filters)  # type: ignore[arg-type]
             running = (parse_id(job.id)[1] for job in page.jobs)
             yield from self.show([offset for offset in running if offset in offsets], has_ended=False)
 
     def show(self, offsets: Sequence[int], has_ended: bool = True) -> Steps[None]:
         """Print the log lines of these jobs that have not been printed yet."""
-        for start in range(0, len(offsets), AT_ONCE):
-            chunk = offsets[start : start + AT_ONCE]
+        for start in range(0, len(offsets), CONCURRENT_REQUESTS):
+            chunk = offsets[start : start + CONCURRENT_REQUESTS]
             requests = [Request("job_info", {"queue": self._queue, "offset": offset}) for offset in chunk]
             yield AllOf(requests)
 
@@ -47,13 +47,15 @@ class LogPrinter:
                 dropped = request.body["dropped"]
                 printed_count = self._printed.pop(offset, 0)
                 if dropped > printed_count:
-                    self._show(f"{STDERR}... {dropped - printed_count} lines of {self._queue}/{offset} were left out")
+                    self._print_line(
+                        f"{STDERR}... {dropped - printed_count} lines of {self._queue}/{offset} were left out"
+                    )
                 for line in lines[max(0, printed_count - dropped) :]:
-                    self._show(str(line))
+                    self._print_line(str(line))
                 if not has_ended and lines:
                     self._printed[offset] = dropped + len(lines)
 
-    def _show(self, line: str) -> None:
+    def _print_line(self, line: str) -> None:
         if line.startswith(NOTE):
             if line not in self._notes:
                 self._notes.add(line)

@@ -21,14 +21,14 @@ from ...capture.objects import namesakes
 from ...client.connection.operations import cancel_jobs
 from ...client.connection.queue_ref import QueueRef
 from ...client.connection.steps import Steps
-from ...client.jobs.completions import WAIT_MS, OutcomeStream, ended_without_outcome, statuses
+from ...client.jobs.completions import WAIT_MS, OutcomeStream, fetch_statuses, find_ended_without_outcome
 from ...client.jobs.first_errors import FirstError
 from ...client.jobs.functions import VERSIONED_CALL
-from ...client.jobs.idle import PATIENCE_S, first_untaken, what_is_wrong
+from ...client.jobs.idle import WARN_AFTER_S, describe_problem, find_first_untaken
 from ...client.jobs.keeping import keep_together
 from ...client.jobs.outcomes import JobOutcome, Unpacker, explain_cancelled
 from ...client.jobs.spec import PackedJob
-from ...client.large.stubs import least_spread, with_stubs
+from ...client.large.stubs import stub_threshold, with_stubs
 from ...client.messages.receipt import Receipt
 from ...client.types.job_ids import spans_of
 from ...common.errors import NoQuorum, NotFound, PenstockError, SessionExpired, Timeout
@@ -39,7 +39,7 @@ from ...protocol.version import PROTOCOLS, TASKS_PROTOCOL
 from ..client_access import QueueAccess
 from .call import COPIED_BYTES, Call, KnownJob, Reader
 from .futures import AdoptedFuture, Begun, JobFuture, as_call, call_of
-from .loading import ResultLoader, process_lost
+from .loading import ResultLoader, make_process_lost_error
 from .printed import LogPrinter
 from .spent import SpentResults
 
@@ -48,10 +48,12 @@ log = logging.getLogger("penstock")
 NOT_LEASED = UNFINISHED - IN_HAND
 # When this many requests for outcomes in a row have returned nothing, check whether any pool takes the calls. There are
 # several thresholds, because a pool can stop at any time.
-LOOKS = {PATIENCE_S * 1000 // WAIT_MS * 10**times for times in range(5)}
-LOOK_EACH = 5  # check the pools' Python versions each time that this many requests for outcomes return nothing
-PRINT_S = 1.0
-TOGETHER_S = 0.02
+WARN_AT_IDLE_READS = {WARN_AFTER_S * 1000 // WAIT_MS * 10**times for times in range(5)}
+VERSION_CHECK_READS = (
+    5  # check the pools' Python versions each time that this many requests for outcomes return nothing
+)
+PRINT_INTERVAL_S = 1.0
+HOLD_BACK_S = 0.02
 FILTER_REVISION = PROTOCOLS[TASKS_PROTOCOL].revision  # Such a broker can send outcomes without their results.
 
 
@@ -64,7 +66,7 @@ def _count_terms(call: Call, current: int) -> int:
     return current if isinstance(call.receipt, KnownJob) else call.receipt._batch.terms  # noqa: SLF001
 
 
-def _ctrl_c_has_ended_this() -> bool:
+def _is_exiting_after_ctrl_c() -> bool:
     """Return whether Ctrl-C has ended the main thread, so that the program is only waiting for its calls."""
     return not threading.main_thread().is_alive() and isinstance(getattr(sys, "last_value", None), KeyboardInterrupt)
 
@@ -84,25 +86,25 @@ class FutureReader:
         self.refusals: dict[str, Exception] = {}  # By job id, why a call was cancelled for lack of nodes.
         self.has_failures = False  # true once a future has failed; its job may run again, so the stored code must stay
         # A function that returns an error if no pool has the Python version that the pickled calls need.
-        self.why_never: Callable[[], Exception | None] = lambda: None
+        self.find_version_mismatch: Callable[[], Exception | None] = lambda: None
         # the error for all futures, set when the broker of `Executor.local` has exited
-        self.lost: Exception | None = None
+        self.broker_lost_error: Exception | None = None
         self.interrupt_study: Callable[[], None] | None = None  # `LocalBroker.interrupt`, if this is a study
         self.loader = ResultLoader(self.connection, self.queue)
         self._ref = QueueRef(self.queue)  # the queue of the jobs in `_waiting`
         self.spent = SpentResults(self.connection, self._ref)
-        self._least_spread = least_spread(self.connection)
+        self._least_spread = stub_threshold(self.connection)
         self._printer = LogPrinter(self.queue, prints)
         self._is_patient = is_patient
         self._printed_s = 0.0
-        self._together_s = 0.0  # Inside `together`, jobs are held back until this time.
+        self._hold_until_s = 0.0  # Inside `hold_back`, jobs are held back until this time.
         self._run = self.connection.run
         self._changed = threading.Condition()
         self._sent: list[Call] = []  # the submitted calls whose offsets are not known yet
         self._waiting: dict[int, Call] = {}  # the pending calls by the offset of their job
-        self._rewind: int | None = None  # the earliest log position from which adopted jobs need outcomes
+        self._rewind_cursor: int | None = None  # the earliest log position from which adopted jobs need outcomes
         self._arrays: deque[list[Receipt | KnownJob]] = deque()  # the jobs of each `map` that is not declared yet
-        self._reading = False
+        self._is_reading = False
         self._thread: threading.Thread | None = None
         self._first_errors: dict[str, FirstError] = {}
         self._terms = self.connection.session.terms.count  # See `client/jobs/restores.py`.
@@ -152,11 +154,11 @@ class FutureReader:
         return self._run(with_stubs(self.connection, self.queue, [job.body], send))
 
     @contextmanager
-    def together(self) -> Iterator[None]:
+    def hold_back(self) -> Iterator[None]:
         """Send the jobs that the block submits in one request, unless submitting them takes long."""
         try:
             with self._changed:
-                self._together_s = time.monotonic() + TOGETHER_S
+                self._hold_until_s = time.monotonic() + HOLD_BACK_S
                 self.access.expect_more(True)
             yield
         finally:
@@ -164,17 +166,17 @@ class FutureReader:
 
     def _send_now(self) -> None:
         with self._changed:
-            if self._together_s:
-                self._together_s = 0.0
+            if self._hold_until_s:
+                self._hold_until_s = 0.0
                 try:
                     self.access.expect_more(False)
                 finally:
-                    self._start()
+                    self._start_thread()
 
     def will_progress(self) -> bool:
         """Return whether futures are pending, and can finish while the calling thread waits."""
         self._send_now()
-        return self._reading and threading.current_thread() is not self._thread
+        return self._is_reading and threading.current_thread() is not self._thread
 
     def adopt(
         self, ref: QueueRef, offset: int, cursor: int, job: PackedJob | None, pickled: bool, unpack: Unpacker | None,
@@ -189,7 +191,7 @@ class FutureReader:
         call.ended = ended
         call.classes = namesakes.reached.get() if job is None else None
         with self._changed:
-            self._rewind = cursor if self._rewind is None else min(cursor, self._rewind)
+            self._rewind_cursor = cursor if self._rewind_cursor is None else min(cursor, self._rewind_cursor)
             return self._add(future, job, unpack, None)
 
     def _add(self, future: JobFuture, job: PackedJob | None, unpack: Unpacker | None, begun: Begun | None) -> JobFuture:
@@ -202,27 +204,27 @@ class FutureReader:
         if begun is not None:
             call.is_of_map = True
             begun.append(future)
-        if not self._together_s:
-            self._start()
-        elif begun is None or time.monotonic() >= self._together_s:  # Another thread's single call must not wait.
+        if not self._hold_until_s:
+            self._start_thread()
+        elif begun is None or time.monotonic() >= self._hold_until_s:  # Another thread's single call must not wait.
             self._send_now()
         return future
 
-    def _start(self) -> None:
-        if not self._reading and (self._sent or self._arrays):
-            self._reading = True
+    def _start_thread(self) -> None:
+        if not self._is_reading and (self._sent or self._arrays):
+            self._is_reading = True
             self._printed_s = time.monotonic()
-            self._thread = threading.Thread(target=self._read, name=f"futures of {self.queue}")
+            self._thread = threading.Thread(target=self._read_outcomes, name=f"futures of {self.queue}")
             self._thread.start()
 
-    def keep(self, calls: Begun) -> None:
+    def add_array(self, calls: Begun) -> None:
         """Let the reader thread declare the calls of a `map` as one array, once their jobs are stored."""
         jobs = [as_call(call).receipt for call in calls]
         with self._changed:
             self._arrays.append(jobs)
-            self._start()
+            self._start_thread()
 
-    def _declare(self, jobs: list[Receipt | KnownJob]) -> None:
+    def _declare_array(self, jobs: list[Receipt | KnownJob]) -> None:
         offsets = []
         for job in jobs:
             try:
@@ -251,14 +253,14 @@ class FutureReader:
             tie = QueueRef(self.queue, incarnation).tie
             offsets = [call.receipt.wait() for call in own_calls if call.incarnation == incarnation]
             with suppress(NotFound):  # The queue was deleted, and the reader thread fails its futures.
-                infos = self._run(tie(statuses(self.queue, offsets)))
+                infos = self._run(tie(fetch_statuses(self.queue, offsets)))
                 cancellable = [info.offset for info in infos if info.status in (UNFINISHED if running else NOT_LEASED)]
                 count += self._run(tie(cancel_jobs(self.queue, spans_of(cancellable))))
         return count
 
     def withdraw_all(self, running: bool = False) -> None:
         with self._changed:
-            calls = dict.fromkeys(self._pending())  # `_admit` can have a call in both
+            calls = dict.fromkeys(self._collect_calls())  # `_admit` can have a call in both
         self.withdraw(calls, running)
 
     def abort(self, fails_leased: bool) -> None:
@@ -267,10 +269,10 @@ class FutureReader:
 
         if calls and fails_leased:
             offsets = sorted({call.receipt.wait() for call in calls if call.is_stored()})
-            leased = {info.offset for info in self._run(statuses(self.queue, offsets)) if info.status in IN_HAND}
+            leased = {info.offset for info in self._run(fetch_statuses(self.queue, offsets)) if info.status in IN_HAND}
             for call in calls:
                 if call.receipt.offset in leased:
-                    call.fail(process_lost("the program has stopped the worker process that ran this call"))
+                    call.fail(make_process_lost_error("the program has stopped the worker process that ran this call"))
 
         if calls:
             self.withdraw(calls, running=True)
@@ -282,17 +284,17 @@ class FutureReader:
         """
         if self.interrupt_study is not None:
             with self._changed:
-                calls = self._pending()
+                calls = self._collect_calls()
             if only is not None and any(not call.is_done() for call in {*calls} - {*only}):
                 return
             offsets = sorted({call.receipt.wait() for call in calls if call.is_stored()})
-            if any(info.status in UNFINISHED for info in self._run(statuses(self.queue, offsets))):
+            if any(info.status in UNFINISHED for info in self._run(fetch_statuses(self.queue, offsets))):
                 self.interrupt_study()
 
     def is_leased(self, call: Call) -> bool:
         offset = call.receipt.wait()
         ref = QueueRef(self.queue, call.incarnation)
-        return self._run(ref.tie(statuses(self.queue, [offset])))[0].status in IN_HAND
+        return self._run(ref.tie(fetch_statuses(self.queue, [offset])))[0].status in IN_HAND
 
     def keep_as_input(self, call: Call) -> bool:
         """Keep a call's result in the broker for a later call. Return false if it may already have been deleted."""
@@ -307,40 +309,40 @@ class FutureReader:
         """Wait until all futures are done."""
         with self._changed:
             self._send_now()
-            self._changed.wait_for(lambda: not self._reading)
+            self._changed.wait_for(lambda: not self._is_reading)
 
-    def forked(self, error: Exception) -> None:
+    def on_fork(self, error: Exception) -> None:
         """Fail all futures in the child of a fork, which has no reader thread.
 
         The locks are replaced, because a thread of the parent may have held them.
         """
         self._changed = threading.Condition()
-        self._reading = False
-        self._together_s = 0.0
-        for call in self._pending():
-            call.forked(error)
+        self._is_reading = False
+        self._hold_until_s = 0.0
+        for call in self._collect_calls():
+            call.on_fork(error)
         self._waiting = {}
         self._sent = []
 
     def pending(self) -> list[Call]:
         """Return the calls that are not done."""
         with self._changed:
-            return [call for call in dict.fromkeys(self._pending()) if not call.is_done()]
+            return [call for call in dict.fromkeys(self._collect_calls()) if not call.is_done()]
 
-    def _pending(self) -> list[Call]:
+    def _collect_calls(self) -> list[Call]:
         return [*(twin for call in self._waiting.values() for twin in call.with_twins()), *self._sent]
 
-    def _read(self) -> None:
+    def _read_outcomes(self) -> None:
         """Resolve futures as their outcomes arrive. Runs in the reader thread."""
         stream: OutcomeStream | None = None
         while self._is_needed():
             try:
-                if _ctrl_c_has_ended_this():
+                if _is_exiting_after_ctrl_c():
                     self.let_calls_save()
                     self.withdraw_all(running=True)
 
                 while self._arrays:
-                    self._declare(self._arrays.popleft())
+                    self._declare_array(self._arrays.popleft())
                 if not self._waiting and self._follow_queue():
                     stream = None
 
@@ -349,13 +351,13 @@ class FutureReader:
                     stream = OutcomeStream(
                         self.queue, first_index - 1
                     )  # a job can finish in the log entry that creates it
-                if stream is not None and self._rewind is not None:
+                if stream is not None and self._rewind_cursor is not None:
                     with self._changed:
-                        stream.cursor = min(stream.cursor, self._rewind)
-                        self._rewind = None
+                        stream.cursor = min(stream.cursor, self._rewind_cursor)
+                        self._rewind_cursor = None
 
                 if stream is not None and self._waiting:
-                    self._settle(stream)
+                    self._settle_outcomes(stream)
             except (Timeout, NoQuorum, SessionExpired) as error:
                 # The jobs are safe, so keep trying; callers can limit their wait with `result(timeout=...)`. But a
                 # program that is exiting must not hang until the broker is back.
@@ -372,10 +374,10 @@ class FutureReader:
 
     def _is_needed(self) -> bool:
         with self._changed:
-            self._reading = bool(self._sent or self._waiting or self._arrays)
-            if not self._reading:
+            self._is_reading = bool(self._sent or self._waiting or self._arrays)
+            if not self._is_reading:
                 self._changed.notify_all()
-            return self._reading
+            return self._is_reading
 
     def _follow_queue(self) -> bool:
         """Turn to the queue of the oldest job in `_sent`, and return whether that is another queue than before."""
@@ -429,7 +431,7 @@ class FutureReader:
             with self._changed:
                 self._waiting = {offset: call for offset, call in self._waiting.items() if call not in lost}
                 position = terms.find_next(self._terms).start - 1  # The stream may be beyond the restored log.
-                self._rewind = position if self._rewind is None else min(position, self._rewind)
+                self._rewind_cursor = position if self._rewind_cursor is None else min(position, self._rewind_cursor)
                 self._terms = term_count
 
     def _fail_if_lost(self, term_count: int, calls: list[tuple[int, Call]]) -> set[Call]:
@@ -451,27 +453,35 @@ class FutureReader:
                     twin.fail(make_error(self.queue, offset))
         return {call for offset, call in calls if offset in lost_offsets}
 
-    def _settle(self, stream: OutcomeStream) -> None:
+    def _settle_outcomes(self, stream: OutcomeStream) -> None:
         may_filter = not self._is_patient and self.connection.session.revision >= FILTER_REVISION
-        outcomes = self._run(self._ref.tie(stream.read_own(WAIT_MS, self._own, may_filter)))
+        outcomes = self._run(self._ref.tie(stream.read_own(WAIT_MS, self._admit_and_list_offsets, may_filter)))
         self._fail_lost()
 
         self._idle_reads = 0 if outcomes else self._idle_reads + 1
-        if self._idle_reads % LOOK_EACH == 1:
+        if self._idle_reads % VERSION_CHECK_READS == 1:
             self._fail_for_other_python()
-        if self._idle_reads in LOOKS and self._waiting and not self._is_patient:
+        if self._idle_reads in WARN_AT_IDLE_READS and self._waiting and not self._is_patient:
             self._warn_if_not_taken()
 
-        self._print(stream.logged)
+        self._print_logs(stream.logged)
         saved_offsets = {*stream.saved}
-        self._explain([outcome for outcome in outcomes if outcome.reason and outcome.offset in self._waiting])
+        self._explain_cancellations(
+            [outcome for outcome in outcomes if outcome.reason and outcome.offset in self._waiting]
+        )
         self.spent.add_abandoned()
 
-        for outcome in outcomes or self._run(self._ref.tie(ended_without_outcome(self.queue, list(self._waiting)))):
+        for outcome in outcomes or self._run(
+            self._ref.tie(find_ended_without_outcome(self.queue, list(self._waiting)))
+        ):
             with self._changed:
                 call = self._waiting.pop(outcome.offset, None)
                 is_spent = call is not None and (call.is_streamed or self.spent.takes_all)
-                is_spent = is_spent and call is not None and self._spend(call, outcome, outcome.offset in saved_offsets)
+                is_spent = (
+                    is_spent
+                    and call is not None
+                    and self._mark_if_spent(call, outcome, outcome.offset in saved_offsets)
+                )
             while call is not None:
                 call.settle(outcome)
                 call.twin, call = None, call.twin
@@ -487,7 +497,7 @@ class FutureReader:
                 ]:
                     del self._waiting[offset]
 
-    def _spend(self, call: Call, outcome: JobOutcome, has_saved: bool) -> bool:
+    def _mark_if_spent(self, call: Call, outcome: JobOutcome, has_saved: bool) -> bool:
         """Return whether the broker may delete a result once its future has it. The caller holds the lock."""
         data = outcome.data or b""
         may_be_needed = not call.is_of_map and (len(data) >= COPIED_BYTES or is_stub(data))
@@ -497,22 +507,22 @@ class FutureReader:
             call.is_spent = True
         return call.is_spent
 
-    def _explain(self, outcomes: Sequence[JobOutcome]) -> None:
+    def _explain_cancellations(self, outcomes: Sequence[JobOutcome]) -> None:
         try:
             if outcomes:
                 self._run(explain_cancelled(outcomes, self._first_errors))
         except PenstockError as error:  # do not raise, or the outcomes just read would be lost
             log.warning("the errors of earlier stages cannot be read: %s", error)
 
-    def _own(self) -> Container[int]:
+    def _admit_and_list_offsets(self) -> Container[int]:
         self._admit()  # some of the outcomes just read may belong to jobs that were sent during the read
         return self._waiting
 
-    def _print(self, logged: Iterable[int]) -> None:
+    def _print_logs(self, logged: Iterable[int]) -> None:
         """Print the logs of jobs that have just finished and, once a second, the new lines of running jobs."""
         try:
             self._run(self._printer.show([offset for offset in logged if offset in self._waiting]))
-            if time.monotonic() >= self._printed_s + PRINT_S:
+            if time.monotonic() >= self._printed_s + PRINT_INTERVAL_S:
                 self._printed_s = time.monotonic()
                 self._run(self._printer.show_running(self._waiting.keys() - {*logged}))
         except PenstockError as error:  # do not raise, or the outcomes just read would be lost
@@ -520,7 +530,7 @@ class FutureReader:
 
     def _fail_for_other_python(self) -> None:
         """Cancel and fail the calls with bytecode if all pools have another version of Python."""
-        find_mismatch = cache(self.why_never)
+        find_mismatch = cache(self.find_version_mismatch)
         self.fail_unstarted(
             lambda header: find_mismatch() if str((header or {}).get(TASK)).startswith(VERSIONED_CALL) else None
         )
@@ -528,14 +538,14 @@ class FutureReader:
     def fail_unstarted(self, error_of: Callable[[Any], Exception | None]) -> None:
         """Cancel and fail the queued calls for whose headers `error_of` returns an exception."""
         with self._changed:
-            calls = [(call.receipt.offset, call) for call in self._pending()]
+            calls = [(call.receipt.offset, call) for call in self._collect_calls()]
         errors = {
             offset: error
             for offset, call in calls
             if offset is not None and (error := error_of(call.header)) is not None
         }
 
-        infos = self._run(self._ref.tie(statuses(self.queue, errors))) if errors else ()
+        infos = self._run(self._ref.tie(fetch_statuses(self.queue, errors))) if errors else ()
         queued = {info.offset for info in infos if info.status == JobStatus.QUEUED}
         for offset, call in calls:  # The futures come first, because the reader thread would mark them as cancelled.
             if offset in queued:
@@ -550,18 +560,18 @@ class FutureReader:
 
         If the pools accept all calls, the newest is checked, because it is the least likely to be running.
         """
-        untaken = self._run(first_untaken(self.queue, spans_of(sorted(self._waiting))))
+        untaken = self._run(find_first_untaken(self.queue, spans_of(sorted(self._waiting))))
         offset = max(self._waiting) if untaken is None else untaken
-        if reason := self._run(what_is_wrong(self.queue, offset)):
+        if reason := self._run(describe_problem(self.queue, offset)):
             count_text = f"{len(self._waiting)} calls wait" if len(self._waiting) > 1 else "1 call waits"
             log.warning("%s, and %s/%d %s", count_text, self.queue, offset, reason)
 
     def _fail_all(self, error: Exception, keeps_sent: bool = False) -> None:
         with self._changed:
             retained, self._sent = (self._sent, []) if keeps_sent else ([], self._sent)
-            calls = self._pending()
+            calls = self._collect_calls()
             self._arrays.clear()
             self._waiting = {}
             self._sent = retained
         for call in calls:
-            call.fail(self.lost or error)
+            call.fail(self.broker_lost_error or error)

@@ -42,7 +42,7 @@ class SpentResults:
         """Return whether a temporary executor can keep one more result that only a later call might need."""
         files = files_of(self._connection)
         size = self._kept_bytes + inline_size(outcome.data or b"")
-        return files is None or size < PRIVATE_BYTES or size < min(KEPT_BYTES, files.room_bytes() // 2)
+        return files is None or size < PRIVATE_BYTES or size < min(KEPT_BYTES, files.free_bytes() // 2)
 
     def keep_for(self, call: object, outcome: JobOutcome, has_saved: bool) -> None:
         """Keep a result as long as its call exists, because the call's future may be an argument of a later call."""

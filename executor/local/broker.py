@@ -25,12 +25,12 @@ from ...common.units import size_text
 from ...common.warnings import warn, warn_once
 from ...protocol.headers import AS_TASK
 from ...protocol.job_needs import NEED_OPTIONS, Room, pack_needs, ranks_for
-from ..cluster_settings import Nodes, is_in_a_call, needs_in, note_of_own_job
+from ..cluster_settings import Nodes, describe_current_job, is_in_a_call, needs_in
 from ..study import DATA, OPENED, full_disk_error, has_earlier_results, lock
 
 PROGRAM = "penstock.executor.local.process"
-POLL_S = 0.002
-LOOK_S = 0.01
+CTRL_C_POLL_S = 0.002
+REOPEN_POLL_S = 0.01
 RANKS_MAX = 64  # An MPI call may have this many ranks even on a machine with fewer cores.
 ErrorOf = Callable[[Any], PenstockError | None]
 
@@ -70,7 +70,7 @@ class LocalBroker:
         self._pid = os.getpid()
         self._is_closing = self._is_watched = False
         self._witness: subprocess.Popen[bytes] | None = None
-        self._poll_s = 0.0
+        self._next_poll_s = 0.0
 
         locks = [] if study is None else [lock(study)]
         self.has_earlier_results = study is not None and has_earlier_results(study)
@@ -115,7 +115,9 @@ class LocalBroker:
         self.secrets: str = reply["directory"]
         self._room: list[int] = reply["room"]
         self.nodes: Nodes | None = None
-        self._asked: Nodes | None = None  # the nodes of this batch job or of one allocation, as known at the start
+        self._initial_nodes: Nodes | None = (
+            None  # the nodes of this batch job or of one allocation, as known at the start
+        )
         self.setup = ""  # the digest of the commands that prepare the nodes
         if cluster is not None and settings["cluster"] is not None:
             self._use_nodes(cluster, reply["nodes"])
@@ -124,9 +126,9 @@ class LocalBroker:
         if node_fields is None:
             warn(f"Executor.cluster runs {self.ranks} workers on this machine, since it has no Slurm or PBS")
             return
-        self.prints, nodes = False, self._learn(node_fields)
-        self._asked = nodes if nodes.is_in_job else nodes._replace(most=cluster.get("nodes", 1))
-        if nodes.is_in_job and (text := note_of_own_job(nodes, cluster)):
+        self.prints, nodes = False, self._update_nodes(node_fields)
+        self._initial_nodes = nodes if nodes.is_in_job else nodes._replace(most=cluster.get("nodes", 1))
+        if nodes.is_in_job and (text := describe_current_job(nodes, cluster)):
             warn(text)
         if cluster["setup"]:
             from ..cluster.node_setup import digest_of_setup, warn_of_early_reads
@@ -134,12 +136,12 @@ class LocalBroker:
             self.setup = digest_of_setup(cluster["setup"])
             warn_of_early_reads(cluster["setup"])
 
-    def _learn(self, nodes: Sequence[Any]) -> Nodes:
+    def _update_nodes(self, nodes: Sequence[Any]) -> Nodes:
         self.nodes = Nodes(Room(*nodes[0]), *nodes[1:])
         self.ranks = self.nodes.most * (self.nodes.room.ranks or 1)
         return self.nodes
 
-    def fitted(self, spec: JobSpec) -> JobSpec:
+    def fit_needs(self, spec: JobSpec) -> JobSpec:
         """Lower the needs of some jobs to what this machine has, with a warning. They would wait forever otherwise.
 
         Raises InvalidArgument if the jobs cannot run here, or do not fit on the nodes of a cluster.
@@ -148,7 +150,7 @@ class LocalBroker:
             raise InvalidArgument(f"{spec} has ranks, but mpi4py is not installed", f"run `{install_hint('mpi')}`")
 
         if self.nodes is not None:
-            if error := self.nodes.misfit(*needs_in(spec.header())):
+            if error := self.nodes.find_misfit(*needs_in(spec.header())):
                 raise error
             return spec
 
@@ -176,7 +178,7 @@ class LocalBroker:
         if not spec.uses_mpi or spec.options.get("ranks") or spec.headers.get(AS_TASK):  # The header marks batch tasks.
             return spec
 
-        nodes = self._asked or Nodes(Room(*self._room), 1, True)
+        nodes = self._initial_nodes or Nodes(Room(*self._room), 1, True)
         if not (ranks := nodes.room.ranks):
             hint = "give Executor.cluster cpus and nodes, or write executor.options(ranks=8)"
             raise InvalidArgument(f'{spec} has ranks="all", but the size of the nodes is not known in advance', hint)
@@ -196,7 +198,7 @@ class LocalBroker:
 
         def follow() -> None:
             for line in () if self.nodes is None else self._pipe:
-                if (error_of := self._handle(json.loads(line))) is not None:
+                if (error_of := self._handle_event(json.loads(line))) is not None:
                     with suppress(PenstockError):  # The program may end as soon as it has seen the error.
                         on_refusal(error_of)
             self._process.wait()
@@ -207,18 +209,18 @@ class LocalBroker:
         self._is_watched = True
         threading.Thread(target=follow, name="penstock local broker", daemon=True).start()
 
-    def _handle(self, event: Mapping[str, Any]) -> ErrorOf | None:
+    def _handle_event(self, event: Mapping[str, Any]) -> ErrorOf | None:
         """Handle news about the nodes of a cluster. An error applies to the calls that need at least `width` nodes."""
         if "note" in event:
             warn(event["note"])
             return None
-        nodes = self._learn(event["nodes"])
+        nodes = self._update_nodes(event["nodes"])
         if "error" not in event:
-            return lambda header: nodes.misfit(*needs_in(header))
+            return lambda header: nodes.find_misfit(*needs_in(header))
         error = PenstockError(event["error"], event["hint"])
-        return lambda header: error if nodes.needed_for(needs_in(header)[0]) >= event["width"] else None
+        return lambda header: error if nodes.count_nodes_for(needs_in(header)[0]) >= event["width"] else None
 
-    def list_stamps(self, stamps: Iterable[object]) -> str:
+    def write_stamps(self, stamps: Iterable[object]) -> str:
         """Write the stamps of a study's declared files where its workers can read them, and return the path."""
         data = json.dumps([*stamps]).encode()
         path = Path(self.secrets, f"stamps-{sha256(data).hexdigest()[:16]}")
@@ -237,7 +239,7 @@ class LocalBroker:
         opened_file.unlink(missing_ok=True)
         self._process.send_signal(signal.SIGUSR1)
         while not opened_file.exists() and self._process.poll() is None:
-            time.sleep(LOOK_S)
+            time.sleep(REOPEN_POLL_S)
 
     def has_seen_ctrl_c(self) -> bool:
         """Return whether the user has pressed Ctrl-C since the last submission or the last call of this method."""
@@ -247,8 +249,8 @@ class LocalBroker:
     def forget_ctrl_c(self) -> None:
         """Forget an earlier Ctrl-C if the main thread is submitting a call, because the program has then continued."""
         # A loop of tiny calls must not make a system call for each one.
-        if (now_s := time.monotonic()) >= self._poll_s and threading.current_thread() is threading.main_thread():
-            self._poll_s = now_s + POLL_S
+        if (now_s := time.monotonic()) >= self._next_poll_s and threading.current_thread() is threading.main_thread():
+            self._next_poll_s = now_s + CTRL_C_POLL_S
             if self._witness is not None and self._witness.poll() is not None:
                 self._renew_witness()
 

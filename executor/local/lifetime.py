@@ -56,7 +56,7 @@ def watch(executor: Owner, parts: Parts) -> None:
     """Fail an executor's calls if its processes cannot run them, and stop the processes once it has been dropped."""
     broker = parts.broker
     _readers[broker] = parts.readers
-    broker.watch(partial(_give_up, parts), partial(_refuse, parts))
+    broker.watch(partial(_fail_all_calls, parts), partial(_fail_unstarted_calls, parts))
     weakref.finalize(executor, _close_later, parts, os.getpid()).atexit = False
     if broker.study is not None:
         _studies[broker] = broker.study.resolve(), weakref.ref(executor), parts
@@ -115,18 +115,18 @@ with suppress(RuntimeError):  # The program is already exiting.
     vars(threading)["_register_atexit"](_announce_waits)
 
 
-def _give_up(parts: Parts) -> None:
+def _fail_all_calls(parts: Parts) -> None:
     """Fail all calls of an executor, because its broker or its pool has exited."""
-    from ..futures.loading import process_lost  # Imported late to keep startup fast.
+    from ..futures.loading import make_process_lost_error  # Imported late to keep startup fast.
 
     for reader in parts.readers.values():
         cause = Closed("the private broker or its pool has exited")
-        reader.lost = process_lost(cause.message)
-        reader.lost.__cause__ = cause
+        reader.broker_lost_error = make_process_lost_error(cause.message)
+        reader.broker_lost_error.__cause__ = cause
     parts.connection.end()
 
 
-def _refuse(parts: Parts, error_of: Callable[[Any], PenstockError | None]) -> None:
+def _fail_unstarted_calls(parts: Parts, error_of: Callable[[Any], PenstockError | None]) -> None:
     for reader in [*parts.readers.values()]:
         reader.fail_unstarted(error_of)
 

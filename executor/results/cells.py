@@ -13,7 +13,7 @@ from typing import Any, Final
 from ...client.jobs.functions import FUNCTIONS_QUEUE
 from ...client.jobs.job_pages import JobFields
 from ...client.types.calls import SCALARS
-from ...client.types.job_details import masked, value_of
+from ...client.types.job_details import mask_environment, value_of
 from ...protocol.headers import COMMAND
 
 LEVELS_MAX: Final = 4  # A value that is nested more deeply stays in one cell.
@@ -85,7 +85,7 @@ def _simplify(value: Any) -> Any:
 
 def list_arguments(job: JobFields) -> Cells:
     """Return the cells for the arguments in the body of a task's or a command's job."""
-    arguments = masked(job.get("task"), value_of(job.get("body")))
+    arguments = mask_environment(job.get("task"), value_of(job.get("body")))
     if not isinstance(arguments, dict):
         return {}
     if job.get("task") == COMMAND and "command" in arguments:

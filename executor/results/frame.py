@@ -9,7 +9,7 @@ from typing import Any
 
 from ...client.client import Client
 from ...client.factory import connect
-from ...client.jobs.frames import library, to_pandas
+from ...client.jobs.frames import import_library, to_pandas
 from ...common.errors import InvalidArgument, shown
 from ...common.warnings import warn
 from .table import ResultTable
@@ -45,7 +45,7 @@ def results(
         NotFound: There is no such study, function or schedule.
         InvalidArgument: pandas is not installed, or the arguments do not fit together.
     """
-    library("pandas", "pandas")
+    import_library("pandas", "pandas")
     if schedule is not None:
         if directory is not None or function is not None or all:
             hint = 'write results(schedule="daily"), or results("study")'
@@ -81,5 +81,5 @@ def _make_frame(table: ResultTable) -> Any:
     for warning in table.warnings:
         warn(warning)
     if not rows:
-        return library("pandas", "pandas").DataFrame(columns=columns)
+        return import_library("pandas", "pandas").DataFrame(columns=columns)
     return to_pandas(rows)[columns]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from ...client.connection.operations import describe
-from ...client.jobs.keeping import keep_longer
+from ...client.jobs.keeping import suggest_longer_ttl
 from ...client.jobs.schedule_jobs import (
     ScheduleJobs,
     ScheduleState,
@@ -71,6 +71,6 @@ def _describe_omissions(connection: Connection, state: ScheduleState, jobs: Sche
         ttl_ms = connection.run(describe(schedule.queue)).options["result_ttl_ms"]
         warnings.append(
             f"rows may be missing, because the queue {schedule.queue} no longer has {forgotten_count:,} of its jobs. "
-            f"Results are kept for {duration_text(ttl_ms)}. For longer: {keep_longer(schedule.queue, ttl_ms)}"
+            f"Results are kept for {duration_text(ttl_ms)}. For longer: {suggest_longer_ttl(schedule.queue, ttl_ms)}"
         )
     return warnings

@@ -139,7 +139,7 @@ class ResultUnpickler:
             return self._make_stand_in(f"{module}:{name}")
         return None
 
-    def note_missing(self, module: str) -> None:
+    def record_missing(self, module: str) -> None:
         self._missing_modules.add(module)
 
     def _make_stand_in(self, qualified_name: str) -> type:
@@ -160,7 +160,7 @@ class _Unpickler(pickle.Unpickler):
         try:
             return super().find_class(module, name)
         except ImportError:
-            self.owner.note_missing(module)
+            self.owner.record_missing(module)
             return self.owner.find_stand_in(module, name)
 
 

@@ -19,7 +19,7 @@ from ...protocol.job_status import JobStatus
 from ..client_access import connection_of, offsets_of
 from ..reuse.run_record import RecordedCall, flush_open_records
 from ..study import DATA, user_of
-from ..study_reader import shown_study
+from ..study_reader import serve_study_read_only
 from .cells import Cells
 from .changed_files import ChangedFiles
 from .latest_run import RecordedRun, read_runs, select_current_calls
@@ -57,7 +57,7 @@ def read_study(directory: str | os.PathLike[str], selection: Selection, use_tabl
     flush_open_records()
 
     def read(retry_for: float) -> T:
-        with shown_study(study) as broker, connect(broker.endpoint, retry_for=retry_for) as client:
+        with serve_study_read_only(study) as broker, connect(broker.endpoint, retry_for=retry_for) as client:
             return use_table(_choose_table(client, study, broker.moment is None, selection))
 
     if user_of(study) is not None:

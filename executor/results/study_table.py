@@ -10,7 +10,7 @@ from typing import Any
 from ...client.connection.connection import Connection
 from ...client.jobs.functions import FUNCTIONS_QUEUE
 from ...client.jobs.outcomes import JobOutcome
-from ...client.large.stubs import opened_pickle, saved_whole
+from ...client.large.stubs import open_pickle, read_saved_inline
 from ...protocol import values
 from ...protocol.large_values import is_stub
 from ...protocol.reuse import INPUTS
@@ -54,13 +54,13 @@ class StudyTable(ResultTable):
 
         if not is_stub(outcome.data):
             return unpickler.load(io.BytesIO(outcome.value))
-        with opened_pickle(self._run_steps, None, self._queue, outcome.offset, outcome.data, True) as file:
+        with open_pickle(self._run_steps, None, self._queue, outcome.offset, outcome.data, True) as file:
             return unpickler.load(file)
 
     def _load_unpickled(self, is_current: bool, outcome: JobOutcome) -> Any:
         """Load the result of a command, or of an executor with `pickled_results=False`."""
         if is_current and self._queue == FUNCTIONS_QUEUE:
-            saved = self._connection.run(saved_whole(self._queue, outcome.offset, INPUTS))
+            saved = self._connection.run(read_saved_inline(self._queue, outcome.offset, INPUTS))
             self._check_inputs(saved and values.unpack(saved))
         return load_plain(self._connection, outcome)
 

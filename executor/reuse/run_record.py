@@ -281,8 +281,8 @@ def scan_record(connection: Connection, queue: str) -> Iterator[Row]:
     """Yield the rows of a queue's record in the order in which they were written."""
     scan = Scan(connection, queue + TABLE_SUFFIX, PREFIX, "", False, None)
     with suppress(NotFound):  # The table is created with its first row.
-        while not scan.over:
-            yield from connection.run(scan.more())
+        while not scan.is_over:
+            yield from connection.run(scan.read_page())
 
 
 def flush_open_records() -> None:

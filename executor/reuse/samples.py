@@ -9,11 +9,11 @@ from __future__ import annotations
 from threading import get_ident
 
 from ...capture.code.modules import script
-from ...client.reuse.reports import tell
+from ...client.reuse.reports import log_or_print
 from ...client.reuse.stored import job_id
 from ..futures.call import Unread
 
-_of_script: set[int] = set()  # the hashes of the calls of all executors of this script
+_script_call_hashes: set[int] = set()  # the hashes of the calls of all executors of this script
 
 
 class Samples:
@@ -21,11 +21,11 @@ class Samples:
 
     def __init__(self) -> None:
         self._series: dict[str, Unread] = {}
-        self._has_noted = False
+        self._has_reported = False
         # A notebook cell that runs again creates a new executor, and is meant to reuse its results.
-        self._seen = _of_script if script() is not None else set[int]()
+        self._seen = _script_call_hashes if script() is not None else set[int]()
 
-    def number(self, id: str, group: object) -> tuple[str, Unread]:
+    def assign_sample_id(self, id: str, group: object) -> tuple[str, Unread]:
         """Return the id of the next call with this fingerprint, and its series.
 
         `group` is a weak reference to an object of the `map` to which the call belongs.
@@ -41,11 +41,11 @@ class Samples:
         series.length += 1
         return job_id(id.encode(), b"sample %d" % number) if number else id, series
 
-    def note_repetition(self, name: str) -> None:
+    def report_repetition(self, name: str) -> None:
         """Tell the user once that a call has taken the result of an equal call of this program."""
-        if not self._has_noted:
-            self._has_noted = True
-            tell(
+        if not self._has_reported:
+            self._has_reported = True
+            log_or_print(
                 f"{name} was called again with the same arguments, and gave the stored result. If it draws random "
                 "numbers, pass a seed as an argument, or use reuse=False."
             )

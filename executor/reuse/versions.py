@@ -70,7 +70,7 @@ class RunDescriber:
             arguments = name_arguments(function, (), {}, count_supplied(spec))
             bound = {name: list_cells({name: value}) for name, value in arguments.items()}
             function = function.func
-        name = qualified_name(function)
+        name = get_qualified_name(function)
         if parts is None:
             parts = {"the code": str(hash(getattr(function, "__code__", None))).encode()}
         classes = _list_reached_classes()
@@ -126,7 +126,7 @@ class RunDescriber:
         parents = () if inputs is None else [span for source in inputs.sources for span in source.spans]
         argument_code = None
         if code and not self._record.is_script:
-            digests = {qualified_name(value): digest.hex()[:12] for value, digest in code.items()}
+            digests = {get_qualified_name(value): digest.hex()[:12] for value, digest in code.items()}
             argument_code = {name: digest for name, digest in digests.items() if "<" not in name}
         return CallDetails(described.version, cells, implied, columns, parents, argument_code)
 
@@ -153,7 +153,7 @@ class RunDescriber:
         names_by_class = {}
         for cls in (*_iterate_classes_of(["__main__", *sources]), *_list_reached_classes()):
             if isinstance(cls, type) and (names := _list_names(cls)):
-                names_by_class[qualified_name(cls)] = names
+                names_by_class[get_qualified_name(cls)] = names
         return Context(0, files, [*sources], names_by_class)
 
 
@@ -164,7 +164,7 @@ def _omit_passed(described: DescribedFunction, arguments: Mapping[str, Any]) -> 
     return {column: cell for column, cell in described.implied.items() if column.partition(".")[0] not in arguments}
 
 
-def qualified_name(function: Any) -> str:
+def get_qualified_name(function: Any) -> str:
     """Return "module:qualified name" for a function or a class, or for the class of any other callable."""
     function = function.func if type(function) is partial else function
     name = getattr(function, "__qualname__", None) or getattr(function, "__name__", type(function).__qualname__)

@@ -113,7 +113,9 @@ class Raft(RaftState):
             return ()
 
         since_ms = now_ms - self.timing.election_ms
-        alive = {node for node, peer in self.peers.items() if peer.round and peer.heard_ms > since_ms} | {self.node}
+        alive = {node for node, peer in self.peers.items() if peer.round and peer.last_received_ms > since_ms} | {
+            self.node
+        }
         unresponsive = tuple(voter for voter in voters if voter not in alive)
         return unresponsive if len(voters) - len(unresponsive) < quorum.size(voters) else ()
 
@@ -142,7 +144,7 @@ class Raft(RaftState):
         if self.is_alone:
             return FOREVER_MS
         rounds = {node: peer.round for node, peer in self.peers.items()}
-        return quorum.reached(self.members.voters, {**rounds, self.node: self.round})
+        return quorum.find_majority_value(self.members.voters, {**rounds, self.node: self.round})
 
     def transfer(self, target: int, now_ms: int) -> None:
         """Transfer leadership to the voter `target`.
@@ -162,7 +164,7 @@ class Raft(RaftState):
         assert self.is_alone
         election.campaign(self, now_ms)
 
-    def disconnected(self, node: int, now_ms: int) -> None:
+    def on_disconnected(self, node: int, now_ms: int) -> None:
         """Handle a broken connection to `node`, whose process has probably exited.
 
         If `node` was the primary, this node starts a pre-vote almost immediately, and forgets the primary so that
@@ -170,29 +172,29 @@ class Raft(RaftState):
         heartbeats, which gives `node` enough time to reply if it is still alive.
         """
         if node == self.primary and self.role is Role.REPLICA:
-            self.heard_ms = -FOREVER_MS
+            self.last_received_ms = -FOREVER_MS
             self.primary = 0
             self.election_due_ms = min(
                 self.election_due_ms, now_ms + self.random.randrange(self.timing.heartbeat_ms // 2 + 1)
             )
         elif self.role is Role.PRIMARY and (peer := self.peers.get(node)) is not None:
             # The node may come back with another release, so assume the oldest protocol version.
-            peer.heard_ms = -FOREVER_MS
+            peer.last_received_ms = -FOREVER_MS
             peer.protocol = 1
             peer.served_after = -1
             self.quorum_check_ms = min(self.quorum_check_ms, now_ms + 2 * self.timing.heartbeat_ms)
 
-    def note_arriving(self, node: int, is_fetched: bool, now_ms: int) -> None:
+    def on_data_arriving(self, node: int, is_fetched: bool, now_ms: int) -> None:
         """Handle the news that data from `node` is arriving: its broadcasts, or what this node has fetched."""
         if self.role is Role.REPLICA and node == self.primary:
-            follower.note_arriving(self, is_fetched, now_ms)
+            follower.on_data_arriving(self, is_fetched, now_ms)
 
-    def note_leaving(self, node: int, now_ms: int) -> None:
+    def on_data_leaving(self, node: int, now_ms: int) -> None:
         """Handle the news that data for `node` is still on its way, so that it need not be sent again."""
         if (peer := self.peers.get(node)) is not None:
             peer.served_ms = max(peer.served_ms, now_ms + self.timing.election_ms // 2)
 
-    def change_room(self, has_room: bool) -> None:
+    def set_has_room(self, has_room: bool) -> None:
         """Record whether the disk has space for more log entries.
 
         This also lets the node request missing entries or a snapshot immediately.
@@ -252,7 +254,7 @@ class Raft(RaftState):
             # heartbeat would make this node refuse the vote.
             self.primary = 0
 
-        if message.term > self.term and not _is_about_the_future(message):
+        if message.term > self.term and not _has_prospective_term(message):
             if type(message) is RequestVote and not message.transfer and self.has_primary(now_ms):
                 return  # The sender has only lost contact with a working primary, so ignore its term (thesis 4.2.3).
             if message.term > self.term + TERM_STEP:
@@ -267,7 +269,7 @@ class Raft(RaftState):
         match message:
             case AppendEntries():
                 follower.handle_append(self, message, now_ms)
-                follower.tell_protocol(self, now_ms)
+                follower.announce_protocol(self, now_ms)
             case AppendEntriesResponse():
                 primary.handle_response(self, message, now_ms)
             case FetchEntries():
@@ -327,7 +329,7 @@ class Raft(RaftState):
         if (self.term, self.vote) != self.hard:
             new_hard = self.hard = HardState(self.term, self.vote)
 
-        committed = self._committed() if applied is None else []
+        committed = self._read_committed() if applied is None else []
         if committed:
             log.applied = committed[-1].index
         elif applied is not None:
@@ -342,14 +344,14 @@ class Raft(RaftState):
         self.snapshot_targets = []
         return Ready(broadcasts, new_hard, truncate_from, entries, peer_messages, committed, snapshot_targets)
 
-    def _committed(self) -> list[Entry]:
+    def _read_committed(self) -> list[Entry]:
         log = self.log
         if log.applied >= log.commit:
             return []
         return [entry for entry in log.entries(log.applied + 1, APPLY_BYTES) if entry.index <= log.commit]
 
 
-def _is_about_the_future(message: RaftMessage) -> bool:
+def _has_prospective_term(message: RaftMessage) -> bool:
     return (type(message) is RequestVote and message.pre) or (
         type(message) is RequestVoteResponse and message.pre and message.granted
     )

@@ -55,7 +55,7 @@ def campaign(raft: RaftState, now_ms: int, transfer: bool = False) -> None:
     raft.term += 1
     raft.vote = raft.node
     raft.matched = 0  # `matched` referred to the previous primary's log, and the next primary's log may differ.
-    raft.heard_round = 0
+    raft.received_round = 0
     _request_votes(raft, raft.term, pre=False, transfer=transfer, now_ms=now_ms)
 
 
@@ -77,7 +77,7 @@ def _request_votes(raft: RaftState, term: int, pre: bool, transfer: bool, now_ms
 
 
 def _tally(raft: RaftState, now_ms: int) -> None:
-    outcome = quorum.decided(raft.members.voters, raft.votes)
+    outcome = quorum.decide_vote(raft.members.voters, raft.votes)
     if outcome and raft.role is Role.ASKING:
         campaign(raft, now_ms)
     elif outcome:

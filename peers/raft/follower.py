@@ -24,18 +24,18 @@ from .log import SafetyViolation
 from .messages import AppendEntries, AppendEntriesResponse, FetchEntries, NodeProtocol
 from .state import RaftState, Role
 
-SNAPSHOT_AGAIN_MS = 60_000  # The interval between snapshot requests from a node whose disk is full.
+SNAPSHOT_RETRY_MS = 60_000  # The interval between snapshot requests from a node whose disk is full.
 
 
 def handle_append(raft: RaftState, append: AppendEntries, now_ms: int) -> None:
     """Handle entries or a heartbeat from the primary of the current term."""
     if raft.role is Role.PRIMARY:
         raise SafetyViolation(f"nodes {raft.node} and {append.sender} are both primary of term {raft.term}")
-    if append.round > raft.heard_round or (append.fetched and append.round == raft.heard_round):
+    if append.round > raft.received_round or (append.fetched and append.round == raft.received_round):
         if raft.role is not Role.REPLICA or raft.primary != append.sender:
             raft.become_replica(raft.term, append.sender, now_ms)
-        raft.heard_ms = now_ms
-        raft.heard_round = append.round
+        raft.last_received_ms = now_ms
+        raft.received_round = append.round
         raft.reset_election_timer(now_ms)
         if append.entries and not append.fetched:  # The primary is silent while it writes these entries itself.
             raft.election_due_ms += sum([len(entry.payload) for entry in append.entries]) // HANDLED_BYTES_PER_MS
@@ -75,7 +75,7 @@ def handle_append(raft: RaftState, append: AppendEntries, now_ms: int) -> None:
             _request_entries(raft, append.sender, raft.matched, now_ms)
 
 
-def note_arriving(raft: RaftState, is_fetched: bool, now_ms: int) -> None:
+def on_data_arriving(raft: RaftState, is_fetched: bool, now_ms: int) -> None:
     """Handle the news that data from the primary is arriving, behind which its heartbeats may be waiting.
 
     This node starts no election, and tells the primary that it is alive, without confirming anything new. It still
@@ -83,17 +83,17 @@ def note_arriving(raft: RaftState, is_fetched: bool, now_ms: int) -> None:
     """
     if is_fetched:
         raft.fetch_ms = max(raft.fetch_ms, now_ms + raft.timing.election_ms // 2)
-    if now_ms - raft.heard_ms > raft.timing.heartbeat_ms:
+    if now_ms - raft.last_received_ms > raft.timing.heartbeat_ms:
         due_ms = raft.election_due_ms
         raft.reset_election_timer(now_ms)
         raft.election_due_ms = max(due_ms, raft.election_due_ms)
-    raft.send(raft.primary, AppendEntriesResponse(raft.term, raft.node, raft.matched, raft.heard_round))
+    raft.send(raft.primary, AppendEntriesResponse(raft.term, raft.node, raft.matched, raft.received_round))
 
 
-def tell_protocol(raft: RaftState, now_ms: int) -> None:
+def announce_protocol(raft: RaftState, now_ms: int) -> None:
     """Tell the primary, periodically, if this node supports a later protocol version than the nodes are using."""
-    if raft.newer_protocol and raft.role is Role.REPLICA and raft.primary and now_ms >= raft.tell_ms:
-        raft.tell_ms = now_ms + raft.timing.election_ms
+    if raft.newer_protocol and raft.role is Role.REPLICA and raft.primary and now_ms >= raft.announce_ms:
+        raft.announce_ms = now_ms + raft.timing.election_ms
         raft.send(raft.primary, NodeProtocol(raft.term, raft.node, raft.newer_protocol))
 
 
@@ -107,7 +107,7 @@ def _append_new(raft: RaftState, entries: Sequence[Entry]) -> None:
         if existing_term is not None:
             raft.truncate(entry.index)
         raft.log.append(entries[position:])
-        raft.note_members(entries[position:])
+        raft.apply_member_changes(entries[position:])
         return
 
 
@@ -137,7 +137,7 @@ def _fetch_missing(raft: RaftState, append: AppendEntries, prev_index: int, now_
 def _request_snapshot(raft: RaftState, primary: int, now_ms: int) -> None:
     """Request a snapshot because the disk is full. A snapshot replaces the log and may be much smaller."""
     if now_ms >= raft.fetch_ms:
-        raft.fetch_ms = now_ms + SNAPSHOT_AGAIN_MS
+        raft.fetch_ms = now_ms + SNAPSHOT_RETRY_MS
         # Ask for the log from its very start. The primary has deleted those entries, so it replies with a snapshot.
         raft.send(primary, FetchEntries(raft.term, raft.node, 0, 0))
 

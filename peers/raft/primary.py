@@ -51,7 +51,7 @@ def track_members(raft: RaftState, now_ms: int) -> None:
     raft.peers = {node: peer for node, peer in raft.peers.items() if node in raft.members.everyone}
     for node in raft.members.everyone:
         if node != raft.node and node not in raft.peers:
-            raft.peers[node] = PeerProgress(heard_ms=now_ms)
+            raft.peers[node] = PeerProgress(last_received_ms=now_ms)
 
 
 def propose(
@@ -73,7 +73,7 @@ def propose(
     entry = Entry(index, raft.term, stamp_ms, session, sequence, command, payload, request_crc, act, once, values)
     raft.log.append((entry,))
     if type(command) is SetMembers:
-        raft.note_members((entry,))
+        raft.apply_member_changes((entry,))
         raft.members_changed = True
     raft.has_broadcast = True
     return entry
@@ -96,7 +96,7 @@ def tick(raft: RaftState, now_ms: int) -> None:
         raft.quorum_check_ms = now_ms + raft.timing.election_ms
         # A replica is silent while it writes large entries.
         timeout_ms = raft.timing.election_ms + raft.log.bytes_after(raft.log.commit) // HANDLED_BYTES_PER_MS
-        answering = [node for node, peer in raft.peers.items() if peer.heard_ms + timeout_ms > now_ms]
+        answering = [node for node, peer in raft.peers.items() if peer.last_received_ms + timeout_ms > now_ms]
         alive = {*answering, raft.node}
         if sum(1 for voter in raft.members.voters if voter in alive) < quorum.size(raft.members.voters):
             raft.become_replica(raft.term, 0, now_ms)
@@ -106,7 +106,7 @@ def tick(raft: RaftState, now_ms: int) -> None:
         raft.next_heartbeat_ms = now_ms + raft.timing.heartbeat_ms
         raft.has_broadcast = True
         silent_since_ms = now_ms - SILENT_HEARTBEATS * raft.timing.heartbeat_ms
-        raft.silent_peers = [node for node, peer in raft.peers.items() if peer.heard_ms <= silent_since_ms]
+        raft.silent_peers = [node for node, peer in raft.peers.items() if peer.last_received_ms <= silent_since_ms]
 
 
 # -- messages from replicas -------------------------------------------------------------------------------------------
@@ -117,7 +117,7 @@ def handle_response(raft: RaftState, response: AppendEntriesResponse, now_ms: in
     peer = raft.peers.get(response.sender)
     if raft.role is not Role.PRIMARY or peer is None:
         return
-    peer.heard_ms = now_ms
+    peer.last_received_ms = now_ms
     peer.round = max(peer.round, response.round)
 
     if response.match > raft.log.last:
@@ -133,7 +133,7 @@ def handle_fetch(raft: RaftState, fetch: FetchEntries, bytes_max: int, now_ms: i
     if raft.role is not Role.PRIMARY:
         return
     if (peer := raft.peers.get(fetch.sender)) is not None:
-        peer.heard_ms = now_ms
+        peer.last_received_ms = now_ms
 
     after = min(fetch.after, raft.log.last)
     term = fetch.after_term
@@ -156,7 +156,7 @@ def handle_fetch(raft: RaftState, fetch: FetchEntries, bytes_max: int, now_ms: i
 def advance_commit(raft: RaftState) -> None:
     """Commit the highest index that a majority has on disk, if that entry is from the current term."""
     matches = {node: peer.match for node, peer in raft.peers.items()}
-    index = quorum.reached(raft.members.voters, {**matches, raft.node: raft.log.stable})
+    index = quorum.find_majority_value(raft.members.voters, {**matches, raft.node: raft.log.stable})
     if index > raft.log.commit and raft.log.term_at(index) == raft.term:
         raft.log.commit = index
 

@@ -10,7 +10,7 @@ def size(voters: Sequence[int]) -> int:
     return len(voters) // 2 + 1
 
 
-def reached(voters: Sequence[int], numbers: Mapping[int, int]) -> int:
+def find_majority_value(voters: Sequence[int], numbers: Mapping[int, int]) -> int:
     """Return the highest value that a majority of the voters has reached or exceeded.
 
     `numbers` maps each voter to its value, such as a log index. A missing voter counts as 0.
@@ -21,7 +21,7 @@ def reached(voters: Sequence[int], numbers: Mapping[int, int]) -> int:
     return ordered[size(voters) - 1]
 
 
-def decided(voters: Sequence[int], votes: Mapping[int, bool]) -> bool | None:
+def decide_vote(voters: Sequence[int], votes: Mapping[int, bool]) -> bool | None:
     """Return True if a majority agreed, False if a majority is impossible, and None if the vote is undecided."""
     granted = sum(1 for voter in voters if votes.get(voter) is True)
     refused = sum(1 for voter in voters if votes.get(voter) is False)

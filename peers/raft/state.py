@@ -44,7 +44,7 @@ class PeerProgress:
     """What the primary knows about another node."""
 
     match: int = 0  # The last index up to which the node has the primary's log on disk (Raft's matchIndex).
-    heard_ms: int = 0  # When the node's last message arrived.
+    last_received_ms: int = 0  # When the node's last message arrived.
     round: int = 0  # The number of the latest broadcast that the node has answered.
     protocol: int = 1  # The latest protocol version that the node has announced.
     # The last large reply to the node had the entries after `served_after`. It may be under way until `served_ms`.
@@ -70,22 +70,22 @@ class RaftState:
         self.may_campaign = True  # False if committed entries are damaged on this disk, so this node must not lead.
         self.has_room = True  # False if the disk is nearly full, so this node takes no entries and must not lead.
         self.member_history: list[tuple[int, Members]] = [(log.floor, members)]
-        self._described: dict[int, SetMembers] = {}  # The membership changes in the log, by index.
-        self.note_members(log.changes)
+        self._member_changes: dict[int, SetMembers] = {}  # The membership changes in the log, by index.
+        self.apply_member_changes(log.changes)
         # Output for the next `Ready`.
         self.messages: list[tuple[int, RaftMessage]] = []
         self.broadcasts: list[RaftMessage] = []
         self.snapshot_targets: list[int] = []
         # State that is used as a replica.
-        self.heard_ms = -FOREVER_MS  # When the last message from the primary arrived.
+        self.last_received_ms = -FOREVER_MS  # When the last message from the primary arrived.
         self.election_due_ms = 0  # When the election timeout expires.
-        self.heard_round = 0  # The number of the latest broadcast received from the primary.
+        self.received_round = 0  # The number of the latest broadcast received from the primary.
         self.matched = 0  # The last index up to which this log is known to match the current primary's log.
         self.fetch_ms = 0  # The earliest time at which FetchEntries may be repeated.
         self.fetch_after = 0  # The last FetchEntries requested the entries after this index.
         # The later protocol version that this node should announce to the primary, or 0 if there is none.
         self.newer_protocol = 0
-        self.tell_ms = 0  # When to announce `newer_protocol` to the primary again.
+        self.announce_ms = 0  # When to announce `newer_protocol` to the primary again.
         # State that is used as a pre-candidate or candidate.
         self.votes: dict[int, bool] = {}
         self.votes_asked_ms = -FOREVER_MS
@@ -123,13 +123,13 @@ class RaftState:
 
         The result is empty if that change has been deleted from the log. The state machine has the addresses then.
         """
-        change = self._described.get(self.member_history[-1][0])
+        change = self._member_changes.get(self.member_history[-1][0])
         return {} if change is None else {node: Address(*address) for node, *address in change.addresses}
 
     @property
     def disks(self) -> dict[int, int]:
         """Return each member's disk id from the latest membership change, or {} if that log entry has been deleted."""
-        change = self._described.get(self.member_history[-1][0])
+        change = self._member_changes.get(self.member_history[-1][0])
         return {} if change is None else dict(change.disks)
 
     @property
@@ -153,7 +153,7 @@ class RaftState:
         """Return whether this node is primary, or has received a heartbeat within the election timeout."""
         if self.role is Role.PRIMARY:
             return True
-        return self.primary != 0 and self.heard_ms + self.timing.election_ms > now_ms
+        return self.primary != 0 and self.last_received_ms + self.timing.election_ms > now_ms
 
     def send(self, to: int, message: RaftMessage) -> None:
         """Queue a message for one node. It is sent after this iteration's disk writes."""
@@ -167,32 +167,32 @@ class RaftState:
         election_ms = self.timing.election_ms
         self.election_due_ms = now_ms + election_ms + self.random.randrange(election_ms)
 
-    def note_members(self, entries: Sequence[Entry]) -> None:
+    def apply_member_changes(self, entries: Sequence[Entry]) -> None:
         """Apply the membership changes among new log entries. They stay in effect unless they are truncated."""
         for entry in entries:
             if type(entry.command) is SetMembers:
-                self._described[entry.index] = entry.command
+                self._member_changes[entry.index] = entry.command
                 self.member_history.append((entry.index, Members(entry.command.voters, entry.command.learners)))
 
     def truncate(self, index: int) -> None:
         """Remove the log entries from `index` onwards, and undo the membership changes among them."""
         self.log.truncate(index)
         while self.member_history[-1][0] >= index:
-            self._described.pop(self.member_history.pop()[0], None)
+            self._member_changes.pop(self.member_history.pop()[0], None)
 
     def restart_members(self, index: int, members: Members) -> None:
         """Reset the membership history after a snapshot up to `index` has replaced the log."""
         self.member_history = [(index, members)]
-        self._described.clear()
+        self._member_changes.clear()
 
     def become_replica(self, term: int, primary: int, now_ms: int) -> None:
         """Become a replica in `term`. `primary` is that term's primary, or 0 if it is not known yet."""
         if term != self.term:
             self.term = term
             self.vote = 0
-            self.matched = self.heard_round = 0
+            self.matched = self.received_round = 0
         if primary != self.primary:
-            self.fetch_ms = self.tell_ms = 0
+            self.fetch_ms = self.announce_ms = 0
         self.role = Role.REPLICA
         self.primary = primary
         self.transferee = 0

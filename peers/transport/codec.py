@@ -46,7 +46,7 @@ from .messages import (
 
 MAGIC = b"PP2"
 MAGIC_OF_CUT = b"PP3"
-SMALL = 4096
+SMALL_BYTES = 4096
 FRAME_BYTES = 256 << 10
 NUMBER_MAX = 2**63 - 1
 # The largest header in bytes, enough to list the sizes of 200,000 log entries. A larger header could take seconds to
@@ -75,8 +75,8 @@ KINDS: dict[int, type[Any]] = {
     15: ThinnedCopy,
 }
 CODES: dict[type[Any], int] = {kind: code for code, kind in KINDS.items()}
-ENTRIES = tuple[Entry, ...]
-REPORT = (int,) * len(DiskReport._fields)
+ENTRIES_TYPE = tuple[Entry, ...]
+REPORT_TYPES = (int,) * len(DiskReport._fields)
 
 
 class BadFrames(Exception):
@@ -110,14 +110,14 @@ class Header(NamedTuple):
     sizes: tuple[int, ...]
 
 
-def _shape(kind: type[Any]) -> MessageShape:
+def _derive_shape(kind: type[Any]) -> MessageShape:
     hints = list(get_type_hints(kind).values())
-    entries = hints.index(ENTRIES) if ENTRIES in hints else None
+    entries = hints.index(ENTRIES_TYPE) if ENTRIES_TYPE in hints else None
     payload = hints.index(bytes) if bytes in hints else None
     return MessageShape(tuple(hint for hint in hints if hint in (int, bool)), entries, payload)
 
 
-SHAPES = {code: _shape(kind) for code, kind in KINDS.items()}
+SHAPES = {code: _derive_shape(kind) for code, kind in KINDS.items()}
 
 
 def encode_message(message: AnyMessage, cluster: str, disk: DiskReport, encode: Encode = encode) -> list[bytes]:
@@ -131,7 +131,10 @@ def encode_message(message: AnyMessage, cluster: str, disk: DiskReport, encode: 
     if shape.entries is not None and (entries := fields.pop(shape.entries)):
         raws = [encode(entry) for entry in entries]
         sizes = [len(raw) for raw in raws]
-        tail = [b"".join([raw for raw in raws if len(raw) < SMALL]), *(raw for raw in raws if len(raw) >= SMALL)]
+        tail = [
+            b"".join([raw for raw in raws if len(raw) < SMALL_BYTES]),
+            *(raw for raw in raws if len(raw) >= SMALL_BYTES),
+        ]
     elif shape.payload is not None:
         tail = [fields.pop(shape.payload)]
 
@@ -179,7 +182,7 @@ def read_header(frames: Sequence[bytes]) -> Header:
 
     if tuple(map(type, header)) != (str, int, tuple, int, tuple, tuple) or header.code not in KINDS:
         raise BadFrames("the header has other fields")
-    if tuple(map(type, header.disk)) != REPORT:
+    if tuple(map(type, header.disk)) != REPORT_TYPES:
         raise BadFrames("the report about the disk has other fields")
 
     disk = DiskReport(*header.disk)
@@ -197,7 +200,7 @@ def decode_message(header: Header, frames: Sequence[bytes]) -> tuple[AnyMessage,
 
     raws: list[bytes] = []
     if entries_index is not None:
-        raws = _split(header.sizes, frames[2:])
+        raws = _split_entries(header.sizes, frames[2:])
         fields.insert(entries_index, ())
     elif payload_index is not None:
         if len(frames) != 3:
@@ -211,7 +214,7 @@ def decode_message(header: Header, frames: Sequence[bytes]) -> tuple[AnyMessage,
         raise BadFrames(f"node {header.sender} sent a message of node {message.sender}")
 
     if type(message) is AppendEntries:
-        return message._replace(entries=_entries(message, raws)), raws
+        return message._replace(entries=_decode_entries(message, raws)), raws
     if type(message) is SnapshotChunk and not message.is_sound:
         raise BadFrames(f"the checksum of piece {message.number} does not match")
     if type(message) is MemberList:
@@ -227,7 +230,7 @@ def decode_message(header: Header, frames: Sequence[bytes]) -> tuple[AnyMessage,
     return message, raws
 
 
-def _split(sizes: tuple[Any, ...], tail: Sequence[bytes]) -> list[bytes]:
+def _split_entries(sizes: tuple[Any, ...], tail: Sequence[bytes]) -> list[bytes]:
     """Split the frames after the header into the raw bytes of each entry."""
     if not sizes and not tail:
         return []
@@ -239,7 +242,7 @@ def _split(sizes: tuple[Any, ...], tail: Sequence[bytes]) -> list[bytes]:
     position = 0
     raws: list[bytes] = []
     for size in sizes:
-        if size < SMALL:
+        if size < SMALL_BYTES:
             raws.append(small_frame[position : position + size])
             position += size
         else:
@@ -250,7 +253,7 @@ def _split(sizes: tuple[Any, ...], tail: Sequence[bytes]) -> list[bytes]:
     return raws
 
 
-def _entries(append: AppendEntries, raws: Sequence[bytes]) -> tuple[Entry, ...]:
+def _decode_entries(append: AppendEntries, raws: Sequence[bytes]) -> tuple[Entry, ...]:
     """Decode and return the log entries of an AppendEntries message.
 
     Raises BadFrames if a checksum is wrong, or if the entries' terms decrease or exceed the primary's term.

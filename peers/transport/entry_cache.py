@@ -22,10 +22,10 @@ class EntryCache:
         self._bytes = 0
         # Keyed by id(). Holding the entry stops Python from reusing its id. This is an OrderedDict because deleting the
         # first item of a large plain dict is slow.
-        self._kept: OrderedDict[int, tuple[Entry, bytes]] = OrderedDict()
+        self._cache: OrderedDict[int, tuple[Entry, bytes]] = OrderedDict()
 
     def __call__(self, entry: Entry) -> bytes:
-        cached = self._kept.get(id(entry))
+        cached = self._cache.get(id(entry))
         if cached is not None:
             return cached[1]
         raw = encode(entry)
@@ -34,10 +34,10 @@ class EntryCache:
 
     def keep(self, entry: Entry, raw: bytes) -> None:
         """Remember the bytes from which this entry was decoded."""
-        if id(entry) in self._kept:
+        if id(entry) in self._cache:
             return
-        self._kept[id(entry)] = entry, raw
+        self._cache[id(entry)] = entry, raw
         self._bytes += len(raw)
         while self._bytes > self._bytes_max:
-            _, (_, oldest) = self._kept.popitem(last=False)
+            _, (_, oldest) = self._cache.popitem(last=False)
             self._bytes -= len(oldest)

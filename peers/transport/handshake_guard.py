@@ -24,9 +24,9 @@ from ...common.sockets.monitor import socket_event
 RECEIVED_MAX = 16 << 20  # The maximum total bytes that all new connections may have sent.
 # The interval between checks of how much the new connections have sent. It grows by this much for every 20 new
 # connections.
-LOOK_MS = 2
-LATE = 2.0  # Watch a new connection for this many handshake timeouts, because libzmq may close it late.
-LOG_S = 60.0
+CHECK_INTERVAL_MS = 2
+WATCH_TIMEOUTS = 2.0  # Watch a new connection for this many handshake timeouts, because libzmq may close it late.
+LOG_INTERVAL_S = 60.0
 ACCEPTED = int(zmq.EVENT_ACCEPTED)
 
 logger = logging.getLogger("penstock.transport")
@@ -41,9 +41,9 @@ class HandshakeGuard:
     def __init__(self, context: zmq.Context[zmq.Socket[bytes]], handshake_ms: int) -> None:
         self.fault: BaseException | None = None
         self._context = context
-        self._young_s = LATE * handshake_ms / 1000
-        self._young: dict[KernelSocket, float] = {}  # The new connections, with the time until which each is watched.
-        self._log_s = 0.0  # The earliest time for the next log line.
+        self._watch_s = WATCH_TIMEOUTS * handshake_ms / 1000
+        self._watched: dict[KernelSocket, float] = {}  # The new connections, with the time until which each is watched.
+        self._next_log_s = 0.0  # The earliest time for the next log line.
         self._monitors: list[zmq.Socket[bytes]] = []
         self._stopper, self._stopped = socket.socketpair()
         self._thread = threading.Thread(target=self._run, name="penstock-handshakes", daemon=True)
@@ -81,33 +81,33 @@ class HandshakeGuard:
         try:
             while self._stopped.fileno() not in dict(poller.poll(self._wait_ms())):
                 for monitor in self._monitors:
-                    self._read(monitor)
-                self._look()
+                    self._watch_accepted(monitor)
+                self._enforce_limit()
         # The transport re-raises the error, because without this thread the ports are unprotected.
         except BaseException as error:
             self.fault = error
 
     def _wait_ms(self) -> int | None:
-        return LOOK_MS * (1 + len(self._young) // 20) if self._young else None
+        return CHECK_INTERVAL_MS * (1 + len(self._watched) // 20) if self._watched else None
 
-    def _read(self, monitor: zmq.Socket[bytes]) -> None:
+    def _watch_accepted(self, monitor: zmq.Socket[bytes]) -> None:
         """Start watching the newly accepted connections."""
         while monitor.poll(0):
             connection = KernelSocket.of(socket_event(monitor.recv_multipart()).value)
             if connection is not None:
-                self._young[connection] = time.monotonic() + self._young_s
+                self._watched[connection] = time.monotonic() + self._watch_s
 
-    def _look(self) -> None:
+    def _enforce_limit(self) -> None:
         now_s = time.monotonic()
-        self._young = {connection: until_s for connection, until_s in self._young.items() if now_s < until_s}
+        self._watched = {connection: until_s for connection, until_s in self._watched.items() if now_s < until_s}
 
-        received = {connection: connection.received_bytes() for connection in self._young}
+        received = {connection: connection.count_received_bytes() for connection in self._watched}
         while sum(received.values()) > RECEIVED_MAX:
             largest = max(received, key=lambda connection: received[connection])
-            del received[largest], self._young[largest]
-            largest.shut()
-            if now_s >= self._log_s:
-                self._log_s = now_s + LOG_S
+            del received[largest], self._watched[largest]
+            largest.shut_down()
+            if now_s >= self._next_log_s:
+                self._next_log_s = now_s + LOG_INTERVAL_S
                 logger.warning(
                     "closed the connection of %s: it sent too much data before authenticating", largest.address
                 )

@@ -23,7 +23,7 @@ class IncomingConnections:
     def __init__(self) -> None:
         self._connections: dict[int, tuple[int, KernelSocket]] = {}  # Maps a file descriptor to (node, connection).
 
-    def note(self, frame: zmq.Frame, node: int) -> KernelSocket | None:
+    def record(self, frame: zmq.Frame, node: int) -> KernelSocket | None:
         """Record that the connection on which `frame` arrived belongs to `node`. Return the connection if it is new."""
         connection = connection_of(frame)
         if connection is None or self._connections.get(connection.fd) == (node, connection):
@@ -32,14 +32,14 @@ class IncomingConnections:
         return connection
 
     @staticmethod
-    def end(frame: zmq.Frame) -> None:
+    def close_connection(frame: zmq.Frame) -> None:
         """Close the connection on which `frame` arrived."""
         if (connection := connection_of(frame)) is not None:
-            connection.shut()
+            connection.shut_down()
 
-    def cut(self, node: int) -> None:
+    def close_all(self, node: int) -> None:
         """Close all connections from a node."""
         for descriptor, (owner, connection) in list(self._connections.items()):
             if owner == node:
                 del self._connections[descriptor]
-                connection.shut()
+                connection.shut_down()

@@ -71,7 +71,7 @@ class MessageFilter:
             message, raws = decode_message(header, frames)
         except ForeignFrames:
             self._log(
-                f"{_who(sender, is_proven)} runs a version that this node does not understand",
+                f"{_describe_sender(sender, is_proven)} runs a version that this node does not understand",
                 "stop all nodes, install the same version on them, and start them again with their data",
             )
             self.dropped["foreign"] += 1
@@ -81,7 +81,7 @@ class MessageFilter:
             return None
 
         if is_proven:  # A forged count of disk writes would make all of the real node's later messages look outdated.
-            self._identities.note(sender, header.disk)
+            self._identities.record_report(sender, header.disk)
         if type(message) is AppendEntries:
             for entry, raw in zip(message.entries, raws, strict=True):
                 self._entry_cache.keep(entry, raw)
@@ -90,7 +90,8 @@ class MessageFilter:
     def _reason_to_drop(self, header: Header, sender: int, is_proven: bool) -> str:
         if header.cluster != self._cluster:
             self._log(
-                f"{_who(sender, is_proven)} belongs to cluster {header.cluster!r:.80}, not to {self._cluster!r}",
+                f"{_describe_sender(sender, is_proven)} belongs to cluster {header.cluster!r:.80}, not to "
+                f"{self._cluster!r}",
                 "correct cluster.name or the address of the node",
             )
             return "foreign"
@@ -114,6 +115,6 @@ class MessageFilter:
             logger.warning("%s: its messages are ignored; %s", problem, remedy)
 
 
-def _who(node: int, is_proven: bool) -> str:
+def _describe_sender(node: int, is_proven: bool) -> str:
     """Describe a sender for the log. Without keys, any process can claim a node id, so do not blame the real node."""
     return f"node {node}" if is_proven else f"a process that calls itself node {node}"

@@ -10,12 +10,12 @@ import time
 from collections.abc import Mapping
 
 from ...common.sockets.host_search import HostSearch
-from ...common.text.endpoints import address_in, parse
+from ...common.text.endpoints import parse, parse_ip_address
 
-LOOK_S = 0.02  # The interval between checks for finished lookups.
+POLL_INTERVAL_S = 0.02  # The interval between checks for finished lookups.
 # The delays before a host name is looked up again: after a successful lookup, and after a failed lookup.
-AGAIN_S = 2.0
-UNANSWERED_AGAIN_S = 0.5
+REFRESH_S = 2.0
+RETRY_S = 0.5
 
 
 class NamedHosts:
@@ -26,9 +26,9 @@ class NamedHosts:
         self._hosts: dict[str, str] = {}  # Maps an endpoint to the IP address of its host.
         self._searches: dict[str, HostSearch] = {}
         self._next_s: dict[str, float] = {}  # When to look up each endpoint again.
-        self._look_s = 0.0
+        self._next_poll_s = 0.0
 
-    def place_of(self, endpoint: str, listen: str) -> str | None:
+    def resolve(self, endpoint: str, listen: str) -> str | None:
         """Return `endpoint` with its host name resolved, or None if the address is not known yet.
 
         `listen` is the main endpoint of the same node, whose lookup is used.
@@ -43,15 +43,15 @@ class NamedHosts:
             self._searches[listen] = HostSearch.of(listen)
         return None
 
-    def look(self, missing: Mapping[int, str]) -> list[int]:
+    def poll_moved(self, missing: Mapping[int, str]) -> list[int]:
         """Return the nodes whose address has been found or has changed, so that the caller can reconnect.
 
         `missing` maps each disconnected node to the endpoint on which it listens.
         """
         now_s = time.monotonic()
-        if now_s < self._look_s:
+        if now_s < self._next_poll_s:
             return []
-        self._look_s = now_s + LOOK_S
+        self._next_poll_s = now_s + POLL_INTERVAL_S
         return [node for node, listen in missing.items() if parse(listen).is_name and self._has_moved(listen, now_s)]
 
     def _has_moved(self, listen: str, now_s: float) -> bool:
@@ -65,15 +65,15 @@ class NamedHosts:
 
         del self._searches[listen]
         search.close()
-        self._next_s[listen] = now_s + (UNANSWERED_AGAIN_S if search.found is None else AGAIN_S)
-        if search.found is None:
-            self.reasons[listen] = search.why
+        self._next_s[listen] = now_s + (RETRY_S if search.resolved_endpoint is None else REFRESH_S)
+        if search.resolved_endpoint is None:
+            self.reasons[listen] = search.failure_reason
             return False
 
         old_host = self._hosts.get(listen)
-        new_host = search.found.host
+        new_host = search.resolved_endpoint.host
         self._hosts[listen] = new_host
-        address = address_in(new_host)
+        address = parse_ip_address(new_host)
         if old_host == new_host and address is not None and address.is_loopback:
             self.reasons[listen] = f"on this machine, {parse(listen).host} is {new_host}: see /etc/hosts"
         else:

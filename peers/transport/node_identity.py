@@ -33,8 +33,8 @@ from .messages import MEMBER, REMOVED, STRANGER, DiskReport, IdentityMessage
 class IdentityConflict(NamedTuple):
     """A report from node `by` that this node's disk is not the disk that `by` remembers.
 
-    `known` is the disk id that `by` remembers. If it equals this node's actual disk id, the disk is an older copy: `by`
-    has seen more writes than the disk had at startup.
+    `disk_ids` is the disk id that `by` remembers. If it equals this node's actual disk id, the disk is an older copy:
+    `by` has seen more writes than the disk had at startup.
     """
 
     by: int
@@ -64,8 +64,8 @@ class NodeIdentities:
         `disk_ids` and `reports` are the disk ids and the latest disk states of the other nodes, as stored on disk.
         """
         self.node = node
-        self.own = local_report
-        self.known: dict[int, int] = dict(disk_ids)  # The random id of each node's disk (data directory).
+        self.local_report = local_report
+        self.disk_ids: dict[int, int] = dict(disk_ids)  # The random id of each node's disk (data directory).
         # The latest disk state that each other node has reported.
         self.reports: dict[int, DiskReport] = dict(reports or {})
         self.is_changed = False  # True if `disk_ids` has changed, and must be written before messages are handled.
@@ -85,7 +85,7 @@ class NodeIdentities:
         The reason is "replaced" for a different disk, and "outdated" for an older copy of the disk or an earlier
         process. `is_proven` is true if the message is known to come from `node`. Only then is a new disk id remembered.
         """
-        if not is_proven and node not in self.known:
+        if not is_proven and node not in self.disk_ids:
             return ""  # Do not remember the disk id, because any process that can connect could have made it up.
         if not self.check(node, report.number):
             reason = "replaced"
@@ -93,7 +93,7 @@ class NodeIdentities:
             reason = "outdated"
         else:
             return ""
-        self.greet(node, answer=False)  # Tell the node what is known about it, so that it stops.
+        self.greet(node, needs_reply=False)  # Tell the node what is known about it, so that it stops.
         return reason
 
     def check(self, node: int, disk: int) -> bool:
@@ -101,7 +101,7 @@ class NodeIdentities:
 
         The first disk id that is seen for a node is accepted and stored.
         """
-        known_id = self.known.get(node)
+        known_id = self.disk_ids.get(node)
         if known_id is None:
             self._learn(node, disk)
         return known_id in (None, disk)
@@ -115,16 +115,16 @@ class NodeIdentities:
         latest = self.reports.get(node)
         return latest is not None and latest.process != report.process and report.opened < latest.written
 
-    def note(self, node: int, report: DiskReport) -> None:
+    def record_report(self, node: int, report: DiskReport) -> None:
         """Store the disk state that `node` has reported, unless the same process has already reported a later state.
 
         The report must come from an authenticated message.
         """
-        if node not in self.known:
+        if node not in self.disk_ids:
             return
         latest = self.reports.get(node)
         if latest is None or latest.process != report.process:
-            self.greet(node, answer=False)  # Tell the new process that its messages are accepted.
+            self.greet(node, needs_reply=False)  # Tell the new process that its messages are accepted.
         elif latest.written > report.written:
             return
         self.reports[node] = report
@@ -146,21 +146,25 @@ class NodeIdentities:
         if is_proven:
             self._compare(message)
         if message.answer:
-            self.greet(message.sender, answer=False)
+            self.greet(message.sender, needs_reply=False)
 
     def _compare(self, message: IdentityMessage) -> None:
         objection = self.objection(message)
         self.objecting.discard(message.sender)
-        is_this_process = message.process == self.own.process
+        is_this_process = message.process == self.local_report.process
         # Check whether this node's disk is an outdated copy before looking at objections. An objection that this node
         # was removed is not final: the removal may still be undone while the node that knows of the lost writes is
         # down.
-        if message.known == self.own.number and not is_this_process and message.written > self.own.opened:
+        if (
+            message.known == self.local_report.number
+            and not is_this_process
+            and message.written > self.local_report.opened
+        ):
             self.refusal = IdentityConflict(message.sender, message.known)
         elif objection is not None:
             if objection is not Objection.REMOVED:
                 self.objecting.add(message.sender)
-        elif message.known not in (0, self.own.number):
+        elif message.known not in (0, self.local_report.number):
             self.refusal = IdentityConflict(message.sender, message.known)
         elif is_this_process:
             self.confirmed_by.add(message.sender)
@@ -183,32 +187,32 @@ class NodeIdentities:
         process, written = (0, 0) if latest is None else (latest.process, latest.written)
         standing = MEMBER if self.members is None or node in self.members else STRANGER
         return IdentityMessage(
-            self.node, self.known.get(node, 0), process, written, needs_reply,
+            self.node, self.disk_ids.get(node, 0), process, written, needs_reply,
             REMOVED if node in self.removed else standing, self.founders,
         )  # fmt: skip
 
     def set_from_log(self, disks: Mapping[int, int]) -> None:
         """Adopt the nodes' disk ids from a membership change in the log. They override what this node has seen."""
         for node, disk in disks.items():
-            if self.known.get(node) != disk:
+            if self.disk_ids.get(node) != disk:
                 self._learn(node, disk)
 
     def forget(self, removed: Collection[int]) -> None:
         """Forget these permanently removed nodes."""
-        for node in self.known.keys() & removed:
-            del self.known[node]
+        for node in self.disk_ids.keys() & removed:
+            del self.disk_ids[node]
             self.reports.pop(node, None)
             self.is_changed = True
 
     def admit(self) -> None:
         """Record that all founding nodes know this node's disk, so that it need not wait for them again."""
-        self._learn(self.node, self.own.number)
+        self._learn(self.node, self.local_report.number)
 
     @property
     def is_admitted(self) -> bool:
-        return self.known.get(self.node) == self.own.number
+        return self.disk_ids.get(self.node) == self.local_report.number
 
     def _learn(self, node: int, disk: int) -> None:
-        self.known[node] = disk
+        self.disk_ids[node] = disk
         self.reports.pop(node, None)  # The old report described a different disk.
         self.is_changed = True

@@ -18,17 +18,17 @@ POLLIN = int(zmq.POLLIN)
 
 
 class ReadySockets:
-    """A set of sockets that are polled together. Report each send with `note_use`."""
+    """A set of sockets that are polled together. Report each send with `mark_used`."""
 
     def __init__(self) -> None:
         self._sockets: dict[int, Socket] = {}  # The keys are the file descriptors.
         self._signals = select.poll()
         self._pollers: list[zmq.Poller] = []
-        self._unsure: dict[Any, int] = {}  # These sockets may have input, whatever their descriptors say.
+        self._candidates: dict[Any, int] = {}  # These sockets may have input, whatever their descriptors say.
 
     def add(self, socket: Socket) -> None:
         self._sockets[socket.fileno()] = socket
-        self.note_use(socket)
+        self.mark_used(socket)
         self._signals.register(socket.fileno(), select.POLLIN)
         for poller in self._pollers:
             poller.register(socket.fileno(), POLLIN)
@@ -36,7 +36,7 @@ class ReadySockets:
     def remove(self, socket: Socket) -> None:
         """Stop polling a socket, which must still be open."""
         del self._sockets[socket.fileno()]
-        self._unsure.pop(socket, None)
+        self._candidates.pop(socket, None)
         self._signals.unregister(socket.fileno())
         for poller in self._pollers:
             poller.unregister(socket.fileno())
@@ -47,17 +47,17 @@ class ReadySockets:
         for descriptor in self._sockets:
             poller.register(descriptor, POLLIN)
 
-    def note_use(self, socket: Socket) -> None:
-        self._unsure[socket] = POLLIN
+    def mark_used(self, socket: Socket) -> None:
+        self._candidates[socket] = POLLIN
 
     def has_input(self) -> bool:
         """Return whether there is input that might not wake a poller."""
-        if self._unsure:
-            self._unsure = dict(zmq.zmq_poll([*self._unsure.items()], 0))
-        return bool(self._unsure)
+        if self._candidates:
+            self._candidates = dict(zmq.zmq_poll([*self._candidates.items()], 0))
+        return bool(self._candidates)
 
     def find(self) -> list[Socket]:
         """Return the sockets that have input, in the order in which they were added."""
         for descriptor, _ in self._signals.poll(0):
-            self._unsure[self._sockets[descriptor]] = POLLIN
-        return [socket for socket in self._sockets.values() if socket in self._unsure] if self.has_input() else []
+            self._candidates[self._sockets[descriptor]] = POLLIN
+        return [socket for socket in self._sockets.values() if socket in self._candidates] if self.has_input() else []

@@ -33,7 +33,7 @@ REMEDIES = {
     Objection.STRANGER: "if node {me} is new, set join = true in [cluster] and run `penstock cluster add {me}`",
     Objection.OTHER_LIST: "give all nodes the same list, and start them again",
 }
-JOINING = "this is normal while a host joins; if it lasts, check that `penstock cluster status` lists both nodes"
+JOINING_REMEDY = "this is normal while a host joins; if it lasts, check that `penstock cluster status` lists both nodes"
 
 logger = logging.getLogger("penstock.transport")
 
@@ -51,17 +51,17 @@ class Refusals:
         self._closed: dict[int, tuple[int, float]] = {}
         self._logged_s: dict[str, float] = {}  # When each log message was last written.
 
-    def connected(self, node: int) -> None:
+    def on_connected(self, node: int) -> None:
         """Clear the recorded problem, because the connection to `node` works."""
         self.reasons.pop(node, None)
         self._closed.pop(node, None)
 
-    def not_found(self, node: int, endpoint: str, reason: str) -> None:
+    def on_host_not_found(self, node: int, endpoint: str, reason: str) -> None:
         """Record that the host name of `node` could not be resolved to a working address."""
         self.reasons[node] = reason
         self._log(f"no connection to node {node} at {endpoint}: {reason}")
 
-    def handshake_failed(self, node: int, endpoint: str, event: int, status: int) -> None:
+    def on_handshake_failed(self, node: int, endpoint: str, event: int, status: int) -> None:
         """Record a failed handshake with `node`. `event` and `status` come from libzmq's socket monitor."""
         if event == CLOSED:  # For this event, `status` is an errno.
             if status not in (errno.EPIPE, errno.ECONNRESET):
@@ -89,12 +89,12 @@ class Refusals:
             reason = f"it does not list the key of node {self._node}"
             remedy = "if this node is new, run `penstock cluster add`; otherwise correct its public_key there"
             if self.hosts_add_themselves:
-                remedy = JOINING
+                remedy = JOINING_REMEDY
 
         self.reasons[node] = reason
         self._log(f"no connection to node {node} at {endpoint}: {reason}; {remedy}")
 
-    def objected(self, node: int, objection: Objection | None) -> None:
+    def on_objection(self, node: int, objection: Objection | None) -> None:
         """Record why `node` does not accept this node as a member, or clear the reason if `objection` is None."""
         if objection is None:
             self.reasons.pop(node, None)
@@ -102,16 +102,16 @@ class Refusals:
         self.reasons[node] = reason = objection.value.format(me=self._node)
         remedy = REMEDIES[objection].format(me=self._node)
         if objection is Objection.STRANGER and self.hosts_add_themselves:
-            remedy = JOINING
+            remedy = JOINING_REMEDY
         self._log(f"node {node} refuses node {self._node}: {reason}; {remedy}")
 
-    def key_refused(self, address: str, key: str, nodes: list[int], is_removed: bool) -> None:
+    def on_key_refused(self, address: str, key: str, nodes: list[int], is_removed: bool) -> None:
         """Log that this node refused a connection. `nodes` are the likely senders, judging by the key or address."""
         sender = f"node {nodes[0]}" if len(nodes) == 1 else "a node"
         if is_removed:
             reason = f"{sender} was removed from the cluster: stop it"
         elif self.hosts_add_themselves:
-            reason = f"no node with this key is listed here: {JOINING}"
+            reason = f"no node with this key is listed here: {JOINING_REMEDY}"
         else:
             reason = (
                 "no node with this key is listed here: if it is new, run `penstock cluster add`; otherwise correct its "

@@ -18,7 +18,7 @@ from .incoming import connection_of
 # The most bytes of committed log entries that may be queued for one node. This exceeds the default maximum message
 # size.
 WAITING_BYTES: Final = 72 << 20
-LOOK_BYTES: Final = 4 << 20  # The connections are checked each time this many bytes have been published.
+CHECK_INTERVAL_BYTES: Final = 4 << 20  # The connections are checked each time this many bytes have been published.
 
 logger = logging.getLogger("penstock.peering")
 
@@ -28,16 +28,20 @@ class Subscribers:
 
     def __init__(self) -> None:
         self._published_bytes = 0
-        self._looked_bytes = 0
+        self._checked_bytes = 0
         # Maps a file descriptor to (connection, bytes published, bytes delivered). The counts date from the last time
         # that the connection had no backlog.
-        self._known: dict[int, tuple[KernelSocket, int, int]] = {}
+        self._connections: dict[int, tuple[KernelSocket, int, int]] = {}
 
-    def note(self, subscription: zmq.Frame) -> None:
+    def track(self, subscription: zmq.Frame) -> None:
         """Start tracking the connection on which this subscription arrived."""
         connection = connection_of(subscription)
-        if connection is not None and self._known.get(connection.fd, (None,))[0] != connection:
-            self._known[connection.fd] = connection, self._published_bytes, connection.sending()[0] or 0
+        if connection is not None and self._connections.get(connection.fd, (None,))[0] != connection:
+            self._connections[connection.fd] = (
+                connection,
+                self._published_bytes,
+                connection.count_outgoing_bytes()[0] or 0,
+            )
 
     def count(self, size: int) -> None:
         """Record that `size` bytes were published."""
@@ -50,19 +54,19 @@ class Subscribers:
         uncommitted entries (rule 17).
         """
         published = self._published_bytes
-        if published - self._looked_bytes < LOOK_BYTES:
+        if published - self._checked_bytes < CHECK_INTERVAL_BYTES:
             return
-        self._looked_bytes = published
+        self._checked_bytes = published
 
-        for descriptor, (connection, published_then, arrived_then) in [*self._known.items()]:
-            arrived, queued = connection.sending()
+        for descriptor, (connection, published_then, arrived_then) in [*self._connections.items()]:
+            arrived, queued = connection.count_outgoing_bytes()
             if not queued:
-                self._known[descriptor] = connection, published, arrived or 0
+                self._connections[descriptor] = connection, published, arrived or 0
                 continue
             backlog_bytes = published - published_then - ((arrived or 0) - arrived_then)
             if backlog_bytes > WAITING_BYTES + uncommitted_bytes:
-                del self._known[descriptor]
-                connection.shut()
+                del self._connections[descriptor]
+                connection.shut_down()
                 logger.warning(
                     "%d MiB of the log are queued for the node at %s, which is stopped, cut off or slow: closing "
                     "its connection; it will fetch the missing entries when it reconnects",

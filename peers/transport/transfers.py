@@ -10,12 +10,12 @@ from ...common.flow import ByteCounts, Flow
 from ..raft.messages import AppendEntries
 from ..raft.state import FOREVER_MS
 
-LOOKS: Final = 10  # How often the connections are checked in one election timeout.
+CHECKS_PER_TIMEOUT: Final = 10  # How often the connections are checked in one election timeout.
 
 M = TypeVar("M")
 
 
-class Way(Enum):
+class Direction(Enum):
     """One of the three connections over which a node and a peer exchange large messages."""
 
     BROADCASTS = "the peer's broadcasts"
@@ -24,52 +24,52 @@ class Way(Enum):
 
 
 class Transfers:
-    """The progress of a node's connections. `look` must be called at the time `due_ms`."""
+    """The progress of a node's connections. `check_progress` must be called at the time `due_ms`."""
 
     def __init__(self, election_ms: int) -> None:
         self.due_ms = FOREVER_MS
         self._election_ms = election_ms
-        self._flows: dict[tuple[int, Way], tuple[Flow, Callable[[], ByteCounts]]] = {}
+        self._flows: dict[tuple[int, Direction], tuple[Flow, Callable[[], ByteCounts]]] = {}
         self._broadcasts_ms: dict[int, int] = {}  # When each peer's broadcasts were last seen to arrive in bulk.
         # The checks in a row at which nothing came from each peer. Checks are counted instead of time, because a pause
         # of this process says nothing about the peer.
-        self._quiet: dict[int, int] = {}
+        self._quiet_checks: dict[int, int] = {}
 
-    def watch(self, node: int, channel: Way, count: Callable[[], ByteCounts], now_ms: int) -> None:
+    def watch(self, node: int, channel: Direction, count: Callable[[], ByteCounts], now_ms: int) -> None:
         """Follow a new connection. `count` returns its counters."""
         self._flows[node, channel] = Flow(now_ms), count
-        self.due_ms = min(self.due_ms, now_ms + self._election_ms // LOOKS)
-        if channel is Way.FROM_PEER:
-            self._quiet[node] = 0
+        self.due_ms = min(self.due_ms, now_ms + self._election_ms // CHECKS_PER_TIMEOUT)
+        if channel is Direction.FROM_PEER:
+            self._quiet_checks[node] = 0
 
-    def forget(self, node: int, *channels: Way) -> None:
+    def forget(self, node: int, *channels: Direction) -> None:
         for channel in channels:
             self._flows.pop((node, channel), None)
 
-    def look(self, now_ms: int) -> list[tuple[int, Way]]:
+    def check_progress(self, now_ms: int) -> list[tuple[int, Direction]]:
         """Return the connections on which data has moved in bulk since the last check."""
         if now_ms < self.due_ms:
             return []
-        self.due_ms = now_ms + self._election_ms // LOOKS if self._flows else FOREVER_MS
+        self.due_ms = now_ms + self._election_ms // CHECKS_PER_TIMEOUT if self._flows else FOREVER_MS
 
         moving = []
         for (node, channel), (flow, count_bytes) in self._flows.items():
-            flow.look(count_bytes(), now_ms)
-            if flow.is_leaving if channel is Way.TO_PEER else flow.is_arriving:
+            flow.update(count_bytes(), now_ms)
+            if flow.is_leaving if channel is Direction.TO_PEER else flow.is_arriving:
                 moving.append((node, channel))
-            if channel is Way.FROM_PEER:
-                self._quiet[node] = self._quiet[node] + 1 if flow.is_quiet else 0
+            if channel is Direction.FROM_PEER:
+                self._quiet_checks[node] = self._quiet_checks[node] + 1 if flow.is_quiet else 0
 
         for node, channel in moving:
-            if channel is Way.BROADCASTS:
+            if channel is Direction.BROADCASTS:
                 self._broadcasts_ms[node] = now_ms
-                self._quiet[node] = 0  # The broadcasts may crowd out the replies to pings.
+                self._quiet_checks[node] = 0  # The broadcasts may crowd out the replies to pings.
         return moving
 
     def take_silent(self) -> list[int]:
         """Return the peers that have not even answered ZeroMQ's pings for an election timeout."""
-        silent = [node for node, checks in self._quiet.items() if checks > LOOKS]
-        self._quiet.update(dict.fromkeys(silent, 0))
+        silent = [node for node, checks in self._quiet_checks.items() if checks > CHECKS_PER_TIMEOUT]
+        self._quiet_checks.update(dict.fromkeys(silent, 0))
         return silent
 
     def screen(self, message: M, now_ms: int) -> M | AppendEntries:

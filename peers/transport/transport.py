@@ -13,9 +13,9 @@ No call blocks, because the broker has a single thread. A message is dropped if 
 its peer is disconnected or slow or a queue is full. Nothing is kept or resent, since stale messages are useless, and
 Raft, snapshots and repair all request what they lack again. Incoming messages must first pass `MessageFilter`.
 
-`lost` reports broken connections, so that Raft can start an election without waiting for the election timeout. libzmq's
-socket monitor detects them, and also reports failed handshakes (see refusals.py). After some handshake failures libzmq
-never reconnects, so this module creates a new connection.
+`take_lost` reports broken connections, so that Raft can start an election without waiting for the election timeout.
+libzmq's socket monitor detects them, and also reports failed handshakes (see refusals.py). After some handshake
+failures libzmq never reconnects, so this module creates a new connection.
 
 `transfers` follows the kernel's counters. It reports the connections on which large messages are under way (`moving`),
 and finds the peers that no longer answer ZeroMQ's pings.
@@ -33,7 +33,7 @@ import zmq
 from ...common.errors import InvalidArgument
 from ...common.sockets.curve import KeyPair, ZapAuthenticator
 from ...common.sockets.kernel_socket import KernelSocket, has_counters
-from ...common.sockets.listening import as_asked, bind
+from ...common.sockets.listening import bind, fill_in_port
 from ...common.sockets.monitor import socket_event
 from ...common.sockets.sockets import Context, Socket, Sockets
 from .codec import AnyMessage, PeerMessage, cut_frames, encode_message
@@ -47,7 +47,7 @@ from .node_identity import NodeIdentities, Objection
 from .ready_sockets import ReadySockets
 from .refusals import AUTH, FAILURES, PROTOCOL, Refusals
 from .subscribers import Subscribers
-from .transfers import Transfers, Way
+from .transfers import Direction, Transfers
 
 # The maximum number of broadcasts queued for one peer. Further broadcasts are dropped, and the peer fetches the entries
 # later.
@@ -122,9 +122,11 @@ class PeerTransport:
         self.drained = True
         self.cuts_frames = False  # Whether all nodes can read frames that are cut into pieces.
         self.transfers = Transfers(election_ms)
-        self.moving: list[tuple[int, Way]] = []  # The connections on which the last `receive` saw data move in bulk.
+        self.moving: list[
+            tuple[int, Direction]
+        ] = []  # The connections on which the last `receive` saw data move in bulk.
         self._now_ms = 0
-        self._dialled: dict[int, KernelSocket] = {}  # The connection of each peer's DEALER.
+        self._dealer_connections: dict[int, KernelSocket] = {}  # The connection of each peer's DEALER.
         self.addresses = {peer: address for peer, address in peers.items() if peer != node}
         context.set(zmq.IO_THREADS, THREADS)  # This must be set before the context's first socket is created.
         self._sockets = Sockets(context, election_ms, frame_max, keys)
@@ -136,10 +138,10 @@ class PeerTransport:
         self.received_bytes = 0  # The number of bytes that the latest `receive` read.
         self._given_up: dict[int, float] = {}  # When to reconnect to each peer that libzmq has given up on.
         self._unanswered: dict[int, int] = {}  # The number of unanswered identity requests, by peer.
-        self._ask_s = 0.0  # When to send the next identity requests to silent peers.
+        self._next_ask_s = 0.0  # When to send the next identity requests to silent peers.
         # Peers that say that this node was removed. This node disconnects from them, because without keys they cannot
         # refuse its connections.
-        self._left: list[int] = []
+        self._to_disconnect: list[int] = []
         self._incoming = IncomingConnections()
         self._subscribers = Subscribers()
         self.refusals = Refusals(node, keys is not None)
@@ -160,7 +162,7 @@ class PeerTransport:
 
     def _open_sockets(self, has_keys: bool) -> None:
         if has_keys:
-            self._authenticator = ZapAuthenticator(self._sockets.open(zmq.REP, QUEUE_MAX), self._key_refused)
+            self._authenticator = ZapAuthenticator(self._sockets.open(zmq.REP, QUEUE_MAX), self._on_key_refused)
             self._watch(self._authenticator.socket, self._answer_zap)
 
         self._router = self._sockets.open(zmq.ROUTER, QUEUE_MAX)
@@ -180,7 +182,7 @@ class PeerTransport:
         has_keys = keys is not None
         key = "" if keys is None else keys.public
         bound = bind(self._router, listen, has_keys), bind(self._pub, publish, has_keys)
-        return PeerAddress(as_asked(listen, bound[0]), as_asked(publish, bound[1]), key)
+        return PeerAddress(fill_in_port(listen, bound[0]), fill_in_port(publish, bound[1]), key)
 
     # -- peers --------------------------------------------------------------------------------------------------------
 
@@ -211,7 +213,7 @@ class PeerTransport:
         self._peers[node] = _Peer(dealer, sub, monitors, thread)
 
         for socket, endpoint in ((sub, address.publish), (dealer, address.listen)):
-            resolved = self._hosts.place_of(endpoint, address.listen)
+            resolved = self._hosts.resolve(endpoint, address.listen)
             try:
                 if resolved is not None:  # Otherwise `receive` connects once the host name is resolved.
                     socket.setsockopt(zmq.IPV6, int("[" in resolved))
@@ -232,8 +234,8 @@ class PeerTransport:
         """Close any outgoing connections to a node. Its incoming connections stay open."""
         self._connected.discard(node)
         self._given_up.pop(node, None)
-        self._dialled.pop(node, None)
-        self.transfers.forget(node, Way.BROADCASTS, Way.FROM_PEER)
+        self._dealer_connections.pop(node, None)
+        self.transfers.forget(node, Direction.BROADCASTS, Direction.FROM_PEER)
         self.addresses.pop(node, None)
         if self._authenticator is not None:
             self._authenticator.revoke(node, is_removed=False)
@@ -257,15 +259,15 @@ class PeerTransport:
             self._authenticator.revoke(node, is_removed=True)
         self.remove_peer(node)
         self.identities.removed.add(node)
-        self.refusals.connected(node)
-        self._incoming.cut(node)
-        self.transfers.forget(node, Way.TO_PEER)
+        self.refusals.on_connected(node)
+        self._incoming.close_all(node)
+        self.transfers.forget(node, Direction.TO_PEER)
 
-    def connected(self) -> set[int]:
+    def get_connected(self) -> set[int]:
         """Return the peers that were connected at the last `receive`."""
         return set(self._connected)
 
-    def lost(self) -> list[int]:
+    def take_lost(self) -> list[int]:
         """Return the peers whose connection broke since the last call, and whose processes have probably exited.
 
         Handle the messages from the last `receive` first, because a peer sent them before it exited.
@@ -283,7 +285,7 @@ class PeerTransport:
         """
         self._subscribers.end_slow(uncommitted_bytes)
         for message in peer_messages:
-            self._send(self._pub, frames := self._frames(message))
+            self._send(self._pub, frames := self._encode_frames(message))
             self._subscribers.count(sum(map(len, frames)))
 
     def send(self, peer_messages: Iterable[tuple[int, AnyMessage]]) -> None:
@@ -293,7 +295,7 @@ class PeerTransport:
         for node, message in peer_messages:
             if message is not previous:  # The same message often goes to several nodes, so encode it only once.
                 previous = message
-                frames = self._frames(message)
+                frames = self._encode_frames(message)
             if not self._send_to(node, frames, type(message) is IdentityMessage and message.answer):
                 self.unsent += 1
 
@@ -310,14 +312,14 @@ class PeerTransport:
             peer is not None and self._send(peer.dealer, frames)
         )
 
-    def _frames(self, message: AnyMessage) -> list[bytes]:
+    def _encode_frames(self, message: AnyMessage) -> list[bytes]:
         assert message.sender == self.node, message
-        frames = encode_message(message, self.cluster, self.identities.own, self.entry_cache)
+        frames = encode_message(message, self.cluster, self.identities.local_report, self.entry_cache)
         return cut_frames(frames) if self.cuts_frames and len(frames) > 2 else frames
 
     def _send(self, socket: Socket, frames: list[bytes]) -> bool:
         """Send frames, or drop them if the queue is full. Return False if the receiver is not connected."""
-        self._ready.note_use(socket)
+        self._ready.mark_used(socket)
         send: Any = super(zmq.Socket, socket).send  # This skips a wrapper that is written in Python.
         try:
             for frame in frames[:-1]:
@@ -354,15 +356,15 @@ class PeerTransport:
         self.moving = []
 
         if now_ms >= self.transfers.due_ms:
-            self._look_at_transfers()
+            self._check_transfers()
         if self._given_up:
-            self._connect_anew()
+            self._reconnect_given_up()
         if len(self._connected) < len(self.addresses):
-            self._follow_names()
-        if self._authenticator is None and time.monotonic() >= self._ask_s:
+            self._resolve_host_names()
+        if self._authenticator is None and time.monotonic() >= self._next_ask_s:
             self._ask_silent_peers()
-        while self._left:
-            self.remove_peer(self._left.pop())
+        while self._to_disconnect:
+            self.remove_peer(self._to_disconnect.pop())
 
         count = self.received_bytes = 0
         # The sockets keep their order, so that a peer's last messages come before the news that it is lost.
@@ -379,20 +381,20 @@ class PeerTransport:
             self.drained = True
         return received
 
-    def _look_at_transfers(self) -> None:
-        self.moving = self.transfers.look(self._now_ms)
+    def _check_transfers(self) -> None:
+        self.moving = self.transfers.check_progress(self._now_ms)
         for node, channel in self.moving:
-            if channel is not Way.TO_PEER:
+            if channel is not Direction.TO_PEER:
                 self._unanswered.pop(node, None)
         for node in self.transfers.take_silent():
-            if node in self._dialled:
-                self._dialled[node].shut()
+            if node in self._dealer_connections:
+                self._dealer_connections[node].shut_down()
 
-    def _follow(self, node: int, channel: Way, connection: KernelSocket | None) -> None:
+    def _track_transfer(self, node: int, channel: Direction, connection: KernelSocket | None) -> None:
         if connection is not None:
             self.transfers.watch(node, channel, connection.count_bytes, self._now_ms)
-            if channel is Way.FROM_PEER:
-                self._dialled[node] = connection
+            if channel is Direction.FROM_PEER:
+                self._dealer_connections[node] = connection
 
     def _watch(self, source: Socket, read: Callable[[Socket], PeerMessage | None]) -> None:
         self._sources[source] = read
@@ -415,9 +417,9 @@ class PeerTransport:
             self.identities.handle(message, is_proven)
             if is_proven:
                 objection = self.identities.objection(message)
-                self.refusals.objected(sender, objection)
+                self.refusals.on_objection(sender, objection)
                 if objection is Objection.REMOVED:
-                    self._left.append(sender)
+                    self._to_disconnect.append(sender)
             return None
         if is_proven or not (sender in self._peers or sender in self.identities.removed):
             return message
@@ -436,7 +438,7 @@ class PeerTransport:
         that process, and never uses the original connection again, even after that process has left. A new connection
         reclaims the id.
         """
-        self._ask_s = time.monotonic() + self._sockets.election_ms / 1000
+        self._next_ask_s = time.monotonic() + self._sockets.election_ms / 1000
         for node in list(self._connected):
             unanswered = self._unanswered.get(node, 0)
             if unanswered == UNANSWERED_MAX:
@@ -444,7 +446,7 @@ class PeerTransport:
                 self.add_peer(node, self.addresses[node])
             else:
                 self._unanswered[node] = unanswered + 1
-                self.identities.greet(node, answer=True)
+                self.identities.greet(node, needs_reply=True)
 
     def _read_router(self, router: Socket) -> PeerMessage | None:
         """Read a message from a connection that another node made.
@@ -458,9 +460,9 @@ class PeerTransport:
         if not sender:
             return None
 
-        connection = self._incoming.note(route, sender)
+        connection = self._incoming.record(route, sender)
         if has_counters(self.address.listen) and (key_owner or sender in self._peers):
-            self._follow(sender, Way.TO_PEER, connection)
+            self._track_transfer(sender, Direction.TO_PEER, connection)
         return self._accept(frames, sender, is_proven=key_owner is not None)
 
     def _read_subscription(self, pub: Socket) -> None:
@@ -471,12 +473,12 @@ class PeerTransport:
         """
         frame = pub.recv(NOBLOCK, copy=False)
         if len(frame) > 1:
-            self._incoming.end(frame)
+            self._incoming.close_connection(frame)
             return
         if frame.bytes.startswith(b"\x01"):
-            self._subscribers.note(frame)
+            self._subscribers.track(frame)
             if node := self._key_owner(frame):
-                self._incoming.note(frame, node)
+                self._incoming.record(frame, node)
 
     def _key_owner(self, frame: zmq.Frame) -> int | None:
         """Return the node whose key this frame's connection uses, or None if keys are not in use.
@@ -489,18 +491,18 @@ class PeerTransport:
         # The authenticator sets User-Id to the public key.
         owner = self._authenticator.owner(str(frame.get("User-Id")))
         if not owner:
-            self._incoming.note(frame, owner)
-            self._incoming.cut(owner)
+            self._incoming.record(frame, owner)
+            self._incoming.close_all(owner)
         return owner
 
-    def _key_refused(self, address: str, key: str, removed: int) -> None:
+    def _on_key_refused(self, address: str, key: str, removed: int) -> None:
         """Report a refused connection, and guess its node from the disconnected peers at this address."""
         missing = [
             node
             for node, peer in self.addresses.items()
             if node not in self._connected and peer.listen.startswith(f"tcp://{address}:")
         ]
-        self.refusals.key_refused(address, key, [removed] if removed else missing, is_removed=removed != 0)
+        self.refusals.on_key_refused(address, key, [removed] if removed else missing, is_removed=removed != 0)
 
     def _answer_zap(self, socket: Socket) -> None:
         assert self._authenticator is not None
@@ -511,30 +513,30 @@ class PeerTransport:
         event = report.event
         if event == OPENED:
             if has_counters(self.addresses[node].listen):
-                channel = Way.FROM_PEER if monitor is self._peers[node].monitors[0] else Way.BROADCASTS
-                self._follow(node, channel, KernelSocket.of(report.value))
+                channel = Direction.FROM_PEER if monitor is self._peers[node].monitors[0] else Direction.BROADCASTS
+                self._track_transfer(node, channel, KernelSocket.of(report.value))
         elif event == CONNECTED:
             self._connected.add(node)
-            self.refusals.connected(node)
-            self.identities.greet(node, answer=True)
+            self.refusals.on_connected(node)
+            self.identities.greet(node, needs_reply=True)
         elif event & FAILURES:
-            self.refusals.handshake_failed(node, self.addresses[node].listen, event, report.value)
+            self.refusals.on_handshake_failed(node, self.addresses[node].listen, event, report.value)
             if event in GIVEN_UP:
                 self._given_up.setdefault(node, time.monotonic() + self._sockets.election_ms / 1000)
         elif event == DISCONNECTED and node in self._connected:
             self._connected.discard(node)
             self._lost.append(node)
 
-    def _follow_names(self) -> None:
+    def _resolve_host_names(self) -> None:
         missing = {node: address.listen for node, address in self.addresses.items() if node not in self._connected}
-        for node in self._hosts.look(missing):
+        for node in self._hosts.poll_moved(missing):
             self.add_peer(node, self.addresses[node])
         if self._hosts.reasons:
             for node, listen in missing.items():
                 if listen in self._hosts.reasons:
-                    self.refusals.not_found(node, listen, self._hosts.reasons.pop(listen))
+                    self.refusals.on_host_not_found(node, listen, self._hosts.reasons.pop(listen))
 
-    def _connect_anew(self) -> None:
+    def _reconnect_given_up(self) -> None:
         now_s = time.monotonic()
         for node in [node for node, due_s in self._given_up.items() if now_s >= due_s]:
             self.add_peer(node, self.addresses[node])

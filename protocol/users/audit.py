@@ -19,7 +19,7 @@ FINGERPRINT_DIGITS = 8
 TEXT_MAX = 200
 ARGS_MAX = 4_000
 ITEMS_MAX = 10
-NONE_BEFORE = "0" * 64  # The first record has this value in place of the previous record's hash.
+INITIAL_HASH = "0" * 64  # The first record has this value in place of the previous record's hash.
 
 
 class Act(NamedTuple):
@@ -27,7 +27,7 @@ class Act(NamedTuple):
 
     - `user` is None for a node's key or an unknown caller.
     - `kind` is the type of the key, and `key` is its name if it is a token.
-    - `op` is an operation or one of OTHER_OPS, and `args` are its arguments as `kept` returns them.
+    - `op` is an operation or one of OTHER_OPS, and `args` are its arguments as `shorten_args` returns them.
     - `count` is the number of refusals, which share one record per minute.
     - `fingerprint` identifies the key. It is "" for a password or an unknown caller.
     """
@@ -48,28 +48,28 @@ def fingerprint(public: bytes) -> str:
     return hashlib.sha256(public).hexdigest()[:FINGERPRINT_DIGITS]
 
 
-def kept(args: Mapping[str, Any]) -> dict[str, Any]:
+def shorten_args(args: Mapping[str, Any]) -> dict[str, Any]:
     """Return a request's arguments as an audit record stores them: as shortened JSON values, without binary data."""
-    short_args = {name: _shortened(value) for name, value in args.items() if type(value) is not bytes}
+    short_args = {name: _shorten(value) for name, value in args.items() if type(value) is not bytes}
     text = json.dumps(short_args)
     return short_args if len(text) <= ARGS_MAX else {"shortened": text[:ARGS_MAX]}
 
 
-def _shortened(value: Any) -> Any:
+def _shorten(value: Any) -> Any:
     if value is None or type(value) in (bool, int):
         return value
     if isinstance(value, bytes):
         return f"{len(value)} bytes"
     if isinstance(value, (list, tuple)):
         overflow_note = [f"and {len(value) - ITEMS_MAX} more"] if len(value) > ITEMS_MAX else []
-        return [*map(_shortened, value[:ITEMS_MAX]), *overflow_note]
+        return [*map(_shorten, value[:ITEMS_MAX]), *overflow_note]
     if isinstance(value, Mapping):
-        return {str(name): _shortened(item) for name, item in value.items()}
+        return {str(name): _shorten(item) for name, item in value.items()}
     text = str(value)
     return text if len(text) <= TEXT_MAX else f"{text[:TEXT_MAX]}..."
 
 
-def line_of(number: int, time_ms: int, act: Act, index: int, previous: str) -> str:
+def format_line(number: int, time_ms: int, act: Act, index: int, previous: str) -> str:
     """Return an audit record as a line of JSON.
 
     `index` is the record's entry in the replicated log, and `previous` is the hash of the previous line.
@@ -116,46 +116,46 @@ class Verifier:
     """
 
     def __init__(self, first: int | None = None) -> None:
-        self._last = None if first is None else first - 1  # The number of the previous record.
-        self._newest = ""  # The hash of the previous record, or "" if it is unknown.
+        self._last_number = None if first is None else first - 1  # The number of the previous record.
+        self._last_hash = ""  # The hash of the previous record, or "" if it is unknown.
         # True if the previous record does not have the hash of its predecessor, which means that one of the two was
         # changed.
-        self._doubtful = False
-        self._missing: list[tuple[int, int]] = []  # The first and last record number of each gap.
+        self._has_pending_mismatch = False
+        self._gaps: list[tuple[int, int]] = []  # The first and last record number of each gap.
         self._hashes: dict[str, int] = {}  # Maps the hash of every record to its number.
-        self._first = 0
+        self._first_number = 0
         self._faults: list[Fault] = []
         self._count = 0
 
     def add(self, line: str) -> None:
-        number, previous_hash = _links_of(line)
+        number, previous_hash = _parse_links(line)
         line_hash = hash_of(line)
         self._count += 1
 
-        if self._last is not None:
-            last_number = self._last
+        if self._last_number is not None:
+            last_number = self._last_number
         elif number is None:
             last_number = 0
         else:
             last_number = number - 1
         self._hashes[line_hash] = last_number + 1 if number is None else number
-        self._first = self._first or last_number + 1
+        self._first_number = self._first_number or last_number + 1
 
-        if number is None or (number != last_number + 1 and previous_hash == self._newest):
-            self._settle_doubt()
-            self._fault(last_number + 1, "was changed")
-            self._last = last_number + 1
-            self._newest = ""
+        if number is None or (number != last_number + 1 and previous_hash == self._last_hash):
+            self._report_pending_mismatch()
+            self._add_fault(last_number + 1, "was changed")
+            self._last_number = last_number + 1
+            self._last_hash = ""
         elif number <= last_number:
-            self._misplaced(number, last_number)
+            self._report_misplaced(number, last_number)
         else:
             if number == last_number + 1:
-                self._compare(last_number, previous_hash)
+                self._check_previous_hash(last_number, previous_hash)
             else:
-                self._settle_doubt()
-                self._missing.append((last_number + 1, number - 1))
-            self._last = number
-            self._newest = line_hash
+                self._report_pending_mismatch()
+                self._gaps.append((last_number + 1, number - 1))
+            self._last_number = number
+            self._last_hash = line_hash
 
     def end(self, newest: str = "", expected: Iterable[str] = ()) -> Report:
         """Finish the verification and return the report.
@@ -163,14 +163,14 @@ class Verifier:
         `newest` is the hash that the last record must have, if known. `expected` are hashes taken from a broker's log
         output, which must all be present.
         """
-        self._settle_doubt()
-        for first, last in self._missing:
-            self._fault(first, "is missing" if first == last else f"is missing, and all others up to {last}")
+        self._report_pending_mismatch()
+        for first, last in self._gaps:
+            self._add_fault(first, "is missing" if first == last else f"is missing, and all others up to {last}")
 
         faults = sorted(self._faults)
-        if newest and newest != self._newest:
+        if newest and newest != self._last_hash:
             faults.append(
-                Fault(self._last, "is not the newest that was written: it was changed, or others are missing")
+                Fault(self._last_number, "is not the newest that was written: it was changed, or others are missing")
             )
 
         proven = 0
@@ -182,41 +182,41 @@ class Verifier:
                 )
             proven = max(proven, number or 0)
 
-        last = self._last if self._count and self._last is not None else 0
-        return Report(self._count, self._newest, faults, self._first, last, proven)
+        last = self._last_number if self._count and self._last_number is not None else 0
+        return Report(self._count, self._last_hash, faults, self._first_number, last, proven)
 
-    def _compare(self, last_number: int, previous_hash: str | None) -> None:
+    def _check_previous_hash(self, last_number: int, previous_hash: str | None) -> None:
         """Check that a record's `previous_hash` hash matches the record before it, whose number is `last_number`.
 
         After a mismatch, it takes the next record to tell which of the two records was changed.
         """
-        is_match = self._newest in ("", previous_hash)
-        if self._doubtful and not is_match:
-            self._fault(last_number, "was changed")
-            self._doubtful = False
+        is_match = self._last_hash in ("", previous_hash)
+        if self._has_pending_mismatch and not is_match:
+            self._add_fault(last_number, "was changed")
+            self._has_pending_mismatch = False
         else:
-            self._settle_doubt()
-            self._doubtful = not is_match
+            self._report_pending_mismatch()
+            self._has_pending_mismatch = not is_match
 
-    def _settle_doubt(self) -> None:
-        if self._doubtful and self._last is not None:
-            self._fault(self._last - 1, "was changed")
-        self._doubtful = False
+    def _report_pending_mismatch(self) -> None:
+        if self._has_pending_mismatch and self._last_number is not None:
+            self._add_fault(self._last_number - 1, "was changed")
+        self._has_pending_mismatch = False
 
-    def _misplaced(self, number: int, last_number: int) -> None:
-        for index, (first, end) in enumerate(self._missing):
+    def _report_misplaced(self, number: int, last_number: int) -> None:
+        for index, (first, end) in enumerate(self._gaps):
             if first <= number <= end:
                 remaining_gaps = [(first, number - 1), (number + 1, end)]
-                self._missing[index : index + 1] = [gap for gap in remaining_gaps if gap[0] <= gap[1]]
-                self._fault(number, f"is in the wrong place: behind record {last_number}")
+                self._gaps[index : index + 1] = [gap for gap in remaining_gaps if gap[0] <= gap[1]]
+                self._add_fault(number, f"is in the wrong place: behind record {last_number}")
                 return
-        self._fault(number, f"is there again behind record {last_number}")
+        self._add_fault(number, f"is there again behind record {last_number}")
 
-    def _fault(self, number: int, reason: str) -> None:
+    def _add_fault(self, number: int, reason: str) -> None:
         self._faults.append(Fault(number, reason))
 
 
-def _links_of(line: str) -> tuple[int | None, str | None]:
+def _parse_links(line: str) -> tuple[int | None, str | None]:
     """Return a record's number and the hash of its predecessor, or (None, None) if the line is not a record."""
     try:
         record = json.loads(line)

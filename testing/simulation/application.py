@@ -20,7 +20,7 @@ from ...compute.pool.queue_source import QueueSource
 from ...compute.pool.task_queues import prepare_queues
 from ...compute.tasks.task import Task
 from ..run_tasks import Worker, origin_of, tasks_for
-from .marks import Marked, Role, marked
+from .marks import Marked, Role, find_marked
 
 WORKERS = 2  # The number of simulated workers for each queue that has tasks.
 WAIT_S = 30.0
@@ -41,14 +41,14 @@ class Application:
         self._library = os.path.join(sysconfig.get_path("stdlib"), "")
         self.owns = cache(self._owns)
         # The directory to put on `sys.path`, and the name under which the application is imported from there.
-        self._top = self.path.parent
+        self._import_root = self.path.parent
         self._name = self.path.stem
-        while (self._top / "__init__.py").exists():
-            self._top, self._name = self._top.parent, f"{self._top.name}.{self._name}"
+        while (self._import_root / "__init__.py").exists():
+            self._import_root, self._name = self._import_root.parent, f"{self._import_root.name}.{self._name}"
 
     def load(self) -> ModuleType:
         """Import the application's module afresh, together with its own other modules. Raises InvalidArgument."""
-        self._forget()
+        self._unload_modules()
         try:
             return importlib.import_module(self._name)
         except InvalidArgument:
@@ -62,22 +62,22 @@ class Application:
     @contextmanager
     def importable(self) -> Iterator[None]:
         """Make the application importable within the block, and restore `sys.modules` afterwards."""
-        sys.path.insert(0, str(self._top))
-        imported = {name: sys.modules[name] for name in [self._name, *self._own()] if name in sys.modules}
+        sys.path.insert(0, str(self._import_root))
+        imported = {name: sys.modules[name] for name in [self._name, *self._list_own_modules()] if name in sys.modules}
         sys.modules.pop(self._name, None)
         importlib.invalidate_caches()
         try:
             yield
         finally:
-            self._forget()
-            sys.path.remove(str(self._top))
+            self._unload_modules()
+            sys.path.remove(str(self._import_root))
             sys.modules.update(imported)
 
-    def _forget(self) -> None:
-        for name in self._own():
+    def _unload_modules(self) -> None:
+        for name in self._list_own_modules():
             del sys.modules[name]
 
-    def _own(self) -> list[str]:
+    def _list_own_modules(self) -> list[str]:
         files = [(name, getattr(module, "__file__", None) or "") for name, module in sys.modules.items()]
         return [name for name, file in files if name != "__main__" and self.owns(file, name)]
 
@@ -91,27 +91,27 @@ class Application:
         )
 
 
-def processes(module: ModuleType) -> list[Marked]:
+def find_processes(module: ModuleType) -> list[Marked]:
     """Return the processes to simulate: the `@process` functions, and workers for the tasks. Raises InvalidArgument."""
-    functions = marked(module, Role.PROCESS)
+    functions = find_marked(module, Role.PROCESS)
     queues: dict[str, list[Task[..., Any]]] = {}
     for task in {id(value): value for value in vars(module).values() if isinstance(value, Task)}.values():
         queues.setdefault(task.queue, []).append(task)
-    functions += [Marked(queue, worker(queue, tasks), WORKERS) for queue, tasks in queues.items()]
+    functions += [Marked(queue, make_worker(queue, tasks), WORKERS) for queue, tasks in queues.items()]
 
     if not functions:
         raise InvalidArgument(
             f"{module.__name__} has nothing to simulate",
             "write @penstock.testing.process above the main function of each process, and @penstock.task above tasks",
         )
-    if not marked(module, Role.INVARIANT):
+    if not find_marked(module, Role.INVARIANT):
         raise InvalidArgument(
             f"{module.__name__} has no invariant", "write @penstock.testing.invariant above a function that asserts one"
         )
     return functions
 
 
-def worker(queue: str, tasks: Sequence[Task[..., Any]]) -> Callable[[], None]:
+def make_worker(queue: str, tasks: Sequence[Task[..., Any]]) -> Callable[[], None]:
     """Return a function that acts as a pool with one rank for these tasks."""
     queue_tasks = tasks_for(queue, tasks, (), False)
 

@@ -73,7 +73,7 @@ class SimulatedSocket:
     def receive(self) -> list[bytes] | None:
         return self.replies.popleft() if self.replies else None
 
-    def event(self) -> str | None:
+    def read_event(self) -> str | None:
         return self._events.popleft() if self._events else None
 
     def count_bytes(self) -> ByteCounts:
@@ -92,7 +92,7 @@ class SimulatedSocket:
             self.replies.clear()
 
 
-class Calls(local):
+class FaultPoints(local):
     """A replacement for a client connection's lock. No real lock is needed, because only one thread runs at a time.
 
     Entering and leaving the block are the points at which the simulation can pause the process or inject a fault.
@@ -109,7 +109,7 @@ class Calls(local):
         self._depth += 1
 
     @contextmanager
-    def undisturbed(self) -> Iterator[None]:
+    def suppress_faults(self) -> Iterator[None]:
         """Suppress pauses and faults within the block."""
         self._depth += 1
         try:
@@ -125,7 +125,7 @@ class Calls(local):
             self._process.call()
 
 
-class OfProcess(ContextShare):
+class ProcessContext(ContextShare):
     """Passes the simulated process to each new socket in place of a ZeroMQ context."""
 
     def __init__(self, process: Process) -> None:
@@ -137,7 +137,7 @@ class OfProcess(ContextShare):
         return self._process
 
 
-class InWorld(BaseConnection):
+class BaseSimulatedConnection(BaseConnection):
     """The base class of the synchronous and asynchronous simulated connections.
 
     A connection belongs to the process that created it, and reaches the simulated broker whatever its endpoints are.
@@ -145,25 +145,25 @@ class InWorld(BaseConnection):
 
     process: Process
 
-    def _join(self) -> None:
+    def _join_process(self) -> None:
         self.process = current_process()
-        self.lock: Any = Calls(self.process)
-        self._io_loop.context_share = OfProcess(self.process)
+        self.lock: Any = FaultPoints(self.process)
+        self._io_loop.context_share = ProcessContext(self.process)
         self.process.connections.append(self)
 
-    def _note(self, request: Request) -> None:
+    def _track_request(self, request: Request) -> None:
         """Hook into a request before it is sent, to add its reply to the run's event log and to track activity."""
         world = self.process.world
         args = request.args
         thread = here.thread
         callback = request.then
         if request.op == "pull":
-            world.note_pull([args["queue"]] if "queue" in args else [queue for queue, *_ in args["queues"]])
+            world.record_pull([args["queue"]] if "queue" in args else [queue for queue, *_ in args["queues"]])
 
         def on_reply(request: Request) -> None:
-            world.story.answer(self.process.name, request)
+            world.story.tell_reply(self.process.name, request)
             if _has_changed(request):
-                world.note_change()
+                world.record_change()
             elif thread is not None and (request.error is None or not request.error.retryable):
                 thread.count(f"{request.op} {args}", world.monotonic_ms, world.changed_ms)
             if callback is not None:
@@ -218,19 +218,19 @@ def _has_changed(request: Request) -> bool:
     """Return whether a request delivered messages, or changed anything besides sessions and leases."""
     if request.error is not None or request.op in KEEP_ALIVE:
         return False
-    return bool(request.body.get("lease")) if request.op == "pull" else OPERATIONS[request.op].counted
+    return bool(request.body.get("lease")) if request.op == "pull" else OPERATIONS[request.op].is_counted
 
 
-class SimulatedConnection(InWorld, Connection):
+class SimulatedConnection(BaseSimulatedConnection, Connection):
     def __init__(self, _: object, hello: Mapping[str, Any], retry_for_ms: int, credentials: object = None) -> None:
         # Call the base class directly, because `Connection.__init__` would set up threads.
         BaseConnection.__init__(self, current_process().world.network.endpoints, hello, retry_for_ms)
-        self._join()
+        self._join_process()
 
     # -- requests --------------------------------------------------------------------------------------------------
 
     def ask(self, request: Request) -> None:
-        self._note(request)
+        self._track_request(request)
         self.session.ask(request, self.now_ms())
         if request.deadline_ms is not None:
             self.hurry(request.deadline_ms)
@@ -280,13 +280,13 @@ class SimulatedConnection(InWorld, Connection):
     def turn(self) -> None:
         now_ms = self.now_ms()
         io_loop = self._io_loop
-        with self.lock.undisturbed():
+        with self.lock.suppress_faults():
             if io_loop.socket is not None:
                 io_loop.read_events(io_loop.socket, now_ms)
             io_loop.turn(now_ms)
 
 
-class SimulatedAsyncConnection(InWorld, AsyncConnection):
+class SimulatedAsyncConnection(BaseSimulatedConnection, AsyncConnection):
     """A simulated connection that the process's event loop drives."""
 
     def __init__(self, _: object, hello: Mapping[str, Any], retry_for_ms: int, credentials: object = None) -> None:
@@ -294,10 +294,10 @@ class SimulatedAsyncConnection(InWorld, AsyncConnection):
             raise NotSimulated("a simulation supports only the event loops of asyncio", "start them with asyncio.run")
         AsyncConnection.__init__(self, current_process().world.network.endpoints, hello, retry_for_ms)
         self._io_loop.end = self.abandon  # type: ignore[method-assign]  # there are no sockets to free
-        self._join()
+        self._join_process()
 
     def ask(self, request: Request) -> None:
-        self._note(request)
+        self._track_request(request)
         AsyncConnection.ask(self, request)
 
     @property
@@ -308,5 +308,5 @@ class SimulatedAsyncConnection(InWorld, AsyncConnection):
         """Do nothing, because the event loop drives this connection."""
 
     def _turn(self, socket: NodeSocket | None = None) -> None:
-        with self.lock.undisturbed():
+        with self.lock.suppress_faults():
             AsyncConnection._turn(self, socket)

@@ -23,12 +23,12 @@ class Selector(selectors.SelectSelector):
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         self._process.call()
-        self._process.wait_for(lambda: self.is_woken or self._readable(), timeout, counts=False)
+        self._process.wait_for(lambda: self.is_woken or self._find_readable(), timeout, counts=False)
         self._process.call()
         self.is_woken = False
-        return [(self.get_key(fd), selectors.EVENT_READ) for fd in self._readable()]
+        return [(self.get_key(fd), selectors.EVENT_READ) for fd in self._find_readable()]
 
-    def _readable(self) -> list[int]:
+    def _find_readable(self) -> list[int]:
         registered = self.get_map()
         return [fd for connection in self._process.connections for fd in connection.readable if fd in registered]
 

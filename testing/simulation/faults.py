@@ -54,13 +54,13 @@ class Faults:
         self.delays = draws_delays if only is None else Kind.delay.name in only
         self._kinds = [kind for kind in Kind if kind in kinds and kind is not Kind.delay]
         # For each process, the number of its next call to Penstock at which a fault is injected.
-        self._next: dict[str, int] = {}
-        self._left = random.randint(0, FAULTS_MAX) if self._kinds else 0
-        self._only = None if only is None else dict(_parsed(name) for name in only if name != Kind.delay.name)
-        self._happened: list[str] = []
+        self._next_calls: dict[str, int] = {}
+        self._remaining = random.randint(0, FAULTS_MAX) if self._kinds else 0
+        self._only = None if only is None else dict(_parse_fault(name) for name in only if name != Kind.delay.name)
+        self._injected: list[str] = []
         self._seed = seed
 
-    def at(self, process: str, call: int, possible: Collection[Kind] = frozenset(Kind)) -> Fault | None:
+    def draw_fault(self, process: str, call: int, possible: Collection[Kind] = frozenset(Kind)) -> Fault | None:
         """Return the fault to inject at a process's `call`-th call to Penstock, or None.
 
         The fault has one of the `possible` types.
@@ -71,24 +71,24 @@ class Faults:
                 return None
             kind = self._only[location]
         else:
-            if not self._left or call < self._next.setdefault(process, self._gap(process, 0)):
+            if not self._remaining or call < self._next_calls.setdefault(process, self._draw_gap(process, 0)):
                 return None
             kinds = [kind for kind in self._kinds if kind in possible]
             if not kinds:
                 return None
-            self._next[process] = call + self._gap(process, call)
-            self._left -= 1
+            self._next_calls[process] = call + self._draw_gap(process, call)
+            self._remaining -= 1
             weights = [WEIGHTS.get(kind, 1) for kind in kinds]
-            kind = Random(self._dice(process, call, 1)).choices(kinds, weights)[0]
+            kind = Random(self._roll_dice(process, call, 1)).choices(kinds, weights)[0]
 
-        self._happened.append(f"{location}={kind.name}")
-        return Fault(kind, Random(self._dice(process, call, 4)))
+        self._injected.append(f"{location}={kind.name}")
+        return Fault(kind, Random(self._roll_dice(process, call, 4)))
 
     def delay_ms(self, process: str, call: int) -> int:
         """Return how many milliseconds to delay a process's `call`-th call to Penstock."""
         if not self.delays:
             return 0
-        roll = self._dice(process, call, 2)
+        roll = self._roll_dice(process, call, 2)
         if roll % DELAY_RATE:
             return 0
         roll //= DELAY_RATE
@@ -96,22 +96,22 @@ class Faults:
 
     def rank(self, process: str, call: int) -> int:
         """Return a scheduling priority. Of all runnable threads, the thread with the lowest value runs next."""
-        return self._dice(process, call, 3) if self.delays else 0
+        return self._roll_dice(process, call, 3) if self.delays else 0
 
     @property
     def causes(self) -> list[str]:
         """The names of the faults injected so far. Passing them as `only` to `Faults` repeats them."""
-        return ([Kind.delay.name] if self.delays else []) + self._happened
+        return ([Kind.delay.name] if self.delays else []) + self._injected
 
-    def _gap(self, process: str, call: int) -> int:
-        return round(math.pow(GAP_MAX, self._dice(process, call, 0) / 2**32))
+    def _draw_gap(self, process: str, call: int) -> int:
+        return round(math.pow(GAP_MAX, self._roll_dice(process, call, 0) / 2**32))
 
-    def _dice(self, process: str, call: int, purpose: int) -> int:
+    def _roll_dice(self, process: str, call: int, purpose: int) -> int:
         # Python's hash of integers is the same in every process, unlike its hash of strings.
         return hash((self._seed, crc32(process.encode()), call, purpose)) & 0xFFFFFFFF
 
 
-def _parsed(name: str) -> tuple[str, Kind]:
+def _parse_fault(name: str) -> tuple[str, Kind]:
     """Split a fault's name, such as `shop-1@17=kill_worker`, into its location and type. Raises InvalidArgument."""
     location, _, kind = name.rpartition("=")
     if "@" not in location or kind not in Kind.__members__:
@@ -119,7 +119,7 @@ def _parsed(name: str) -> tuple[str, Kind]:
     return location, Kind[kind]
 
 
-def named(names: Collection[str]) -> frozenset[Kind]:
+def parse_kinds(names: Collection[str]) -> frozenset[Kind]:
     """Return the fault types with these names, or all types if `names` is empty. Raises InvalidArgument."""
     for name in names:
         if name not in Kind.__members__:

@@ -26,32 +26,32 @@ class Lock:
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
         process = here.process
-        while not self._take():
+        while not self._try_acquire():
             if not blocking:
                 return False
             if process is None:  # A thread outside the simulation waits in real time.
                 return self._lock.acquire(blocking, timeout)
-            if not process.wait_for(lambda: not self.locked() or self._is_left, None if timeout < 0 else timeout):
+            if not process.wait_for(lambda: not self.locked() or self._is_abandoned, None if timeout < 0 else timeout):
                 return False
         return True
 
     def release(self) -> None:
-        if here.thread is not None and here.thread.is_left and not self.locked():
+        if here.thread is not None and here.thread.is_abandoned and not self.locked():
             # This thread's process was killed, and another thread has since taken over the lock and released it.
             return
         self._lock.release()
 
     @property
-    def _is_left(self) -> bool:
+    def _is_abandoned(self) -> bool:
         """Whether the thread that holds the lock was killed and will never release it.
 
         This is false during the final clean-up, when killed threads unwind and do release their locks.
         """
-        is_ending = here.thread is not None and here.thread.is_left
-        return self._holder is not None and self._holder.is_left and not is_ending
+        is_ending = here.thread is not None and here.thread.is_abandoned
+        return self._holder is not None and self._holder.is_abandoned and not is_ending
 
-    def _take(self) -> bool:
-        if not self._lock.acquire(blocking=False) and not self._is_left:
+    def _try_acquire(self) -> bool:
+        if not self._lock.acquire(blocking=False) and not self._is_abandoned:
             return False
         self._holder = here.thread
         return True

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, TypeVar, overload
 from ...common.errors import InvalidArgument
 
 F = TypeVar("F", bound=Callable[[], Any])
-NAME = "__penstock_simulation__"
+MARK_ATTRIBUTE = "__penstock_simulation__"
 COPIES_MAX = 20
 
 
@@ -38,7 +38,7 @@ def setup(function: F) -> F:
 
     The function takes no arguments, and may be defined with `async def`. It is returned unchanged.
     """
-    return _marked(function, Mark(Role.SETUP))
+    return _set_mark(function, Mark(Role.SETUP))
 
 
 @overload
@@ -69,7 +69,7 @@ def process(function: F | None = None, /, *, copies: int = 1) -> F | Callable[[F
     if type(copies) is not int or not 0 < copies <= COPIES_MAX:
         raise InvalidArgument(f"copies is {copies!r}", f"give a number from 1 to {COPIES_MAX}")
     mark = Mark(Role.PROCESS, copies)
-    return (lambda decorated: _marked(decorated, mark)) if function is None else _marked(function, mark)
+    return (lambda decorated: _set_mark(decorated, mark)) if function is None else _set_mark(function, mark)
 
 
 def invariant(function: F) -> F:
@@ -77,23 +77,25 @@ def invariant(function: F) -> F:
 
     The function takes no arguments, and may be defined with `async def`. It is returned unchanged.
     """
-    return _marked(function, Mark(Role.INVARIANT))
+    return _set_mark(function, Mark(Role.INVARIANT))
 
 
-def _marked(function: F, mark: Mark) -> F:
+def _set_mark(function: F, mark: Mark) -> F:
     if not callable(function):
         raise InvalidArgument(f"{function!r} is no function", f"write @penstock.testing.{mark.role.value} above one")
-    setattr(function, NAME, mark)
+    setattr(function, MARK_ATTRIBUTE, mark)
     return function
 
 
-def marked(module: ModuleType, role: Role) -> list[Marked]:
+def find_marked(module: ModuleType, role: Role) -> list[Marked]:
     """Return the functions of a module that have this role, in the order of their definition."""
-    functions = {id(value): value for value in vars(module).values() if isinstance(getattr(value, NAME, None), Mark)}
-    marks = [(value, getattr(value, NAME)) for value in functions.values()]
-    return [Marked(value.__name__, _plain(value), mark.copies) for value, mark in marks if mark.role is role]
+    functions = {
+        id(value): value for value in vars(module).values() if isinstance(getattr(value, MARK_ATTRIBUTE, None), Mark)
+    }
+    marks = [(value, getattr(value, MARK_ATTRIBUTE)) for value in functions.values()]
+    return [Marked(value.__name__, _make_sync(value), mark.copies) for value, mark in marks if mark.role is role]
 
 
-def _plain(function: Callable[[], Any]) -> Callable[[], Any]:
+def _make_sync(function: Callable[[], Any]) -> Callable[[], Any]:
     """Wrap a coroutine function in `asyncio.run`, and return any other function unchanged."""
     return (lambda: asyncio.run(function())) if inspect.iscoroutinefunction(function) else function

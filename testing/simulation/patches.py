@@ -36,14 +36,14 @@ from .world import START_MS, UPTIME_MS
 WALL_MS = START_MS - UPTIME_MS  # The offset from the simulated monotonic clock to the simulated wall clock.
 
 # The loggers that are muted during a simulation, because they would log every injected fault.
-LOUD = frozenset({"penstock", "asyncio"})
+MUTED_LOGGERS = frozenset({"penstock", "asyncio"})
 real_call_handlers = logging.Logger.callHandlers
 real_print = builtins.print
 real_getpid = os.getpid
 real_signal = signal.signal
 
 
-def _inside(simulated: Callable[..., Any], real: Callable[..., Any]) -> Callable[..., Any]:
+def _switch(simulated: Callable[..., Any], real: Callable[..., Any]) -> Callable[..., Any]:
     """Return a function that calls `simulated(world, ...)` inside a simulation, and `real(...)` outside."""
 
     def dispatch(*args: Any, **options: Any) -> Any:
@@ -81,14 +81,14 @@ def _signal(world: World, number: int, handler: Any) -> Any:
 
 
 def _log(world: World, logger: logging.Logger, record: logging.LogRecord) -> None:
-    if record.name.partition(".")[0] in LOUD:
+    if record.name.partition(".")[0] in MUTED_LOGGERS:
         return
     if here.process is None or here.thread is None:
         real_call_handlers(logger, record)
     else:
         # Formatting may call user code, and must not count towards faults: only the final run formats log lines, and it
         # must match the other runs.
-        with here.thread.spared():
+        with here.thread.prevent_kills():
             text = record.getMessage()
         world.story.tell(here.process.name, f"logs {text}")
 
@@ -100,49 +100,49 @@ class _Random(random.Random):
         super().__init__(here.world.random.getrandbits(64) if seed is None and here.world is not None else seed)
 
 
-def _endpoints(*_: Any) -> tuple[list[str], None]:
+def _resolve_endpoints(*_: Any) -> tuple[list[str], None]:
     """Replace endpoint resolution, so that every client reaches the simulated broker."""
     return [], None
 
 
 @contextmanager
-def simulated(world: World) -> Iterator[None]:
+def install_patches(world: World) -> Iterator[None]:
     """Install the patches, so that this thread and the processes of `world` run in the simulation."""
     # A module that was first imported under the patches would keep simulated locks.
     for name in dir(penstock):
         getattr(penstock, name)
 
-    monotonic = _inside(lambda simulation: simulation.monotonic_ms / 1000, time.monotonic)
+    monotonic = _switch(lambda simulation: simulation.monotonic_ms / 1000, time.monotonic)
     patches: list[tuple[Any, str, Any]] = [
-        (time, "time", _inside(lambda simulation: (simulation.monotonic_ms + WALL_MS) / 1000, time.time)),
-        (time, "time_ns", _inside(lambda simulation: (simulation.monotonic_ms + WALL_MS) * 1_000_000, time.time_ns)),
+        (time, "time", _switch(lambda simulation: (simulation.monotonic_ms + WALL_MS) / 1000, time.time)),
+        (time, "time_ns", _switch(lambda simulation: (simulation.monotonic_ms + WALL_MS) * 1_000_000, time.time_ns)),
         (time, "monotonic", monotonic),
-        (time, "monotonic_ns", _inside(lambda simulation: simulation.monotonic_ms * 1_000_000, time.monotonic_ns)),
-        (time, "perf_counter", _inside(lambda simulation: simulation.monotonic_ms / 1000, time.perf_counter)),
-        (time, "sleep", _inside(_sleep, time.sleep)),
+        (time, "monotonic_ns", _switch(lambda simulation: simulation.monotonic_ms * 1_000_000, time.monotonic_ns)),
+        (time, "perf_counter", _switch(lambda simulation: simulation.monotonic_ms / 1000, time.perf_counter)),
+        (time, "sleep", _switch(_sleep, time.sleep)),
         (
             os,
             "getpid",
-            _inside(lambda simulation: real_getpid() if here.process is None else here.process.pid, os.getpid),
+            _switch(lambda simulation: real_getpid() if here.process is None else here.process.pid, os.getpid),
         ),
-        (os, "urandom", _inside(lambda simulation, size: simulation.random.randbytes(size), os.urandom)),
-        (random, "_urandom", _inside(lambda simulation, size: simulation.random.randbytes(size), os.urandom)),
+        (os, "urandom", _switch(lambda simulation, size: simulation.random.randbytes(size), os.urandom)),
+        (random, "_urandom", _switch(lambda simulation, size: simulation.random.randbytes(size), os.urandom)),
         (random, "Random", _Random),
-        (threading.Thread, "start", lambda thread: _inside(_start, start_thread)(thread)),
+        (threading.Thread, "start", lambda thread: _switch(_start, start_thread)(thread)),
         (threading, "Lock", Lock),
         (threading, "_allocate_lock", Lock),
         (threading, "RLock", threading._PyRLock),  # type: ignore[attr-defined]  # made of a lock
         (threading, "_time", monotonic),
         (queue, "time", monotonic),
         (queue, "SimpleQueue", queue._PySimpleQueue),  # type: ignore[attr-defined]  # made of locks
-        (logging.Logger, "callHandlers", lambda *args: _inside(_log, real_call_handlers)(*args)),
-        (signal, "signal", _inside(_signal, real_signal)),
-        (builtins, "print", _inside(_print, real_print)),
+        (logging.Logger, "callHandlers", lambda *args: _switch(_log, real_call_handlers)(*args)),
+        (signal, "signal", _switch(_signal, real_signal)),
+        (builtins, "print", _switch(_print, real_print)),
         (connection, "Connection", SimulatedConnection),
         (async_connection, "AsyncConnection", SimulatedAsyncConnection),
-        (asyncio.events, "new_event_loop", _inside(_create_event_loop, asyncio.new_event_loop)),
-        (asyncio, "new_event_loop", _inside(_create_event_loop, asyncio.new_event_loop)),
-        (keys, "resolve", _endpoints),
+        (asyncio.events, "new_event_loop", _switch(_create_event_loop, asyncio.new_event_loop)),
+        (asyncio, "new_event_loop", _switch(_create_event_loop, asyncio.new_event_loop)),
+        (keys, "resolve", _resolve_endpoints),
         (factory, "_default_name", lambda: current_process().name),
         (at_exit, "unfinished", set()),  # Keep simulated producers out of the set that the real exit handler flushes.
         (io_loop, "NodeSocket", lambda process, endpoint, *_: SimulatedSocket(process, endpoint)),

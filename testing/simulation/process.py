@@ -24,7 +24,7 @@ RESTART_MS = 1_000
 ERRORS_MAX = 5  # The simulation fails if a process ends with a non-retryable error this many times in a row.
 # How long an injected fault may freeze a process. The values outlast a 30 s lease, a session, and occasionally a 10 min
 # lease.
-STANDSTILLS_MS = (35_000, 35_000, 70_000, 70_000, 700_000)
+FREEZES_MS = (35_000, 35_000, 70_000, 70_000, 700_000)
 # How long an injected network outage may last. Some values are below the clients' retry time of 25 s, and some above.
 OUTAGES_MS = (200, 10_000, 40_000, 90_000)
 SLEEP_CALLS = 4  # The number of points during one `time.sleep` at which a fault can be injected.
@@ -33,7 +33,7 @@ KILLS = frozenset({Kind.kill_worker})
 # The profiler events for Python functions. All other events are about C functions.
 FUNCTION_EVENTS = ("call", "return")
 # The code flags of generators and coroutines, which are entered and left several times.
-PAUSES = CO_GENERATOR | CO_COROUTINE | CO_ASYNC_GENERATOR
+RESUMABLE_FLAGS = CO_GENERATOR | CO_COROUTINE | CO_ASYNC_GENERATOR
 MODULE = "<module>"  # The `co_name` of a module's top-level code.
 # The clock advances by 1 ms after this many calls to Penstock, so that time passes even for a program that never waits.
 CALLS_PER_MS = 50
@@ -60,11 +60,11 @@ class World(Protocol):
 
     def kill_primary(self, outage_ms: int) -> None: ...
 
-    def note_pull(self, queues: Iterable[str]) -> None: ...
+    def record_pull(self, queues: Iterable[str]) -> None: ...
 
-    def note_change(self) -> None: ...
+    def record_change(self) -> None: ...
 
-    def note_fault(self, duration_ms: int) -> None: ...
+    def record_fault(self, duration_ms: int) -> None: ...
 
 
 class Connection(Protocol):
@@ -114,11 +114,11 @@ def current_thread() -> Thread:
     return here.thread
 
 
-def _single(error: Exception) -> Exception:
+def _pick_error(error: Exception) -> Exception:
     """Pick one exception from an ExceptionGroup, preferring an exception that is not a Penstock error."""
     if not isinstance(error, ExceptionGroup):
         return error
-    errors = [_single(member) for member in error.exceptions]
+    errors = [_pick_error(member) for member in error.exceptions]
     return next((candidate for candidate in errors if not isinstance(candidate, PenstockError)), errors[0])
 
 
@@ -132,23 +132,23 @@ class Process:
         self.world = world
         self.name = name
         self.connections: list[Connection] = []
-        self.is_over = False
+        self.is_finished = False
         self.is_spared = is_spared
         self._errors = 0
         self._function = function
         # The times at which the process's injected freeze and its injected network outage end.
-        self._still_ms = self._cut_ms = 0
+        self._frozen_until_ms = self._cut_until_ms = 0
         self._main = self._new_thread(name, function, wake_ms=0)
         self.threads = [self._main]
         self.pid = next(world.pids)
-        self._started = 0  # The number of threads that this process has started so far.
-        self._dead: list[Thread] = []
+        self._thread_count = 0  # The number of threads that this process has started so far.
+        self._dead_threads: list[Thread] = []
 
     # -- called by the scheduler ---------------------------------------------------------------------------------------
 
     @property
     def is_cut(self) -> bool:
-        return self.world.monotonic_ms < self._cut_ms
+        return self.world.monotonic_ms < self._cut_until_ms
 
     @property
     def has_rounds(self) -> bool:
@@ -160,11 +160,11 @@ class Process:
 
         `since_ms` is when the broker's state last changed. With `ignores_rounds`, periodic loops do not count as work.
         """
-        if self.is_over:
+        if self.is_finished:
             return False
 
         now_ms = self.world.monotonic_ms
-        if self.is_cut or now_ms < self._still_ms or not self._main.has_begun or self.able(now_ms):
+        if self.is_cut or now_ms < self._frozen_until_ms or not self._main.has_begun or self.list_runnable(now_ms):
             return True
         if any(connection.due_ms == NOW_MS or not connection.stands for connection in self.connections):
             return True
@@ -174,34 +174,36 @@ class Process:
             for thread in self.threads
         )
 
-    def able(self, now_ms: int) -> list[Thread]:
+    def list_runnable(self, now_ms: int) -> list[Thread]:
         """Return the threads that can run now."""
-        return [] if now_ms < self._still_ms else [thread for thread in self.threads if thread.may_go(now_ms)]
+        return (
+            [] if now_ms < self._frozen_until_ms else [thread for thread in self.threads if thread.is_runnable(now_ms)]
+        )
 
     def due_ms(self) -> int | None:
         """Return the next time at which the process has something to do, or None if it only waits for input."""
         due_times = [connection.due_ms for connection in self.connections]
         due_times += [thread.wake_ms for thread in self.threads if thread.wake_ms is not None]
-        return max(min(due_times), self._still_ms) if due_times else None
+        return max(min(due_times), self._frozen_until_ms) if due_times else None
 
     def turn_connections(self, now_ms: int) -> None:
         """Send and receive on the connections that are due, as a client's background thread would."""
-        if now_ms < self._still_ms:
+        if now_ms < self._frozen_until_ms:
             return
-        if self._still_ms:
-            self._still_ms = 0
+        if self._frozen_until_ms:
+            self._frozen_until_ms = 0
             self.world.story.tell(self.name, "goes on")
         for connection in [connection for connection in self.connections if connection.due_ms <= now_ms]:
             connection.turn()
 
     def resume(self, thread: Thread) -> None:
         """Run a thread until it waits or exits. Its exceptions propagate, except for Penstock errors."""
-        thread.go_on()
-        if not thread.is_over:
+        thread.run_until_paused()
+        if not thread.is_finished:
             return
 
         self.threads.remove(thread)
-        error = None if thread.error is None else _single(thread.error)
+        error = None if thread.error is None else _pick_error(thread.error)
         if isinstance(error, PenstockError) and not (self.is_spared or isinstance(error, NotSimulated)):
             self._fail(thread, error)
         elif error is not None:
@@ -210,7 +212,7 @@ class Process:
 
         # The process exits once its main thread has finished and the other threads are daemons or wait forever, as idle
         # executor threads do.
-        if self._main.is_over and all(
+        if self._main.is_finished and all(
             other_thread.is_daemon or other_thread.wake_ms is None for other_thread in self.threads
         ):
             self._finish()
@@ -223,11 +225,11 @@ class Process:
         self._errors = 0 if error.retryable else self._errors + 1
         if self._errors == ERRORS_MAX:
             raise NotDone(f"{self.name} ends with {error.code} again and again: {error.message}") from error
-        self._begin_anew(RESTART_MS << self._errors, is_noticed=True)
+        self._restart(RESTART_MS << self._errors, is_noticed=True)
 
     def end(self) -> None:
         """End all threads and connections, because the simulation is over."""
-        for thread in (*self._dead, *self.threads):
+        for thread in (*self._dead_threads, *self.threads):
             thread.end()
         self._abandon(is_noticed=True)
 
@@ -243,12 +245,12 @@ class Process:
         def join(timeout: float | None = None) -> None:
             # Do not wait when called from outside the simulation, as when Python joins executor threads at exit.
             if here.thread is not None:
-                self.wait_for(lambda: simulated.is_over, timeout)
+                self.wait_for(lambda: simulated.is_finished, timeout)
 
-        self._started += 1
-        simulated = self._new_thread(f"{self.name}.{self._started}", run, self.world.monotonic_ms, thread.daemon)
+        self._thread_count += 1
+        simulated = self._new_thread(f"{self.name}.{self._thread_count}", run, self.world.monotonic_ms, thread.daemon)
         thread._started.set()  # type: ignore[attr-defined]  # so it cannot be started again
-        thread.is_alive = lambda: not simulated.is_over  # type: ignore[method-assign]
+        thread.is_alive = lambda: not simulated.is_finished  # type: ignore[method-assign]
         thread.join = join  # type: ignore[method-assign]
         self.threads.append(simulated)
 
@@ -259,7 +261,7 @@ class Process:
             here.thread = thread
             if not self.is_spared:
                 # Use `setprofile` to see function calls, because debuggers need `settrace`.
-                sys.setprofile(self._pass_function)
+                sys.setprofile(self._on_profile_event)
             function()
 
         thread = Thread(name, run, wake_ms, is_daemon)
@@ -274,15 +276,15 @@ class Process:
             return
 
         thread.calls += 1
-        fault = self.world.faults.at(thread.name, thread.calls)
+        fault = self.world.faults.draw_fault(thread.name, thread.calls)
         if fault is not None:
-            self._suffer(fault)
+            self._inject_fault(fault)
 
         delay_ms = self.world.faults.delay_ms(thread.name, thread.calls) or int(thread.calls % CALLS_PER_MS == 0)
         if delay_ms:
             thread.pause_until(self.world.monotonic_ms + delay_ms, is_delayed=True)
 
-    def _pass_function(self, frame: FrameType, event: str, _: Any) -> None:
+    def _on_profile_event(self, frame: FrameType, event: str, _: Any) -> None:
         """Possibly kill the process as one of the user's functions starts or returns. This is a profiler callback.
 
         That finds bugs such as a crash between a payment and its database record. Only kills happen here, because other
@@ -297,13 +299,13 @@ class Process:
         name = frame.f_code.co_name
         flags = frame.f_code.co_flags
         if name == MODULE:  # Do not kill a process during an import, because all simulated processes share the module.
-            thread.spares += 1 if event == "call" else -1
-        if thread.spares or thread.is_ending or self.world.current is not self:
+            thread.spare_depth += 1 if event == "call" else -1
+        if thread.spare_depth or thread.is_ending or self.world.current is not self:
             return
 
         thread.functions += 1
-        if fault := self.world.faults.at(f"{thread.name}.code", thread.functions, KILLS):
-            if flags & PAUSES:
+        if fault := self.world.faults.draw_fault(f"{thread.name}.code", thread.functions, KILLS):
+            if flags & RESUMABLE_FLAGS:
                 position = "in"
             elif event == "call":
                 position = "before"
@@ -341,14 +343,14 @@ class Process:
 
     def cut(self, outage_ms: int) -> None:
         """Break the process's connections, and refuse new ones for `outage_ms`."""
-        self.world.note_fault(outage_ms)
-        self._cut_ms = self.world.monotonic_ms + outage_ms
+        self.world.record_fault(outage_ms)
+        self._cut_until_ms = self.world.monotonic_ms + outage_ms
         for connection in self.connections:
             connection.break_off()
 
     # -- faults ----------------------------------------------------------------------------------------------------
 
-    def _suffer(self, fault: Fault) -> None:
+    def _inject_fault(self, fault: Fault) -> None:
         random = fault.random
         world = self.world
         tell = world.story.tell
@@ -356,15 +358,15 @@ class Process:
             case Kind.kill_worker:
                 self._die(random)
             case Kind.expire_lease:
-                freeze_ms = random.choice(STANDSTILLS_MS)
+                freeze_ms = random.choice(FREEZES_MS)
                 tell(self.name, f"* stands still for {freeze_ms // 1000} s")
-                world.note_fault(freeze_ms)
-                self._still_ms = world.monotonic_ms + freeze_ms
-                current_thread().pause_until(self._still_ms, is_delayed=True)
+                world.record_fault(freeze_ms)
+                self._frozen_until_ms = world.monotonic_ms + freeze_ms
+                current_thread().pause_until(self._frozen_until_ms, is_delayed=True)
             case Kind.lose_reply:
                 outage_ms = random.choice(OUTAGES_MS)
                 tell(self.name, f"* will lose the next reply, and reach no node for {outage_ms / 1000:g} s")
-                world.note_fault(outage_ms)
+                world.record_fault(outage_ms)
                 for connection in self.connections:
                     connection.lose_reply(outage_ms)
             case Kind.cut_network:
@@ -380,13 +382,13 @@ class Process:
         is_noticed = random.random() < 0.7
         self.world.story.tell(self.name, f"* is killed{'' if is_noticed else ' with its machine'}{where}")
         pause_ms = random.choice((100, 5_000, 60_000))
-        self.world.note_fault(pause_ms)
-        self._begin_anew(pause_ms, is_noticed)
+        self.world.record_fault(pause_ms)
+        self._restart(pause_ms, is_noticed)
         current_thread().pause()
 
-    def _begin_anew(self, pause_ms: int, is_noticed: bool) -> None:
+    def _restart(self, pause_ms: int, is_noticed: bool) -> None:
         self._finish(is_noticed)
-        self.is_over = False
+        self.is_finished = False
         calls = self._main.calls
         functions = self._main.functions
         self._main = self._new_thread(self.name, self._function, self.world.monotonic_ms + pause_ms)
@@ -397,10 +399,10 @@ class Process:
         self.threads = [self._main]
 
     def _finish(self, is_noticed: bool = True) -> None:
-        self.is_over = True
+        self.is_finished = True
         for thread in self.threads:
-            thread.is_left = True
-        self._dead += self.threads
+            thread.is_abandoned = True
+        self._dead_threads += self.threads
         self.threads = []
         self._abandon(is_noticed)
 

@@ -18,10 +18,10 @@ from ...client import connect
 from ...common.errors import InvalidArgument
 from ...protocol import headers
 from ...protocol.access import DEAD_SUFFIX
-from .application import Application, processes
-from .faults import Faults, Kind, named
-from .marks import Role, marked
-from .patches import simulated
+from .application import Application, find_processes
+from .faults import Faults, Kind, parse_kinds
+from .marks import Role, find_marked
+from .patches import install_patches
 from .story import Story
 from .turn_thread import NotSimulated
 from .world import World
@@ -78,25 +78,25 @@ def play(application: Application, seed: Seed, kinds: Collection[Kind], records_
     """Run the application once. Call this within `application.importable()`. Raises InvalidArgument."""
     faults = Faults(seed.number, kinds, seed.only)
     world = World(seed.number, faults, application.owns, records_story)
-    # `simulated` must be the outer context, so that the processes end while the patches are still active.
-    with simulated(world), world:
+    # `install_patches` must be the outer context, so that the processes end while the patches are still active.
+    with install_patches(world), world:
         module = application.load()
-        process_functions = processes(module)
+        process_functions = find_processes(module)
 
         failure = ""
         try:
-            for step in marked(module, Role.SETUP):
+            for step in find_marked(module, Role.SETUP):
                 world.run_alone(step.name, step.function)
             for entry in process_functions:
                 for number in range(1, entry.copies + 1):
                     world.start(f"{entry.name}-{number}" if entry.copies > 1 else entry.name, entry.function)
             world.run()
-            for check in marked(module, Role.INVARIANT):
+            for check in find_marked(module, Role.INVARIANT):
                 world.run_alone(check.name, check.function)
         except NotSimulated:
             raise
         except Exception as error:
-            failure = _described(error, application.path)
+            failure = _describe_error(error, application.path)
             if records_story:
                 world.run_alone("", lambda: _tell_dead_letters(world.story))
         return Outcome(failure, tuple(faults.causes), str(world.story))
@@ -117,7 +117,7 @@ def _tell_dead_letters(story: Story) -> None:
 
 
 @contextmanager
-def playing(
+def play_seeds(
     application: Application, numbers: range, kinds: Collection[Kind], jobs: int
 ) -> Iterator[Iterator[tuple[int, bool]]]:
     """Provide an iterator of (seed, whether it fails), computed by `jobs` parallel processes."""
@@ -137,20 +137,20 @@ def _fails(application: Application, number: int, kinds: Collection[Kind]) -> bo
 
 
 # The application and the fault types that this process of the parallel search runs.
-_here: list[tuple[Application, Collection[Kind]]] = []
+_search_inputs: list[tuple[Application, Collection[Kind]]] = []
 _contexts = ExitStack()  # The context managers that stay open until this process of the parallel search exits.
 
 
 def _begin_process(path: Path, kinds: Collection[Kind]) -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ignore Ctrl-C here, because the parent process handles it.
     application = Application(path)
-    _contexts.enter_context(quiet())
+    _contexts.enter_context(silence_output())
     _contexts.enter_context(application.importable())
-    _here.append((application, kinds))
+    _search_inputs.append((application, kinds))
 
 
 def _fails_here(number: int) -> bool:
-    application, kinds = _here[0]
+    application, kinds = _search_inputs[0]
     return _fails(application, number, kinds)
 
 
@@ -164,7 +164,7 @@ def search(
     """
     best: Seed | None = None
     end = first + seeds
-    with playing(application, range(first, end), kinds, jobs) as runs:
+    with play_seeds(application, range(first, end), kinds, jobs) as runs:
         for number, fails in runs:
             if number >= end:
                 break
@@ -179,7 +179,7 @@ def search(
                     "does the application use datetime.now(), a set of strings or anything else that is not simulated?",
                 )
 
-            reduced = shortened(application, Seed(number, outcome.causes), kinds)
+            reduced = reduce_faults(application, Seed(number, outcome.causes), kinds)
             if best is None:
                 end = min(end, number + MORE_SEEDS)
             if best is None or len(reduced.only or ()) < len(best.only or ()):
@@ -189,13 +189,13 @@ def search(
     return best
 
 
-def shortened(application: Application, seed: Seed, kinds: Collection[Kind]) -> Seed:
+def reduce_faults(application: Application, seed: Seed, kinds: Collection[Kind]) -> Seed:
     """Remove faults from a failing seed one by one, as long as the run still fails."""
     causes = seed.only or ()
     for cause in causes:
         fewer = Seed(seed.number, tuple(other_cause for other_cause in causes if other_cause != cause))
         if play(application, fewer, kinds).failure:
-            return shortened(application, fewer, kinds)
+            return reduce_faults(application, fewer, kinds)
     return seed
 
 
@@ -235,19 +235,19 @@ def simulate(
             simulated.
     """
     application = Application(Path(file))
-    kinds = named(faults)
-    with quiet(stops=seed is not None), application.importable():
+    kinds = parse_kinds(faults)
+    with silence_output(stops=seed is not None), application.importable():
         failing_seed = search(application, first_seed, seeds, kinds, jobs, played) if seed is None else Seed.parse(seed)
         # Enable logging for the final run, so that the application's log lines appear in the failure report.
         logging.disable(logging.NOTSET)
-        outcome = None if failing_seed is None else play(application, failing_seed, kinds, is_told=True)
+        outcome = None if failing_seed is None else play(application, failing_seed, kinds, records_story=True)
         logging.disable()
     if outcome is not None and outcome.failure:
         raise SimulationFailed(f"{outcome.story}\n\n{outcome.failure}", str(failing_seed))
 
 
 @contextmanager
-def quiet(stops: bool = False) -> Iterator[None]:
+def silence_output(stops: bool = False) -> Iterator[None]:
     """Silence logging, and Python's warnings about coroutines that a finished run leaves behind.
 
     `breakpoint()` is disabled too, unless `stops` is true.
@@ -271,7 +271,7 @@ def quiet(stops: bool = False) -> Iterator[None]:
         logging.disable(level)
 
 
-def _described(error: Exception, path: Path) -> str:
+def _describe_error(error: Exception, path: Path) -> str:
     """Describe an error, with the line of the user's code that raised it."""
     directory = str(path.parent)
     frames = [frame for frame in traceback.extract_tb(error.__traceback__) if frame.filename.startswith(directory)]

@@ -23,24 +23,24 @@ VERBS = {"ack": "acks", "complete": "completes", "nack": "nacks", "reject": "rej
 class Story:
     """The event log of one run.
 
-    `clock_ms` returns the elapsed time. Without `is_told`, nothing is recorded, for speed.
+    `clock_ms` returns the elapsed time. Without `is_recorded`, nothing is recorded, for speed.
     """
 
     def __init__(self, clock_ms: Callable[[], int], is_recorded: bool) -> None:
         self.lines: list[tuple[int, str, str]] = []
-        self.is_told = is_recorded
+        self.is_recorded = is_recorded
         self._clock_ms = clock_ms
         self._queues: dict[int, str] = {}  # The queue name for each lease id.
         self._latest: dict[str, str] = {}  # The last line that was logged for each process, by process name.
 
     def tell(self, who: str, text: str) -> None:
-        if self.is_told:
+        if self.is_recorded:
             self.lines.append((self._clock_ms(), who, text))
             self._latest[who] = text
 
-    def answer(self, who: str, request: Request) -> None:
-        if self.is_told and request.op not in SILENT and (text := self._text_of(request)):
-            text = text if request.error is None else f"{text}: {_shown_error(request.error)}"
+    def tell_reply(self, who: str, request: Request) -> None:
+        if self.is_recorded and request.op not in SILENT and (text := self._describe_request(request)):
+            text = text if request.error is None else f"{text}: {_format_error(request.error)}"
             # Log repeated polls for the same job result only once.
             if request.op != "job_result" or text != self._latest.get(who):
                 self.tell(who, text)
@@ -49,29 +49,31 @@ class Story:
         width = max((len(who) for _, who, _ in self.lines), default=0)
         return "\n".join(f"{at_ms / 1000:9.3f} s  {who:{width}}  {text}" for at_ms, who, text in self.lines)
 
-    def _text_of(self, request: Request) -> str:
+    def _describe_request(self, request: Request) -> str:
         """Describe what a request did, or return "" if it is not worth showing."""
         args = request.args
         body = request.body
         match request.op:
             case "append" | "call":
-                bodies = _bodies(request.payload)
+                bodies = _unpack_bodies(request.payload)
                 target = f"{args['queue']}/{body['offset']}" if "offset" in body else args["queue"]
                 verb = "calls" if request.op == "call" else "sends"
                 result = " and gets its result" if body.get("status") == "done" else ""
-                return f"{verb} {target} {_listed([_shown(payload) for payload in bodies])}".rstrip() + result
+                return (
+                    f"{verb} {target} {_format_list([_format_body(payload) for payload in bodies])}".rstrip() + result
+                )
             case "pull":
-                return self._pulled(request)
+                return self._describe_pull(request)
             case "extend":
                 return "learns that its lease has ended" if body.get("lost") else ""
             case "transact":
-                return self._transacted(args, _bodies(request.payload))
+                return self._describe_transaction(args, _unpack_bodies(request.payload))
             case "rows_get":
-                row_bodies = iter(_bodies(request.data))
+                row_bodies = iter(_unpack_bodies(request.data))
                 rows = body.get("rows") or [None] * len(args["rows"])
-                values_read = ["nothing" if row is None else _shown(next(row_bodies)) for row in rows]
+                values_read = ["nothing" if row is None else _format_body(next(row_bodies)) for row in rows]
                 pairs = zip(args["rows"], values_read, strict=True)
-                return f"reads {_listed([f'{table}/{key} = {value}' for (table, key), value in pairs])}"
+                return f"reads {_format_list([f'{table}/{key} = {value}' for (table, key), value in pairs])}"
             case "job_result":
                 status = body.get("status", "")
                 return f"sees that job {args['queue']}/{args['offset']} is {status}" if status else "waits for a job"
@@ -81,37 +83,39 @@ class Story:
                 return f"{'scans' if request.op == 'rows_scan' else 'looks for changes in'} {args['table']}"
             case op if op in VERBS:
                 reasons = [_last_line(text) for name in ("reason", "error_text") if (text := args.get(name))]
-                return ": ".join([f"{VERBS[op]} {self._places(args['lease'], args.get('ranges'))}", *reasons])
+                return ": ".join([f"{VERBS[op]} {self._format_ids(args['lease'], args.get('ranges'))}", *reasons])
             case op:
                 names = [str(args[name]) for name in ("queue", "name", "topic", "table", "offset") if name in args]
                 return " ".join([op.replace("_", " "), *names])
 
-    def _pulled(self, request: Request) -> str:
+    def _describe_pull(self, request: Request) -> str:
         lease = request.body.get("lease")
         if not lease:
             return ""
         queue = request.body.get("queue") or request.args.get("queue", "")
         self._queues[lease] = queue
         messages = []
-        bodies = iter(_bodies(request.data))
+        bodies = iter(_unpack_bodies(request.data))
         for first, count, attempt, *_ in request.body["ranges"]:
             suffix = f" (attempt {attempt})" if attempt > 1 else ""
-            messages += [f"{queue}/{first + number} {_shown(next(bodies, b''))}{suffix}" for number in range(count)]
-        return f"gets {_listed(messages)}"
+            messages += [
+                f"{queue}/{first + number} {_format_body(next(bodies, b''))}{suffix}" for number in range(count)
+            ]
+        return f"gets {_format_list(messages)}"
 
-    def _places(self, lease: int, ranges: Sequence[Sequence[int]] | None) -> str:
+    def _format_ids(self, lease: int, ranges: Sequence[Sequence[int]] | None) -> str:
         queue = self._queues.get(lease, "")
         if not queue:
             return "a hold"
-        return _listed([f"{queue}/{first + number}" for first, count in ranges or () for number in range(count)])
+        return _format_list([f"{queue}/{first + number}" for first, count in ranges or () for number in range(count)])
 
-    def _transacted(self, args: Mapping[str, Any], bodies: Sequence[bytes]) -> str:
+    def _describe_transaction(self, args: Mapping[str, Any], bodies: Sequence[bytes]) -> str:
         remaining = iter(bodies)
-        parts = [f"puts {table}/{key} = {_shown(next(remaining, b''))}" for table, key, *_ in args.get("put", ())]
+        parts = [f"puts {table}/{key} = {_format_body(next(remaining, b''))}" for table, key, *_ in args.get("put", ())]
         parts += [f"deletes {table}/{key}" for table, key, *_ in args.get("remove", ())]
         parts += [f"adds {amount} to {table}/{key}" for table, key, amount, *_ in args.get("add", ())]
         parts += [
-            f"{VERBS[op]} {self._places(*lease_ranges)}"
+            f"{VERBS[op]} {self._format_ids(*lease_ranges)}"
             for op in ("ack", "complete")
             for lease_ranges in args.get(op, ())
         ]
@@ -119,15 +123,15 @@ class Story:
             for _ in range(sum(count for _, count in ranges)):
                 next(remaining, None)
         for queue, count, *_ in args.get("send", ()):
-            parts.append(f"sends to {queue} {_listed([_shown(next(remaining, b'')) for _ in range(count)])}")
+            parts.append(f"sends to {queue} {_format_list([_format_body(next(remaining, b'')) for _ in range(count)])}")
         return ", ".join(parts) or "checks rows"
 
 
-def _bodies(payload: bytes | None) -> list[bytes]:
+def _unpack_bodies(payload: bytes | None) -> list[bytes]:
     return wire.unpack_payload(payload)[0] if payload else []
 
 
-def _listed(items: Sequence[str]) -> str:
+def _format_list(items: Sequence[str]) -> str:
     omitted = len(items) - LISTED_MAX
     return ", ".join(items[:LISTED_MAX]) + (f" and {omitted} more" if omitted > 0 else "")
 
@@ -137,7 +141,7 @@ def _last_line(text: str) -> str:
     return text.rstrip().rpartition("\n")[2]
 
 
-def _shown(body: bytes) -> str:
+def _format_body(body: bytes) -> str:
     """Format the start of a body for display, as a string or as its decoded value."""
     try:
         text = body.decode()
@@ -151,5 +155,5 @@ def _shown(body: bytes) -> str:
     return text if len(text) <= TEXT_MAX else text[:TEXT_MAX] + "..."
 
 
-def _shown_error(error: PenstockError) -> str:
+def _format_error(error: PenstockError) -> str:
     return f"{error.code}: {error.message}"

@@ -13,7 +13,7 @@ POLLS = 3  # A thread that repeats a request this many times while nothing chang
 ROUNDS = 30  # A thread that has slept this many times counts as an endless periodic loop.
 # One sleep counts as this fraction of a repeated request when deciding whether a thread is only polling. It is small
 # because sleeps also represent work.
-SLEEP = 0.01
+SLEEP_WEIGHT = 0.01
 
 
 class Thread(TurnThread):
@@ -27,9 +27,9 @@ class Thread(TurnThread):
     def __init__(self, name: str, function: Callable[[], None], wake_ms: int, is_daemon: bool = False) -> None:
         super().__init__(name, function)
         self.name = name
-        self.calls = self.functions = self.spares = 0
+        self.calls = self.functions = self.spare_depth = 0
         self.is_daemon = is_daemon
-        self.is_left = False
+        self.is_abandoned = False
         # The time at which the thread resumes at the latest, or None if it waits without a timeout.
         self.wake_ms: int | None = wake_ms
         # A condition that resumes the thread before `wake_ms` once it is true.
@@ -41,7 +41,7 @@ class Thread(TurnThread):
         self._counts: dict[str, float] = defaultdict(float)
         self._counted_ms = 0  # The time at which `_counts` was last reset.
 
-    def may_go(self, now_ms: int) -> bool:
+    def is_runnable(self, now_ms: int) -> bool:
         return (self.wake_ms is not None and self.wake_ms <= now_ms) or bool(self.ready())
 
     def is_busy(self, since_ms: int, awaits_messages: bool) -> bool:
@@ -51,13 +51,13 @@ class Thread(TurnThread):
         return self.is_delayed or self._counted_ms < since_ms or max(self._counts.values(), default=0) < POLLS
 
     @contextmanager
-    def spared(self) -> Iterator[None]:
+    def prevent_kills(self) -> Iterator[None]:
         """Within the block, neither count calls of user functions nor kill the thread in them."""
-        self.spares += 1
+        self.spare_depth += 1
         try:
             yield
         finally:
-            self.spares -= 1
+            self.spare_depth -= 1
 
     @property
     def is_between_rounds(self) -> bool:
@@ -69,9 +69,9 @@ class Thread(TurnThread):
         if self._counted_ms < since_ms:
             self._counts.clear()
             self._counted_ms = now_ms
-        self._counts[action] += SLEEP if action.startswith("sleep") else 1
+        self._counts[action] += SLEEP_WEIGHT if action.startswith("sleep") else 1
 
-    def go_on(self) -> None:
+    def run_until_paused(self) -> None:
         """Run the thread until it waits or exits."""
         self.wake_ms = None
         self.ready = NOT_READY

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from ...common.errors import InvalidArgument
 
-PATIENCE_S = 60.0  # The most seconds of real time that a simulated thread may run without yielding.
+BUSY_TIMEOUT_S = 60.0  # The most seconds of real time that a simulated thread may run without yielding.
 # The source files of debuggers. A thread may run without a time limit while one of them is on its stack.
 DEBUGGERS = frozenset({"bdb.py", "pydevd.py"})
 UNWIND_S = 5.0
@@ -33,62 +33,62 @@ class TurnThread:
     """A thread that runs `function`, starting with the first `resume`. `error` is the exception that ended it."""
 
     def __init__(self, name: str, function: Callable[[], None]) -> None:
-        self.is_over = False
+        self.is_finished = False
         self.error: Exception | None = None
         self._function = function
         # This is 0 while the simulation runs. After that, it counts how often `Ended` was raised in the thread.
-        self._ends = 0
-        self._go, self._back = allocate_lock(), allocate_lock()
-        self._go.acquire()
-        self._back.acquire()
+        self._end_count = 0
+        self._resume_lock, self._pause_lock = allocate_lock(), allocate_lock()
+        self._resume_lock.acquire()
+        self._pause_lock.acquire()
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self.has_begun = False
 
     def resume(self) -> None:
         """Let the thread run until it pauses or exits. Raises NotSimulated if it runs too long without pausing."""
         self._hand_over()
-        while not self._back.acquire(timeout=PATIENCE_S):
+        while not self._pause_lock.acquire(timeout=BUSY_TIMEOUT_S):
             stack = traceback.extract_stack(sys._current_frames().get(self._thread.ident or 0))
             if not any(Path(frame.filename).name in DEBUGGERS for frame in stack):
                 location = "".join(traceback.format_list(stack[-3:]))
                 raise NotSimulated(
-                    f"{self._thread.name} has been busy for {PATIENCE_S:g} s, in\n{location}",
+                    f"{self._thread.name} has been busy for {BUSY_TIMEOUT_S:g} s, in\n{location}",
                     "in a simulation, wait only with the client's methods and with time.sleep",
                 )
 
     def pause(self) -> None:
         """Yield to the scheduler until the next `resume`. Only the thread itself may call this. Raises Ended."""
-        if not self._ends:
-            self._back.release()
-            self._go.acquire()
-        if self._ends:
-            self._ends += 1
-            if self._ends > UNWOUND_MAX:
-                self._back.release()
-                self._go.acquire()  # Block forever, because nothing releases this lock again.
+        if not self._end_count:
+            self._pause_lock.release()
+            self._resume_lock.acquire()
+        if self._end_count:
+            self._end_count += 1
+            if self._end_count > UNWOUND_MAX:
+                self._pause_lock.release()
+                self._resume_lock.acquire()  # Block forever, because nothing releases this lock again.
             raise Ended
 
     def end(self) -> None:
         """End the thread by raising `Ended` where it is paused."""
-        if self.has_begun and not self.is_over:
-            self._ends = 1
-            self._go.release()
-            self._back.acquire(timeout=UNWIND_S)
+        if self.has_begun and not self.is_finished:
+            self._end_count = 1
+            self._resume_lock.release()
+            self._pause_lock.acquire(timeout=UNWIND_S)
 
     @property
     def is_ending(self) -> bool:
-        return self._ends > 0
+        return self._end_count > 0
 
     def _hand_over(self) -> None:
         if self.has_begun:
-            self._go.release()
+            self._resume_lock.release()
         else:
             self.has_begun = True
-            self._go.release()
+            self._resume_lock.release()
             start_thread(self._thread)
 
     def _run(self) -> None:
-        self._go.acquire()
+        self._resume_lock.acquire()
         try:
             self._function()
         except Ended:
@@ -98,5 +98,5 @@ class TurnThread:
         except SystemExit:  # The simulated program called `sys.exit`, which is a normal exit.
             pass
         finally:
-            self.is_over = True
-            self._back.release()
+            self.is_finished = True
+            self._pause_lock.release()

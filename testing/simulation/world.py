@@ -21,8 +21,8 @@ from .story import Story
 NODES = 1  # One simulated node is enough, because to an application a restarted primary looks the same as a fail-over.
 START_MS = 1_893_456_000_000  # The wall-clock time at which each run starts: 2030-01-01 00:00 UTC.
 UPTIME_MS = 1_000_000  # The value of the simulated monotonic clock when a run starts.
-REST_MS = 10_000  # The application counts as idle after this long without changing anything in the broker.
-LEFT_MS = 300_000  # Ready messages that no consumer takes for this long do not keep the run from ending.
+IDLE_MS = 10_000  # The application counts as idle after this long without changing anything in the broker.
+UNCONSUMED_MS = 300_000  # Ready messages that no consumer takes for this long do not keep the run from ending.
 PID_MIN = 1001  # The process id of the first simulated process.
 ROUNDS_MS = 180_000  # How long after the last fault the application's periodic loops keep the run from ending.
 LIMIT_MS = 3_600_000  # The time limit of a run, in simulated time.
@@ -42,7 +42,7 @@ class World:
         self.pids: Iterator[int] = count(PID_MIN)
         self.network = Network(NODES, START_MS, seed)
         self.story = Story(lambda: self.monotonic_ms - UPTIME_MS, records_story)
-        self._pulled: set[str] = set()  # The names of the queues and topics from which a process has pulled.
+        self._pulled_queues: set[str] = set()  # The names of the queues and topics from which a process has pulled.
         # The time at which the killed nodes restart, or None if all nodes are running.
         self._restart_ms: int | None = None
         self._fault_ms = UPTIME_MS  # The time at which the last injected fault ends.
@@ -63,7 +63,7 @@ class World:
         """Run a function as a process without faults until it returns. Its exceptions propagate."""
         process = self.start(name, function, is_spared=True)
         try:
-            while not process.is_over:
+            while not process.is_finished:
                 self._step([process])
         finally:
             self.processes.remove(process)
@@ -71,7 +71,7 @@ class World:
 
     def run(self) -> None:
         """Run all processes until the application is idle. Raises their exceptions, or NotDone."""
-        while not self._is_at_rest():
+        while not self._is_idle():
             self._step(self.processes)
 
     def __enter__(self) -> Self:
@@ -84,19 +84,19 @@ class World:
         here.world = None
 
     def kill_primary(self, outage_ms: int) -> None:
-        self.note_fault(outage_ms)
+        self.record_fault(outage_ms)
         self.network.kill_primary()
         self._restart_ms = self.monotonic_ms + outage_ms
 
-    def note_pull(self, queues: Iterable[str]) -> None:
+    def record_pull(self, queues: Iterable[str]) -> None:
         """Record that these queues have a consumer."""
-        self._pulled.update(queues)
+        self._pulled_queues.update(queues)
 
-    def note_change(self) -> None:
+    def record_change(self) -> None:
         """Record that a process has changed something or received a message."""
         self.changed_ms = self.monotonic_ms
 
-    def note_fault(self, duration_ms: int) -> None:
+    def record_fault(self, duration_ms: int) -> None:
         self._fault_ms = max(self._fault_ms, self.monotonic_ms + duration_ms)
 
     # -- scheduling ----------------------------------------------------------------------------------------------------
@@ -106,7 +106,7 @@ class World:
         for process in self.processes:
             process.turn_connections(now_ms)
 
-        runnable = [(process, thread) for process in eligible for thread in process.able(now_ms)]
+        runnable = [(process, thread) for process in eligible for thread in process.list_runnable(now_ms)]
         if not runnable:
             self._advance()
             return
@@ -125,7 +125,7 @@ class World:
         due_times = [due_ms for process in self.processes if (due_ms := process.due_ms()) is not None]
         if self._restart_ms is not None:
             due_times.append(self._restart_ms)
-        end_ms = max(now_ms + 1, min([*due_times, now_ms + REST_MS]))
+        end_ms = max(now_ms + 1, min([*due_times, now_ms + IDLE_MS]))
         self.network.advance(end_ms - now_ms)
 
         if self._restart_ms is not None and self._restart_ms <= self.monotonic_ms:
@@ -134,22 +134,22 @@ class World:
 
     # -- the end ---------------------------------------------------------------------------------------------------
 
-    def _is_at_rest(self) -> bool:
+    def _is_idle(self) -> bool:
         now_ms = self.monotonic_ms
         if now_ms > UPTIME_MS + LIMIT_MS:
             # A schedule can keep the application active forever, so accept any moment at which no work is left.
-            reason = self._unfinished()
-            if reason and now_ms > UPTIME_MS + LIMIT_MS + LEFT_MS:
+            reason = self._describe_unfinished()
+            if reason and now_ms > UPTIME_MS + LIMIT_MS + UNCONSUMED_MS:
                 raise NotDone(f"after {LIMIT_MS // 60_000} minutes, {reason}")
             return not reason
 
         if self.network.primary is None:
             return False
         if now_ms >= self._fault_ms + ROUNDS_MS and any(process.has_rounds for process in self.processes):
-            return not self._unfinished(ignores_rounds=True)
-        return now_ms >= self.changed_ms + REST_MS and not self._unfinished()
+            return not self._describe_unfinished(ignores_rounds=True)
+        return now_ms >= self.changed_ms + IDLE_MS and not self._describe_unfinished()
 
-    def _unfinished(self, ignores_rounds: bool = False) -> str:
+    def _describe_unfinished(self, ignores_rounds: bool = False) -> str:
         """Describe the remaining work, or return "" if there is none. `ignores_rounds` excludes periodic loops."""
         for process in self.processes:
             if process.is_busy(self.changed_ms, ignores_rounds):
@@ -159,11 +159,11 @@ class World:
 
         node = self.network.primary
         state = None if node is None else node.context.state
-        for name in sorted(self._pulled):
+        for name in sorted(self._pulled_queues):
             if state is not None and name in state.queues and not name.endswith(DEAD_SUFFIX):
                 info = queue_info(state, state.queue(name), self.network.nodes.now_ms)
                 remaining = info["delayed"] + info["leased"]
-                if self.monotonic_ms < self.changed_ms + LEFT_MS:
+                if self.monotonic_ms < self.changed_ms + UNCONSUMED_MS:
                     remaining += info["ready"] + info["waiting"]
                 if remaining:
                     return f"{remaining} messages of {name} are not done"

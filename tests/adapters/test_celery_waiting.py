@@ -21,7 +21,7 @@ celery = pytest.importorskip("celery", reason="`make check` installs celery")
 from kombu.exceptions import OperationalError  # noqa: E402
 
 from penstock.adapters.celery.clients import close_clients  # noqa: E402
-from penstock.adapters.celery.patience import patience_s  # noqa: E402
+from penstock.adapters.celery.patience import choose_timeout_s  # noqa: E402
 
 pytestmark = pytest.mark.slow
 
@@ -88,11 +88,11 @@ def test_a_retry_after_a_late_confirmation_adds_no_second_task(daemon: PrivateDa
 
 
 def test_a_worker_stays_patient(app: Any) -> None:
-    assert (patience_s(4), patience_s(4, app)) == (4, 16)
+    assert (choose_timeout_s(4), choose_timeout_s(4, app)) == (4, 16)
 
     @app.task(shared=False)
     def patience() -> float | None:
-        return patience_s(4)
+        return choose_timeout_s(4)
 
     assert patience.apply().result is None
 

@@ -14,10 +14,10 @@ from typing import Any
 import pytest
 
 from penstock.alloc import agent
-from penstock.alloc.agent import connected, run_agent
+from penstock.alloc.agent import connect_when_available, run_agent
 from penstock.alloc.allocator import Allocator
 from penstock.alloc.manager import ManagerFailed, ManagerTimedOut
-from penstock.alloc.reasons import reasons
+from penstock.alloc.reasons import list_reasons
 from penstock.alloc.records import Records
 from penstock.client import Client
 from penstock.common.errors import Closed, Conflict, InvalidArgument, NoQuorum
@@ -154,7 +154,7 @@ def test_an_allocation_that_no_list_has_counts_as_long_as_nobody_says_that_it_ha
             pass_time(patch, minutes * 60_000)
             turn(client)
             found = Records(client).get("sim")
-            why = reasons(found, Records(client).seen(found, agent._now_ms()), {}, True)
+            why = list_reasons(found, Records(client).observe(found, agent._now_ms()), {}, True)
     assert len(slurm.jobs) <= MAX_NODES
     (text, *_) = [each.text for each in why if each.code == "not_listed"]
     assert re.match(r"slurm has not listed sim/\w+ for \d+ min, but does not say that its job \d has ended", text), text
@@ -264,10 +264,10 @@ def test_an_agent_waits_for_its_broker(caplog: pytest.LogCaptureFixture) -> None
         return client
 
     with caplog.at_level("INFO", "penstock"):
-        assert connected(connect, stopping) is client
+        assert connect_when_available(connect, stopping) is client
     assert [record.getMessage() for record in caplog.records] == ["waiting: no broker answers", "waiting: no primary"]
     stopping.set()
-    assert connected(connect, stopping) is None
+    assert connect_when_available(connect, stopping) is None
 
 
 def test_an_allocation_that_is_refused_leaves_no_token(
@@ -284,7 +284,7 @@ def test_an_allocation_that_is_refused_leaves_no_token(
             assert tokens
             raise ManagerFailed("sbatch failed: no such account")
 
-    monkeypatch.setattr(agent, "connection_of", add_token)
+    monkeypatch.setattr(agent, "make_connection_variables", add_token)
     monkeypatch.setattr(agent, "withdraw_token", lambda client, tag: tokens.remove(tag))
     slurm.hook = refuse
     turn(client)

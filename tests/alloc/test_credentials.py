@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from penstock.alloc.credentials import connection_of
+from penstock.alloc.credentials import make_connection_variables
 
 
 @pytest.mark.parametrize(
@@ -23,4 +23,4 @@ def test_pools_are_told_all_nodes_unless_only_ssh_leads_there(given: list[str], 
         whoami=lambda: SimpleNamespace(kind=None), cluster=lambda: SimpleNamespace(members=members)
     )
     allocator: Any = None  # says nothing about that
-    assert connection_of(client, given, allocator, "tag") == {"PENSTOCK_ENDPOINT": told}
+    assert make_connection_variables(client, given, allocator, "tag") == {"PENSTOCK_ENDPOINT": told}

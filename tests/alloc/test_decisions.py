@@ -33,16 +33,30 @@ from penstock.alloc.allocation import (
     WORKING,
     Allocation,
     Listed,
-    followed,
+    update_allocation,
 )
 from penstock.alloc.allocator import ENDING, PAUSED, REMOVED, Allocator
 from penstock.alloc.decisions import SPARE_MS, Decision, decide
-from penstock.alloc.learned import FREE_MS, IGNORE_MS, PAUSE_MAX_MS, PAUSE_MS, AllocatorRecords, Learned, Seen
-from penstock.alloc.reasons import reasons
+from penstock.alloc.learned import (
+    IDLE_POOL_MS,
+    IGNORE_MS,
+    PAUSE_MAX_MS,
+    PAUSE_MS,
+    AllocatorRecords,
+    Learned,
+    Observation,
+)
+from penstock.alloc.reasons import list_reasons
 from penstock.alloc.records import pools_of
 from penstock.client.types.demand import KindDemand
 from penstock.client.types.info import PoolInfo
-from penstock.executor.cluster.decisions import Pool, arranged, fitting, released, wanted
+from penstock.executor.cluster.decisions import (
+    Pool,
+    plan_allocations,
+    plan_pools,
+    select_fitting_kinds,
+    select_releasable,
+)
 from penstock.executor.cluster_settings import Nodes
 from penstock.protocol.job_needs import Room
 
@@ -80,7 +94,7 @@ def turn(
 ) -> Decision:
     what = {"listing": listed(allocations), "pools": {}} | seen
     records = AllocatorRecords("a", allocator, learned, tuple(allocations))
-    return decide(records, Seen(now_ms, demand=kinds, **what))
+    return decide(records, Observation(now_ms, demand=kinds, **what))
 
 
 # -- whole clusters ----------------------------------------------------------------------------------------------------
@@ -168,7 +182,7 @@ def test_jobs_that_fit_in_no_allocation_are_no_reason_for_one(fields: dict[str, 
     decision = turn(kind, allocator=allocator)
     assert decision.submit == ()
     records = AllocatorRecords("a", allocator, decision.learned, ())
-    (reason,) = reasons(records, Seen(NOW_MS, None, {}, [kind]), {"host": "head"}, True)
+    (reason,) = list_reasons(records, Observation(NOW_MS, None, {}, [kind]), {"host": "head"}, True)
     assert reason.code == "no_fit"
     assert text in reason.text
 
@@ -176,7 +190,7 @@ def test_jobs_that_fit_in_no_allocation_are_no_reason_for_one(fields: dict[str, 
 def test_nodes_of_whose_pools_nothing_is_heard_are_not_said_to_be_enough() -> None:
     records = AllocatorRecords("a", SETTINGS, Learned(), (allocation(),))
     for pools, code in (({"t": [pool()]}, "enough"), ({}, "not_reached")):
-        (reason,) = reasons(records, Seen(NOW_MS, None, pools, [demand(1)]), {"host": "head"}, True)
+        (reason,) = list_reasons(records, Observation(NOW_MS, None, pools, [demand(1)]), {"host": "head"}, True)
         assert reason.code == code
     assert "cancel its job job t" in reason.text
 
@@ -234,7 +248,7 @@ def test_a_removed_allocator_cancels_what_waits_and_if_it_shall_end_now_also_wha
 def test_failures_are_followed_by_ever_longer_pauses_until_a_pool_has_a_job(reason: str) -> None:
     learned, now_ms, pauses_ms = Learned(), NOW_MS, []
     for _ in range(9):
-        ended = Listed("job t", ENDED, how=reason)
+        ended = Listed("job t", ENDED, end_reason=reason)
         decision = turn(demand(9), allocations=[allocation()], learned=learned, now_ms=now_ms, listing={"t": ended})
         learned = decision.learned
         assert decision.submit == ()
@@ -251,7 +265,7 @@ def test_failures_are_followed_by_ever_longer_pauses_until_a_pool_has_a_job(reas
 
 @pytest.mark.parametrize("reason", [PREEMPTED, CANCELLED, TIME, "node_lost"])
 def test_what_the_cluster_does_is_no_failure(reason: str) -> None:
-    ended = {"t": Listed("job t", ENDED, how=reason)}
+    ended = {"t": Listed("job t", ENDED, end_reason=reason)}
     decision = turn(demand(1), allocations=[allocation()], listing=ended)
     assert decision.learned.failures == 0
     assert len(decision.submit) == 1
@@ -266,12 +280,12 @@ def test_jobs_that_no_pool_takes_are_ignored_for_ever_longer_times() -> None:
             without = turn(stray, learned=learned, now_ms=now_ms)
             assert len(without.submit) == 1, "the pool may not know them yet"
             learned = turn(stray, allocations=[works], learned=learned, now_ms=now_ms, pools=free).learned
-            now_ms += FREE_MS
-        now_ms -= FREE_MS
+            now_ms += IDLE_POOL_MS
+        now_ms -= IDLE_POOL_MS
         assert turn(stray, learned=learned, now_ms=now_ms).submit == ()
         assert len(turn(stray, demand(1), learned=learned, now_ms=now_ms).submit) == 1, "others are not affected"
-        records, seen = AllocatorRecords("a", SETTINGS, learned, ()), Seen(now_ms, None, {}, [stray])
-        assert [each.code for each in reasons(records, seen, {}, True)] == ["no_taker"]
+        records, seen = AllocatorRecords("a", SETTINGS, learned, ()), Observation(now_ms, None, {}, [stray])
+        assert [each.code for each in list_reasons(records, seen, {}, True)] == ["no_taker"]
         now_ms += times * IGNORE_MS
         learned = turn(stray, learned=learned, now_ms=now_ms).learned
     busy = turn(stray, allocations=[works], pools={"t": [pool(busy=1)]}, now_ms=now_ms).learned
@@ -280,13 +294,16 @@ def test_jobs_that_no_pool_takes_are_ignored_for_ever_longer_times() -> None:
 
 def test_a_pool_that_ends_unused_before_anybody_sees_it_free_has_not_taken_the_jobs() -> None:
     stray, gone = demand(1, task="other"), {"t": Listed("job t", ENDED)}
-    first, later_ms = turn(stray), NOW_MS + FREE_MS
+    first, later_ms = turn(stray), NOW_MS + IDLE_POOL_MS
     assert len(first.submit) == 1
     waits = [allocation(state=WAITING)]
     second = turn(stray, allocations=waits, learned=first.learned, listing=gone, now_ms=later_ms)
     assert second.submit == ()
-    (reason,) = reasons(
-        AllocatorRecords("a", SETTINGS, second.learned, ()), Seen(later_ms, None, {}, [stray]), {"host": "head"}, True
+    (reason,) = list_reasons(
+        AllocatorRecords("a", SETTINGS, second.learned, ()),
+        Observation(later_ms, None, {}, [stray]),
+        {"host": "head"},
+        True,
     )
     assert reason.code == "no_taker"
     assert "the next try is at 1970-01-01 10:10:10 UTC" in reason.text
@@ -305,9 +322,9 @@ def test_a_pool_that_ends_unused_before_anybody_sees_it_free_has_not_taken_the_j
     ],
 )
 def test_an_allocation_that_ends_says_nothing_about_jobs_that_it_may_have_taken(now: KindDemand, how: str) -> None:
-    first, gone = turn(demand(1)), {"t": Listed("job t", ENDED, how=how)}
+    first, gone = turn(demand(1)), {"t": Listed("job t", ENDED, end_reason=how)}
     waits = [allocation(state=WAITING)]
-    second = turn(now, allocations=waits, learned=first.learned, listing=gone, now_ms=NOW_MS + FREE_MS)
+    second = turn(now, allocations=waits, learned=first.learned, listing=gone, now_ms=NOW_MS + IDLE_POOL_MS)
     assert len(second.submit) == 1
 
 
@@ -371,9 +388,9 @@ RUNS, WAITS = Listed("5", STARTING), Listed("5", WAITING, "others are before it"
 def test_a_record_follows_the_manager_and_the_pools(
     was: Allocation, listing: dict[str, Listed] | None, pools: list[PoolInfo], after_ms: int, state: str, reason: str
 ) -> None:
-    now = followed(was, listing, pools, NOW_MS + after_ms)
+    now = update_allocation(was, listing, pools, NOW_MS + after_ms)
     assert (now.state, now.reason) == (state, reason)
-    assert followed(now, listing, pools, NOW_MS + after_ms) is now or listing == {}
+    assert update_allocation(now, listing, pools, NOW_MS + after_ms) is now or listing == {}
 
 
 # -- before the first job has finished, and the allocations of Executor.cluster ----------------------------------------
@@ -393,7 +410,7 @@ def test_the_agent_asks_for_more_nodes_by_the_time_limit_or_by_the_age_of_runnin
 
 
 def wish(*kinds, alive=()):
-    return wanted(PROGRAM, NODES, Learned(), alive, Seen(NOW_MS, None, {}, kinds))
+    return plan_allocations(PROGRAM, NODES, Learned(), alive, Observation(NOW_MS, None, {}, kinds))
 
 
 def test_a_program_gets_the_nodes_that_its_calls_fill_and_wide_calls_come_first():
@@ -412,7 +429,9 @@ def test_a_program_gets_the_nodes_that_its_calls_fill_and_wide_calls_come_first(
 def test_an_idle_allocation_is_given_back_when_it_is_in_the_way_or_its_time_is_over():
     def is_released(idle_ms, *kinds, min_nodes=0):
         return bool(
-            released(replace(PROGRAM, min_nodes=min_nodes), NODES, [allocation()], {"t": idle_ms}, idle_ms, kinds)
+            select_releasable(
+                replace(PROGRAM, min_nodes=min_nodes), NODES, [allocation()], {"t": idle_ms}, idle_ms, kinds
+            )
         )
 
     assert [is_released(10_000), is_released(HOUR_MS), is_released(HOUR_MS, min_nodes=1)] == [False, True, False]
@@ -421,7 +440,7 @@ def test_an_idle_allocation_is_given_back_when_it_is_in_the_way_or_its_time_is_o
 
 def test_an_allocation_joins_only_the_nodes_that_a_wide_call_needs_and_splits_them_again():
     def plan(pools, *kinds):
-        return arranged([0, 1, 2], pools, fitting(kinds, NODES))
+        return plan_pools([0, 1, 2], pools, select_fitting_kinds(kinds, NODES))
 
     busy, *idle = singles = [Pool((0,), is_busy=True), Pool((1,)), Pool((2,))]
     wide, joined = demand(1, ranks=8), Pool((1, 2))

@@ -13,7 +13,7 @@ from kit.waiting import wait_until
 from penstock.alloc import agent
 from penstock.alloc.allocation import ENDED, IDLE, REFUSED, STARTING, WAITING, Allocation, Listed
 from penstock.alloc.allocator import Allocator
-from penstock.alloc.check import check
+from penstock.alloc.check import check_allocator
 from penstock.alloc.manager import ManagerFailed, ManagerTimedOut, run_program
 from penstock.alloc.managers import MANAGERS, check_options
 from penstock.alloc.records import Records
@@ -57,11 +57,11 @@ def double(number: int) -> int:
         ("7|penstock-a|RUNNING|None|2026-12-24T01:00:00", Listed("7", STARTING)),
         ("7|penstock-a|COMPLETED|None|2026-12-24T01:00:00", Listed("7", ENDED)),
         ("7|penstock-a|FAILED|NonZeroExitCode|2026-12-24T01:00:00", Listed("7", ENDED, failed=True)),
-        ("7|penstock-a|NODE_FAIL|None|2026-12-24T01:00:00", Listed("7", ENDED, how="node_lost", failed=True)),
+        ("7|penstock-a|NODE_FAIL|None|2026-12-24T01:00:00", Listed("7", ENDED, end_reason="node_lost", failed=True)),
     ],
 )
 def test_what_slurm_lists(line: str, expected: Listed) -> None:
-    assert MANAGERS["slurm"].listing(lambda words: f"{line}\n", {"penstock-a": "7"}) == {"penstock-a": expected}
+    assert MANAGERS["slurm"].query_jobs(lambda words: f"{line}\n", {"penstock-a": "7"}) == {"penstock-a": expected}
 
 
 @pytest.mark.parametrize("manager", MANAGERS)
@@ -84,7 +84,7 @@ def test_the_end_of_an_allocation_is_known_whatever_format_of_times_its_user_has
     (tmp_path / "squeue").chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
     monkeypatch.setenv("SLURM_TIME_FORMAT", "%d.%m. %H:%M")
-    ends = MANAGERS["slurm"].ends(Allocator(manager="slurm", queues=("a",), time_ms=3_600_000))
+    ends = MANAGERS["slurm"].end_time_expression(Allocator(manager="slurm", queues=("a",), time_ms=3_600_000))
     assert run_program(["sh", "-c", f"echo {ends}"]) == "1900000000\n"
 
 
@@ -140,7 +140,7 @@ def test_an_allocation_in_pbs_from_its_submission_to_its_end(tmp_path: Path, mon
         (refused,) = turn()
         assert (refused.reason, refused.note) == (REFUSED, "qsub failed: qsub: Unknown queue")
         records.add("sim", Allocator(manager="pbs", queues=("q",), resumed_ms=1, **settings), replace=True)
-        steps = [step.code for step in check(client, [daemon.endpoint], records.get("sim"))]
+        steps = [step.code for step in check_allocator(client, [daemon.endpoint], records.get("sim"))]
         assert (steps[0], steps[-1]) == ("accepted", "ready")
         job = client.submit("q", {"number": 4})
         turn()

@@ -6,9 +6,18 @@ from collections.abc import Callable, Sequence
 
 import pytest
 
-from penstock.alloc.allocation import CANCELLED, ENDED, REFUSED, STARTING, WAITING, Allocation, Listed, followed
+from penstock.alloc.allocation import (
+    CANCELLED,
+    ENDED,
+    REFUSED,
+    STARTING,
+    WAITING,
+    Allocation,
+    Listed,
+    update_allocation,
+)
 from penstock.alloc.allocator import Allocator
-from penstock.alloc.manager import ManagerFailed, ManagerTimedOut, passed_on
+from penstock.alloc.manager import ManagerFailed, ManagerTimedOut, filter_environment
 from penstock.alloc.managers import MANAGERS, check_options
 from penstock.alloc.script import output_of
 from penstock.alloc.slurm import Slurm
@@ -34,10 +43,13 @@ def test_the_batch_job_in_which_the_agent_runs_does_not_reach_the_allocations() 
     job = dict.fromkeys(["SLURM_JOB_ID", "SLURM_MEM_PER_CPU", "SLURM_TIME_FORMAT", "PMI_RANK", "TMPDIR"], "1")
     job |= dict.fromkeys(["SBATCH_JOB_NAME", "SBATCH_MEM_PER_CPU", "SQUEUE_PARTITION", "CUDA_VISIBLE_DEVICES"], "1")
     kept = {"PATH": "/bin", "SLURM_CONF": "/etc/x", "SBATCH_ACCOUNT": "physics", "OMP_NUM_THREADS": "1"}
-    assert passed_on(job | kept) == kept
-    assert passed_on({"TMPDIR": "/scratch"}) == {"TMPDIR": "/scratch"}, "of a login node"
+    assert filter_environment(job | kept) == kept
+    assert filter_environment({"TMPDIR": "/scratch"}) == {"TMPDIR": "/scratch"}, "of a login node"
     pbs = {"PBS_SERVER": "head", "PBS_CONF_FILE": "/etc/pbs.conf"}
-    assert passed_on({"PBS_JOBID": "7", "PBS_O_WORKDIR": "/", "PBS_DPREFIX": "#X", "PBS_NODEFILE": "x"} | pbs) == pbs
+    assert (
+        filter_environment({"PBS_JOBID": "7", "PBS_O_WORKDIR": "/", "PBS_DPREFIX": "#X", "PBS_NODEFILE": "x"} | pbs)
+        == pbs
+    )
 
 
 def test_options_are_on_the_command_line_where_variables_of_the_user_do_not_count() -> None:
@@ -73,7 +85,7 @@ def test_lines_about_no_job_of_ours_are_skipped() -> None:
         "",
         "9|penstock-a|RUNNING|None|N/A",
     ]
-    assert SLURM.listing(answers(squeue=lambda words: "\n".join(lines)), {"penstock-a": "9"}) == {
+    assert SLURM.query_jobs(answers(squeue=lambda words: "\n".join(lines)), {"penstock-a": "9"}) == {
         "penstock-a": Listed("9", STARTING)
     }
 
@@ -90,18 +102,18 @@ def test_only_the_answer_for_its_id_says_that_a_job_is_gone() -> None:
         return failing("slurm_load_jobs error: Invalid job id specified") if answer is None else answer
 
     jobs = {"penstock-a": "1", "penstock-b": "2", "penstock-c": "3", "penstock-d": "", "penstock-e": None}
-    assert SLURM.listing(answers(squeue=squeue), jobs) == {
+    assert SLURM.query_jobs(answers(squeue=squeue), jobs) == {
         "penstock-b": Listed("2", WAITING, "others are before it (Priority)"),
         "penstock-c": Listed("3", ENDED, is_forgotten=True),
     }
     assert len(asked) == 4
     with pytest.raises(ManagerFailed):
-        SLURM.listing(answers(squeue=lambda words: failing("Unable to contact slurm controller")), jobs)
+        SLURM.query_jobs(answers(squeue=lambda words: failing("Unable to contact slurm controller")), jobs)
 
 
 def slurm_job(state: str, reason: str = "None") -> Listed:
     line = f"7|penstock-a|{state}|{reason}|N/A"
-    return SLURM.listing(answers(squeue=lambda words: line), {"penstock-a": "7"})["penstock-a"]
+    return SLURM.query_jobs(answers(squeue=lambda words: line), {"penstock-a": "7"})["penstock-a"]
 
 
 NEVER = """
@@ -130,7 +142,7 @@ def test_a_limit_that_a_job_can_never_meet_is_no_reason_to_wait(reasons: list[st
 def test_a_node_may_boot_for_half_an_hour(state):
     # squeue(1), "JOB STATE CODES": the job has its resources, and waits for them to become ready, as by booting.
     waiting = Allocation("t", 1, 3_600_000, 0, WAITING)
-    assert followed(waiting, {"t": slurm_job(state)}, [], 1_800_000).state == WAITING
+    assert update_allocation(waiting, {"t": slurm_job(state)}, [], 1_800_000).state == WAITING
 
 
 @pytest.mark.parametrize(
@@ -143,8 +155,8 @@ def test_an_invalid_account_is_final_only_if_it_lasts_and_there_is_accounting(st
         return f"AccountingStorageType   = {storage}\n" if words[0] == "scontrol" else "7|t|PENDING|InvalidAccount|N/A"
 
     assert (
-        followed(
-            Allocation("t", 1, 3_600_000, 0, WAITING), Slurm().listed(run, {"t": "7"}), [], minutes * 60_000
+        update_allocation(
+            Allocation("t", 1, 3_600_000, 0, WAITING), Slurm().list_jobs(run, {"t": "7"}), [], minutes * 60_000
         ).reason
         == reason
     )
@@ -165,7 +177,7 @@ def test_a_state_that_is_not_known_is_no_end() -> None:
         assert slurm_job(state) == Listed("7", STARTING)
     assert slurm_job("REQUEUE_HOLD").is_hopeless
     assert slurm_job("CANCELLED", "Prolog") == Listed(
-        "7", ENDED, "Slurm says CANCELLED (Prolog)", how=CANCELLED, failed=True
+        "7", ENDED, "Slurm says CANCELLED (Prolog)", end_reason=CANCELLED, failed=True
     )
 
 
@@ -191,7 +203,7 @@ def test_pbs_is_asked_in_a_format_that_names_and_variables_do_not_break() -> Non
         return OWN if "77.head" in words else failing("qstat: Unknown Job Id 78.head")
 
     run = answers(qselect=lambda words: "" if "-N" in words else "12.head\n77.head\n", qstat=qstat)
-    assert PBS.listing(run, {"penstock-a": "77.head", "penstock-b": "78.head", "penstock-c": ""}) == {
+    assert PBS.query_jobs(run, {"penstock-a": "77.head", "penstock-b": "78.head", "penstock-c": ""}) == {
         "penstock-a": Listed(
             "77.head", WAITING, "Not Running: Insufficient amount of resource: ncpus (R: 64 A: 32 T: 128)"
         ),
@@ -200,4 +212,4 @@ def test_pbs_is_asked_in_a_format_that_names_and_variables_do_not_break() -> Non
     assert asked == [["-f", "77.head"], ["-f", "78.head"]], "the job 12 belongs to somebody else"
     never = OWN.replace("Not Running", "Can Never Run")
     run = answers(qselect=lambda words: "77.head\n", qstat=lambda words: never)
-    assert PBS.listing(run, {"penstock-a": "77.head"})["penstock-a"].is_hopeless
+    assert PBS.query_jobs(run, {"penstock-a": "77.head"})["penstock-a"].is_hopeless

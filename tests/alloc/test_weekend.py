@@ -13,10 +13,10 @@ from penstock.alloc.agent import _id_of
 from penstock.alloc.allocation import ENDED, STARTING, WAITING, Allocation, Listed
 from penstock.alloc.allocator import Allocator
 from penstock.alloc.decisions import decide
-from penstock.alloc.learned import AllocatorRecords, Learned, Seen
+from penstock.alloc.learned import AllocatorRecords, Learned, Observation
 from penstock.alloc.manager import ManagerFailed
 from penstock.alloc.managers import MANAGERS
-from penstock.alloc.reasons import reasons
+from penstock.alloc.reasons import list_reasons
 from penstock.alloc.script import job_name
 
 HOUR_S = 3600.0
@@ -49,13 +49,15 @@ class Site(Cluster):
         return "\n".join(["Maintenance on Monday", "7|my", "fit|RUNNING|None|N/A", *hidden])
 
     def _line(self, tag: str, job: Listed) -> str:
-        state = {WAITING: "PENDING", STARTING: "RUNNING", ENDED: job.how.upper() or "COMPLETED"}[job.state]
+        state = {WAITING: "PENDING", STARTING: "RUNNING", ENDED: job.end_reason.upper() or "COMPLETED"}[job.state]
         reason = "QOSMaxWallDurationPerJobLimit" if self.habit == "limit" else "Priority"
         return f"{tag}|{job_name(tag)}|{'FAILED' if job.failed else state}|{reason}|N/A"
 
     def _start_waiting(self) -> None:
         if self.habit in ("prolog", "full"):
-            how = Listed("", ENDED, how="cancelled") if self.habit == "prolog" else Listed("", ENDED, failed=True)
+            how = (
+                Listed("", ENDED, end_reason="cancelled") if self.habit == "prolog" else Listed("", ENDED, failed=True)
+            )
             while self._waiting:
                 self._ended[self._waiting.popleft()] = self.now_s, how
         elif self.habit not in ("limit", "away"):
@@ -72,7 +74,7 @@ class Site(Cluster):
             if is_requeued:
                 self._waiting.append(tag)
             else:
-                self._ended[tag] = self.now_s, Listed(tag, ENDED, how="cancelled")
+                self._ended[tag] = self.now_s, Listed(tag, ENDED, end_reason="cancelled")
         self._pools.clear()
 
 
@@ -93,11 +95,11 @@ def test_a_weekend_leaves_no_job_undone_and_no_allocation_behind() -> None:
         now_ms = round(site.now_s * 1000)
         try:
             jobs = {job_name(each.tag): _id_of(each) for each in records.allocations}
-            found = MANAGERS["slurm"].listing(site.run, jobs)
+            found = MANAGERS["slurm"].query_jobs(site.run, jobs)
             listing = {name.removeprefix("penstock-"): job for name, job in found.items()}
         except ManagerFailed:
             listing = None
-        seen = Seen(now_ms, listing, site.pools(), [work.demand for work in site.work])
+        seen = Observation(now_ms, listing, site.pools(), [work.demand for work in site.work])
         decision = decide(records, seen)
         for each in decision.cancel if site.habit != "away" else ():
             site.cancel(each.tag)
@@ -111,7 +113,7 @@ def test_a_weekend_leaves_no_job_undone_and_no_allocation_behind() -> None:
         kept = [each for each in decision.allocations if each not in decision.forget]
         records = records._replace(learned=decision.learned, allocations=(*kept, *new))
         if turn % 30 == 0:
-            told.setdefault(hour, set()).update(each.code for each in reasons(records, seen, {}, True))
+            told.setdefault(hour, set()).update(each.code for each in list_reasons(records, seen, {}, True))
     assert site.work[0].done == 40 * (HOURS - 6)
     assert not site.pools()
     assert not [each for each in records.allocations if each.is_alive]

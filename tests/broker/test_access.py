@@ -18,7 +18,7 @@ from penstock.broker.daemon.client_access import ClientAccess
 from penstock.broker.node import checkpoint
 from penstock.broker.node.node import Turn
 from penstock.broker.node.turn_context import Limits
-from penstock.broker.requests.permissions import OTHERS, OWN, PARENTS
+from penstock.broker.requests.permissions import OWNERSHIP_CHECKS, PARENTS, SPECIAL_CHECKS
 from penstock.broker.storage.late_files import LateFiles
 from penstock.broker.storage.recovery import load_state_machine
 from penstock.common.errors import InvalidArgument
@@ -363,7 +363,7 @@ def test_a_pool_starts_while_its_queue_exists_and_is_told_what_is_missing_otherw
 
 def test_nobody_takes_the_key_of_a_node(office: Office) -> None:
     """It is in the address, which everybody may know."""
-    office.node.around.node_keys.add(key("node"))
+    office.node.surroundings.node_keys.add(key("node"))
     removed = z85.encode(key("removed")).decode()
     office.node.context.state.addresses = {7: Address("tcp://a:1", "tcp://a:2", "tcp://a:3", removed)}
     for name in ("node", "removed"):
@@ -377,10 +377,10 @@ def test_a_key_that_a_user_had_before_a_node_is_that_of_the_node(office: Office)
     """Earlier versions let users take it, and the key of a node that joins later may be known before."""
     olga = office["olga"]
     assert olga.do("key_add", public=key("node"), kind="token", name="mine", expires_ms=1).ok
-    office.node.around.node_keys.add(key("node"))
+    office.node.surroundings.node_keys.add(key("node"))
     node = office["node"]
     assert node.do("whoami").ok["kind"] == "node"
-    assert office.node.requests.connections.payer(node.route) == node.route
+    assert office.node.requests.connections.payer_of(node.route) == node.route
     (listed,) = [item for item in node.do("clients").ok["items"] if item["client"] == "node"]
     assert (listed["user"], listed["kind"], listed["token"]) == (None, "node", None)
 
@@ -391,7 +391,7 @@ def test_the_gate_lets_a_node_in_whatever_users_have_done_with_its_key(office: O
     assert office["olga"].do("key_add", public=own, kind="token", name="mine", expires_ms=1).ok
     gate = SimpleNamespace(keys=None, caller_of=None)
     client_socket: Any = SimpleNamespace(gate=gate, cut=lambda names: None)
-    ClientAccess(office.node, client_socket, z85.encode(own).decode(), LateFiles(tmp_path)).look()
+    ClientAccess(office.node, client_socket, z85.encode(own).decode(), LateFiles(tmp_path)).sync()
     assert gate.keys[own] is None, "it never expires"
     assert gate.caller_of(own) is None, "and has the limits of no user"
     assert gate.caller_of(key("olga")).name == "olga"
@@ -418,7 +418,7 @@ def test_a_password_that_a_user_guesses_by_its_key_ends(office: Office, op: str)
         assert office["olga"].do(op, public=key(guess), **more).status in ("ok", "NotFound")
     assert Client(office, "pia 1", key=key("password of pia")).do("whoami").ok["user"] == "pia"
     assert denied(office["olga"].do(op, public=key("password of pia"), **more))
-    office.node.around.keys[b"thief"] = key("password of pia")
+    office.node.surroundings.keys[b"thief"] = key("password of pia")
     office.turn([(b"thief", wire.request("hello", 0, {"version": 1}))])
     assert office.replies[b"thief"][-1].status == "Unauthenticated"
     records = [json.loads(line) for line in office.admin.do("audit", ops=["key_remove"]).ok["lines"]]
@@ -874,7 +874,7 @@ def test_without_passwords_nobody_has_or_gets_one_and_other_keys_go_on(office: O
     assert office.admin.do("passwords_allow", allowed=False).ok == {}
     assert sorted(office.cut) == [b"first", b"pia's password"]
     assert with_password.do("whoami").status == "SessionExpired"
-    assert key("pia's password") not in office.node.accepted_keys()
+    assert key("pia's password") not in office.node.collect_accepted_keys()
     office.restart(clean=True)
     office.admin = office["admin"]
     assert office["max"].do("whoami").ok["passwords"] is False
@@ -929,7 +929,7 @@ def test_a_connection_without_a_key_may_do_nothing(office: Office) -> None:
 def test_the_session_of_another_user_cannot_be_resumed(office: Office) -> None:
     """31"""
     pia = office["pia"]
-    office.node.around.keys[b"paul"] = key("paul")
+    office.node.surroundings.keys[b"paul"] = key("paul")
     frames = wire.request("hello", 0, {"version": 1, "session": pia.session})
     office.turn([(b"paul", frames)])
     assert office.replies[b"paul"][-1].status == "SessionExpired"
@@ -953,10 +953,10 @@ def test_a_revoked_key_may_do_nothing_and_its_leases_return_without_a_failure(of
     office.admin.append("q", b"a")
     lea = office["lea"]
     lease = lea.pull("q").ok["lease"]
-    assert key("lea") in office.node.accepted_keys()
+    assert key("lea") in office.node.collect_accepted_keys()
     assert office.admin.do("key_remove", public=key("lea")).ok
     assert office.cut == [b"lea"]
-    assert key("lea") not in office.node.accepted_keys()
+    assert key("lea") not in office.node.collect_accepted_keys()
     assert lea.do("ack", lease=lease, ranges=[[0, 1]]).status == "SessionExpired"
     assert office.admin.do("job_info", queue="q", offset=0).ok["failures"] == 0
     assert office["max"].pull("q").bodies == [b"a"]
@@ -1005,7 +1005,7 @@ def test_a_user_who_is_removed_or_disabled_loses_everything_at_once(office: Offi
     assert office.cut == [b"lea"]
     assert lea.do("ping").status == "SessionExpired"
     assert office["max"].pull("q").bodies == [b"a"]
-    assert key("lea") not in office.node.accepted_keys()
+    assert key("lea") not in office.node.collect_accepted_keys()
     office.turn([(b"lea", wire.request("hello", 0, {"version": 1}))])
     assert lea.heard()[-1].status == "Unauthenticated"
 
@@ -1016,7 +1016,7 @@ def test_an_expired_key_still_settles_what_its_session_holds() -> None:
     office = Office(Limits(session_timeout_ms=10**10, lease_max_ms=2 * HOUR_MS))
     office.admin.append("q", b"a", b"b")
     token = office.token("lea", "pool", expires_ms=START_MS + HOUR_MS // 2)
-    assert office.node.accepted_keys()[key("pool")] == START_MS + 2.5 * HOUR_MS
+    assert office.node.collect_accepted_keys()[key("pool")] == START_MS + 2.5 * HOUR_MS
     lease = token.pull("q", 2, lease_ms=2 * HOUR_MS).ok["lease"]
     waiting = token.ask("pull", queue="q", messages=1, wait_ms=HOUR_MS)
     office.advance(HOUR_MS // 2)
@@ -1068,7 +1068,7 @@ def test_all_logins_of_a_user_end_at_once_and_tokens_remain(office: Office) -> N
 
 
 def test_the_key_of_a_node_may_do_everything(office: Office) -> None:
-    office.node.around.node_keys.add(key("node"))
+    office.node.surroundings.node_keys.add(key("node"))
     node = office["node"]
     assert node.do("whoami").ok["kind"] == "node"
     assert node.do("user_set", name="new", create=True).ok
@@ -1130,10 +1130,10 @@ def test_the_first_user_ends_all_sessions_and_gets_what_was_there() -> None:
     assert add_schedule(before).ok
     assert before.do("whoami").ok["user"] is None
     assert before.do("users").body["message"] == "this broker has no users"
-    assert world.node.accepted_keys() == {}
+    assert world.node.collect_accepted_keys() == {}
     world.node.first_user = cmd.Secure(REALM, "admin", key("password"))
     world.turn()
-    assert [*world.node.accepted_keys()] == [key("password")]
+    assert [*world.node.collect_accepted_keys()] == [key("password")]
     assert before.do("ping").status == "SessionExpired"
     assert Client(world, "p", key=key("password")).do("key_add", public=key("admin"), kind="login").ok
     admin = Client(world, "admin", key=key("admin"))
@@ -1144,7 +1144,7 @@ def test_the_first_user_ends_all_sessions_and_gets_what_was_there() -> None:
 
 def test_a_local_read_obeys_the_same_rights(office: Office) -> None:
     """27"""
-    office.node.around.keys[b"reader"] = key("pia")
+    office.node.surroundings.keys[b"reader"] = key("pia")
     office.turn([(b"reader", wire.request("hello", 0, {"version": 1, "read_only": True}))])
     for op, args, status in (
         ("describe", {"name": "q"}, "ok"), ("describe", {"name": "q2"}, "PermissionDenied"),
@@ -1173,7 +1173,7 @@ def test_every_argument_that_names_a_queue_is_known_as_such() -> None:
         assert named <= (isinstance(operation.kinds.get("name"), QueueName) or op.split("_")[0] in (
             "schedule", "user", "role"
         )), op  # fmt: skip
-        assert not operation.rule.own or op in {**OWN, **OTHERS}, op
+        assert not operation.rule.own or op in {**OWNERSHIP_CHECKS, **SPECIAL_CHECKS}, op
 
 
 @pytest.mark.parametrize(
@@ -1229,7 +1229,7 @@ def test_a_stolen_token_shuts_nobody_out_by_making_others(
     assert password.do("key_add", public=key("new login"), kind="login").ok
     own = issue(office["new login"], "own")
     assert own.status == ("LimitReached" if scope is None else "ok")
-    office.node.around.node_keys.add(key("node"))
+    office.node.surroundings.node_keys.add(key("node"))
     node = office["node"]
     for number in range(3):
         assert issue(node, f"rescue {number}", user="admin").ok

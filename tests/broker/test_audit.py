@@ -12,7 +12,16 @@ from penstock.broker.node.audit_recorder import OPS_MAX, RECORDED, SENDERS_MAX, 
 from penstock.broker.node.turn_context import Limits
 from penstock.broker.state import audit
 from penstock.peers import commands as cmd
-from penstock.protocol.users.audit import ARGS_MAX, NONE_BEFORE, Act, Fault, Verifier, fingerprint, hash_of, line_of
+from penstock.protocol.users.audit import (
+    ARGS_MAX,
+    INITIAL_HASH,
+    Act,
+    Fault,
+    Verifier,
+    fingerprint,
+    format_line,
+    hash_of,
+)
 from penstock.protocol.wire import pack_payload
 
 REALM = "0f" * 16
@@ -45,7 +54,7 @@ class Office(World):
         self.seen = len(self.records())
 
     def connect_from(self, host: str) -> None:
-        self.node.around.host_of = lambda route: host
+        self.node.surroundings.host_of = lambda route: host
 
     def skip(self, ms: int) -> None:
         """Much time passes in a single turn."""
@@ -87,7 +96,7 @@ def test_it_begins_with_the_first_user_and_says_who_did_what_from_where(office: 
     assert records[8]["fingerprint"] == script
     assert records[1]["fingerprint"] == ""  # of a password: with it one could test guesses
     assert (records[8]["kind"], records[8]["key"]) == ("token", "script")
-    assert records[0]["previous"] == NONE_BEFORE
+    assert records[0]["previous"] == INITIAL_HASH
 
 
 def test_a_change_has_a_record_in_its_own_log_entry_and_a_refused_one_has_none(office: Office) -> None:
@@ -167,7 +176,7 @@ def test_nobody_hides_a_refused_request_for_admins_behind_others(office: Office)
 
 def test_refused_handshakes_are_summed_up_and_many_addresses_share_a_record(office: Office) -> None:
     refused = ["10.1.1.1"] * 5 + [f"10.2.0.{last}" for last in range(2 * SENDERS_MAX)]
-    office.node.around.take_refused = lambda: [refused.pop() for _ in range(len(refused))][::-1]
+    office.node.surroundings.take_refused = lambda: [refused.pop() for _ in range(len(refused))][::-1]
     records = office.new()
     assert len(records) == SENDERS_MAX + 1
     assert (records[0]["op"], records[0]["address"], records[0]["count"]) == ("handshake", "10.1.1.1", 5)
@@ -246,7 +255,7 @@ def test_old_records_make_room_for_new_ones(office: Office, monkeypatch: pytest.
     log = office.node.context.state.audit
     size = log.bytes
     admin = Client(office, "back", key=key("admin"))
-    monkeypatch.setattr(audit, "KEPT_BYTES", size)
+    monkeypatch.setattr(audit, "RETENTION_BYTES", size)
     for number in range(20):
         assert admin.do("create", name=f"q{number}", kind="queue").ok
     assert log.bytes == sum(map(len, log.lines(0))) <= size
@@ -255,7 +264,7 @@ def test_old_records_make_room_for_new_ones(office: Office, monkeypatch: pytest.
     cells = [cell for cell in office.disk.tables["cells"] if cell.startswith(audit.AUDIT)]
     log = office.node.context.state.audit
     assert len(cells) == log.next - log.first
-    monkeypatch.setattr(audit, "KEPT_MS", HOUR_MS)
+    monkeypatch.setattr(audit, "RETENTION_MS", HOUR_MS)
     office.skip(HOUR_MS)
     admin = Client(office, "later", key=key("admin"))
     for name in ("a", "b", "c", "d", "e", "f", "g", "h"):
@@ -302,7 +311,7 @@ def test_a_changed_a_missing_and_a_swapped_record_are_named(office: Office) -> N
     assert faults([*lines[:3], lines[4], lines[3], *lines[5:]]) == [(4, "is in the wrong place")]
     assert faults([*lines[:3], lines[1], *lines[3:]]) == [(2, "is there again behind record 3")]
     assert check([*lines[:3], "rubbish", *lines[4:]]).faults == [Fault(4, "was changed")]
-    for old, new in (('"number":4', '"number":1000'), (hash_of(lines[2]), NONE_BEFORE)):
+    for old, new in (('"number":4', '"number":1000'), (hash_of(lines[2]), INITIAL_HASH)):
         forged = lines[3].replace(old, new)
         assert check([*lines[:3], forged, *lines[4:]]).faults == [Fault(4, "was changed")]
 
@@ -321,4 +330,6 @@ def test_a_hash_that_was_kept_elsewhere_proves_that_nothing_was_written_anew(off
 def test_a_record_has_no_control_characters() -> None:
     """The output of a command would show them in another way, and an exported record would no longer fit its hash."""
     every = "".join(map(chr, range(0x2100)))
-    assert line_of(1, 0, Act("ana", "login", "", None, "client_kick", {"client": every}), 1, NONE_BEFORE).isprintable()
+    assert format_line(
+        1, 0, Act("ana", "login", "", None, "client_kick", {"client": every}), 1, INITIAL_HASH
+    ).isprintable()

@@ -93,7 +93,7 @@ class Node:
 
     def read_disk(self) -> tuple[int, bytes]:
         """Return the id of LMDB's last commit, and the contents of the journal."""
-        return self.store._env.info()["last_txnid"], (self.store.folder / JOURNAL).read_bytes()
+        return self.store._env.info()["last_txnid"], (self.store.directory / JOURNAL).read_bytes()
 
     def close(self) -> None:
         if not self._is_closed:
@@ -159,7 +159,7 @@ def test_a_flush_is_counted_only_once_it_has_ended(node: Node) -> None:
     assert store.check_flush()
     assert store.write_number == number_before + 1
     assert not select.select([node.flusher], [], [], 0)[0], "the main loop would never sleep again"
-    crashed = copytree(store.folder, store.folder.with_name("crashed"))
+    crashed = copytree(store.directory, store.directory.with_name("crashed"))
     assert recover_payloads(crashed) == [*CONFIRMED, b"flushing"]
 
 
@@ -174,7 +174,7 @@ def test_every_other_write_first_waits_for_the_flush(node: Node, write: str) -> 
     assert disks_at_waits == [disk_before]
 
     node.close()
-    payloads = recover_payloads(node.store.folder)
+    payloads = recover_payloads(node.store.directory)
     assert payloads[:FLUSHING_INDEX] == (CONFIRMED if write == "truncation" else [*CONFIRMED, b"flushing"])
 
 
@@ -187,7 +187,7 @@ def test_a_failed_flush_is_raised_by_the_next_check(node: Node) -> None:
         node.store.check_flush()
 
     node.close()
-    assert recover_payloads(node.store.folder) in (CONFIRMED, [*CONFIRMED, b"flushing"])
+    assert recover_payloads(node.store.directory) in (CONFIRMED, [*CONFIRMED, b"flushing"])
 
 
 @pytest.mark.parametrize("write", WAITING_WRITES)
@@ -200,8 +200,8 @@ def test_a_failed_flush_is_raised_by_a_waiting_write_which_then_writes_nothing(n
         WAITING_WRITES[write](node)
 
     node.close()
-    assert (node.store.folder / JOURNAL).read_bytes() == journal_before
-    assert recover_payloads(node.store.folder) in (CONFIRMED, [*CONFIRMED, b"flushing"])
+    assert (node.store.directory / JOURNAL).read_bytes() == journal_before
+    assert recover_payloads(node.store.directory) in (CONFIRMED, [*CONFIRMED, b"flushing"])
 
 
 @pytest.mark.parametrize(

@@ -59,7 +59,7 @@ def data(tmp_path: Path, store: Store) -> Path:
 @pytest.mark.slow
 def test_a_copy_of_a_store_in_use_shows_one_moment(store: Store, tmp_path: Path) -> None:
     copy = tmp_path / "copy"
-    assert run_process("-m", "penstock.cli", "backup", str(copy), "--data", str(store.folder)) == 0
+    assert run_process("-m", "penstock.cli", "backup", str(copy), "--data", str(store.directory)) == 0
     store.commit(Writes(None, [entry(3, b"three")], None, None))
     restored = Store(copy, 16 * MIB)
     assert [it.payload for it in restored.replay()] == [b"one", b"two"]
@@ -78,7 +78,7 @@ def test_a_copy_has_its_own_disk_number_and_only_its_owner_may_read_it(data: Pat
     disks = set()
     for folder in (data, copy):
         store = Store(folder, 16 * MIB)
-        disks.add(store.saved_state().disk)
+        disks.add(store.read_saved_state().disk)
         store.close()
     assert len(disks) == 2
 
@@ -113,7 +113,7 @@ def test_a_backup_deletes_the_rest_of_a_killed_one(data: Path, tmp_path: Path) -
 def test_a_killed_reader_does_not_keep_pages_from_being_reused(tmp_path: Path) -> None:
     store = Store(tmp_path / "data", 16 * MIB)
     world = World(store)
-    assert run_process("-c", DIES, str(store.folder)) == 9
+    assert run_process("-c", DIES, str(store.directory)) == 9
     noted = len(store._env.readers().splitlines())
     store.commit(world.node.close(world.now_ms).writes)  # with a checkpoint
     assert len(store._env.readers().splitlines()) == noted - 1

@@ -7,12 +7,12 @@ from typing import Any
 import pytest
 from kit.world import Client, World
 
-from penstock.broker.commands.admin import OLD_DELAY, OLD_TTL, OLD_UNIQUE
+from penstock.broker.commands.admin import OLD_DELAY_NOTE, OLD_TTL_NOTE, OLD_UNIQUE_NOTE
 from penstock.client.connection import operations
 from penstock.common.errors import InvalidArgument
 from penstock.protocol import wire
 from penstock.protocol.headers import TASK
-from penstock.protocol.queue_options import changeable
+from penstock.protocol.queue_options import get_changeable_options
 from penstock.testing import Broker
 
 from .test_restore import move
@@ -69,7 +69,7 @@ def test_a_default_from_an_older_protocol_or_an_older_gateway_counts_as_unset(mo
         ana = with_queue(max_failures=5)
         configure(ana, max_failures=5)
     assert attempts(ana) == 2
-    configure(ana, **{name: option.default for name, option in changeable("queue").items()})
+    configure(ana, **{name: option.default for name, option in get_changeable_options("queue").items()})
     assert attempts(ana) == 2
 
 
@@ -118,8 +118,8 @@ def test_configure_says_what_keeps_an_old_time() -> None:
     assert ana.do("append", wire.pack_payload([b"x"]), queue="q", count=1, ids=["a"]).ok
     assert ana.do("nack", lease=ana.pull("q").ok["lease"], ranges=[[0, 1]]).ok
     assert ana.do("transact", wire.pack_payload([b"x"]), put=[["t", "k", None, None, None]]).ok
-    assert configure(ana, retry_delay_ms=0, unique_ms=1)["notes"] == (OLD_DELAY, OLD_UNIQUE)
-    assert configure(ana, "t", ttl_ms=None)["notes"] == (OLD_TTL,)
+    assert configure(ana, retry_delay_ms=0, unique_ms=1)["notes"] == (OLD_DELAY_NOTE, OLD_UNIQUE_NOTE)
+    assert configure(ana, "t", ttl_ms=None)["notes"] == (OLD_TTL_NOTE,)
     assert "notes" not in configure(ana, retry_delay_ms=0, unique_ms=1) | configure(ana, "t", ttl_ms=None)
 
 

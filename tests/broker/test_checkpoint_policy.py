@@ -18,5 +18,5 @@ def test_the_promised_entries_stay_whenever_the_checkpoints_fall(monkeypatch, en
             [Entry(log.last + at, 1, 0, 0, 0, Noop(1), bytes(1000 - LOGGED_BYTES)) for at in range(1, count + 1)]
         )
         log.applied = log.last
-        log.raise_floor(policy.floor(log.last, False, 20_500))
+        log.raise_floor(policy.choose_floor(log.last, False, 20_500))
         assert log.floor == max(0, log.last - kept)

@@ -91,7 +91,7 @@ def test_nothing_is_forgotten_before_a_new_primary_has_found_all_children(monkey
         submit(client, "report")
     add_child(client)
     finish(client, "load"), finish(client, "other")
-    monkeypatch.setattr(children, "LOOKED_MAX", 1)
+    monkeypatch.setattr(children, "SEARCH_STEP_MAX", 1)
     client = restart(client)
     assert [client.do("job_forget", queue=name, offset=0).ok["held"] for name in ("load", "other")] == [1, 1]
     client.world.advance(1_000)
@@ -192,10 +192,10 @@ def test_a_waiting_request_fails_if_its_queue_is_replaced_within_one_turn(op):
         wire.request("delete", client.number("delete"), {"name": "load"}),
         wire.request("create", client.number("create"), {"name": "load", "kind": "queue"}),
     ]
-    reader.world.node.around.paused.add(reader.route)  # This delays the reply until both requests are done.
+    reader.world.node.surroundings.paused.add(reader.route)  # This delays the reply until both requests are done.
     client.world.turn([(client.route, frames) for frames in requests])
     client.world.turn()
-    reader.world.node.around.paused.clear()
+    reader.world.node.surroundings.paused.clear()
     client.world.turn()
     assert [it.body["message"] for it in reader.heard()] == ["the queue load was deleted and created again"]
 

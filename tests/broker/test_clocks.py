@@ -14,7 +14,7 @@ from kit.world import START_MS, Client, World
 from penstock import connect
 from penstock.broker.daemon.clock import Clock, ClockLog
 from penstock.broker.node.checkpoint import Writes
-from penstock.broker.node.log_time import AWAY_MAX_MS
+from penstock.broker.node.log_time import DOWNTIME_MAX_MS
 from penstock.broker.node.turn_context import Limits
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.peers import commands as cmd
@@ -162,7 +162,7 @@ def test_times_of_an_earlier_version_whose_log_is_a_year_ahead_are_shown_right()
 @pytest.mark.slow
 def test_at_most_a_day_counts_as_elapsed_while_no_node_ran() -> None:
     world, client = made()
-    soon, late = push(client, delay_ms=AWAY_MAX_MS - HOUR_MS), push(client, delay_ms=AWAY_MAX_MS + HOUR_MS)
+    soon, late = push(client, delay_ms=DOWNTIME_MAX_MS - HOUR_MS), push(client, delay_ms=DOWNTIME_MAX_MS + HOUR_MS)
     client = restart(world, 30 * DAY_MS)
     assert delivered(client) == [soon]
     world.advance(HOUR_MS + SECOND_MS)
@@ -256,7 +256,7 @@ def test_a_replica_warns_of_a_clock_that_differs_from_that_of_the_primary(caplog
     for now_ms in range(SECOND_MS, 30 * SECOND_MS, SECOND_MS):
         replica.now_ms, replica.node.wall_ahead_ms = now_ms, 90 * SECOND_MS
         replica.turn(AppendEntries(1, 2, 0, 0, (), 0, now_ms, 0, False, now_ms))
-        log.look(now_ms, replica.node.context)
+        log.check(now_ms, replica.node.context)
     (line,) = caplog.messages
     assert "this node is 1m30s ahead of the primary's" in line
 

@@ -41,7 +41,7 @@ def test_a_quota_limits_the_room_until_it_is_raised(tmp_path: Path, monkeypatch:
         if store.room_bytes(MIB) < MIB:
             break
         store.commit(Writes(None, [Entry(index, 1, 1000, 0, 0, commands.UseSequence(), bytes(MIB))], None, None))
-    assert 20 * MIB < store.used_bytes() < quota - 8 * MIB
+    assert 20 * MIB < store.measure_used_bytes() < quota - 8 * MIB
     assert store.is_over_quota
     store.close()
     store = Store(tmp_path / "data", 1024 * MIB)
@@ -200,7 +200,7 @@ def test_a_full_btrfs_does_not_kill_with_a_signal(tmp_path: Path) -> None:
             file_path.unlink()
         subprocess.run(["sync", "-f", disk], check=True)
         store = Store(disk / "data", 64 * MIB)
-        assert store.saved_state().disks == {1: 7}
+        assert store.read_saved_state().disks == {1: 7}
         store.close()
 
 

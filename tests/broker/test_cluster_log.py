@@ -41,7 +41,7 @@ class Reader:
     def at(self, now_ms: int, connected: Collection[int] = (), awaited: Collection[int] = ()) -> list[str]:
         """The lines that are logged now."""
         self._caplog.clear()
-        self._cluster_log.look(now_ms, connected, awaited)
+        self._cluster_log.log_changes(now_ms, connected, awaited)
         return [record.getMessage() for record in self._caplog.records]
 
     def of(self, primary: int, term: int, role: Role = Role.REPLICA) -> None:

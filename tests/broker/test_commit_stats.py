@@ -8,7 +8,7 @@ from kit.world import Client, World
 from penstock.broker.node.turn_context import Counters
 from penstock.broker.state.job_figures import BOUNDS_S
 from penstock.broker.storage import commit_stats
-from penstock.broker.storage.commit_stats import SLOW_MS, WARN_S, CommitStats
+from penstock.broker.storage.commit_stats import SLOW_MS, WARN_INTERVAL_S, CommitStats
 
 
 class Transaction:
@@ -43,7 +43,11 @@ def test_the_log_warns_of_a_slow_disk_once_a_minute(
     txn = Transaction(monkeypatch)
     stats = CommitStats(Counters())
     with caplog.at_level(logging.WARNING, logger="penstock.store"):
-        for txn.ms, pause_s in ((SLOW_MS * 2.0, WARN_S / 2), (SLOW_MS * 2.0, WARN_S / 2), (SLOW_MS * 3.0, 0.0)):
+        for txn.ms, pause_s in (
+            (SLOW_MS * 2.0, WARN_INTERVAL_S / 2),
+            (SLOW_MS * 2.0, WARN_INTERVAL_S / 2),
+            (SLOW_MS * 3.0, 0.0),
+        ):
             stats.commit(txn)
             txn.now_s += pause_s
     assert [record.getMessage() for record in caplog.records] == [

@@ -25,7 +25,7 @@ def crashed(tmp_path):
         client.do("purge", name="jobs")
         client.ask("snapshot")
         assert client.append("jobs", b"kept").ok
-        return shutil.copytree(store.folder, tmp_path / "crashed", ignore=shutil.ignore_patterns("reserve"))
+        return shutil.copytree(store.directory, tmp_path / "crashed", ignore=shutil.ignore_patterns("reserve"))
 
 
 @pytest.mark.slow
@@ -34,11 +34,11 @@ def test_rule_7_a_compacted_node_keeps_its_data_its_identity_and_its_count_of_wr
     if is_clean:
         Store(crashed, 64 * MIB).close()
     with closing(Store(shutil.copytree(crashed, tmp_path / "control"), 64 * MIB)) as control:
-        expected = control.write_number, control.saved_state()
+        expected = control.write_number, control.read_saved_state()
     before, after = compact(crashed)
     assert after < MIB / 8 < 2 * MIB < before
     with closing(Store(crashed, 64 * MIB)) as store:
-        assert (store.write_number, store.saved_state()) == expected
+        assert (store.write_number, store.read_saved_state()) == expected
         assert Client(World(store), "next").pull("jobs").bodies == [b"kept"]
 
 

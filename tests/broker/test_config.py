@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from penstock.broker.config import Config, Peer, Pool, reloadable
+from penstock.broker.config import Config, Peer, Pool, compare_settings
 from penstock.broker.config_file import load, override, parse
-from penstock.broker.config_values import reachable
+from penstock.broker.config_values import is_reachable
 from penstock.common.errors import InvalidArgument
 
 ROOT = Path(__file__).parents[2]
@@ -125,7 +125,7 @@ def test_a_file_that_is_no_text_is_refused(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("host", ["0.0.0.0", "*", "192.168.1.5", "[::]", "example.org", "eth0"])
 def test_a_daemon_that_others_can_reach_has_users(host: str) -> None:
-    assert reachable(f"tcp://{host}:7470")
+    assert is_reachable(f"tcp://{host}:7470")
     text = f'[node]\nlisten = "tcp://{host}:7470"\n'
     assert parse(text, "x").has_users
     refused = refusal(text + "[security]\nauth = false")
@@ -143,7 +143,7 @@ def test_on_loopback_there_are_users_if_the_configuration_says_so() -> None:
     "endpoint", ["tcp://127.0.0.1:1", "tcp://127.8.8.8:1", "tcp://localhost:1", "tcp://[::1]:1", "ipc://s"]
 )
 def test_loopback_and_ipc_are_not_reachable(endpoint: str) -> None:
-    assert not reachable(endpoint)
+    assert not is_reachable(endpoint)
 
 
 def test_a_cluster_with_users_needs_the_keys_of_its_nodes() -> None:
@@ -301,7 +301,7 @@ def test_the_command_line_wins_and_is_checked_as_the_file_is() -> None:
 def test_reloading_tells_what_applies_at_once_from_what_needs_a_restart() -> None:
     old = parse("", "x")
     new = parse('[node]\nlog_level = "debug"\nid = 2\n[limits]\nheard_max = 7\n[storage]\ninterval = "9ms"', "x")
-    assert reloadable(old, old) == ([], [])
-    applied, restart = reloadable(old, new)
+    assert compare_settings(old, old) == ([], [])
+    applied, restart = compare_settings(old, new)
     assert set(applied) == {"node.log_level", "limits.heard_max"}
     assert set(restart) == {"node.id", "storage.interval"}

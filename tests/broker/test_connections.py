@@ -234,10 +234,10 @@ def test_a_client_whose_hello_waits_for_the_daemon_is_not_late() -> None:
         assert found is not None
         gate._ungreeted[theirs.fileno()] = Arrival(0, found)
         gate.read_s = time.monotonic() - 10  # since then the broker's loop has been busy with a long turn
-        gate._look_at_ungreeted(1)
+        gate._check_ungreeted(1)
         assert gate._ungreeted
         gate.read_s = math.inf  # it waits for requests
-        gate._look_at_ungreeted(1)
+        gate._check_ungreeted(1)
         assert not gate._ungreeted
         assert ours.recv(1) == b"", "it was disconnected"
         gate.close()
@@ -251,13 +251,13 @@ def test_a_client_may_send_a_large_request_as_soon_as_its_hello_was_accepted(mon
         arrival.greeted = True
         return 2 * UNGREETED_BYTES
 
-    monkeypatch.setattr(KernelSocket, "received_bytes", greet)
+    monkeypatch.setattr(KernelSocket, "count_received_bytes", greet)
     with zmq.Context() as context:
         gate = ConnectionGate(context, Counters())
         gate.hello_timeout_s, gate.read_s = math.inf, math.inf
         gate._ungreeted[0] = arrival
         for _ in range(2):
-            gate._look_at_ungreeted(1)
+            gate._check_ungreeted(1)
         assert not gate._ungreeted
         assert gate._counters.closed_connections == 0
         gate.close()
@@ -272,7 +272,7 @@ def test_small_requests_that_wait_count_with_the_memory_that_they_need() -> None
             assert found is not None
             arrival = Arrival(1, found)
             client.sendall(bytes(30_000))
-            wait_until(lambda: found.received_bytes() == 30_000, "the kernel has received it")
+            wait_until(lambda: found.count_received_bytes() == 30_000, "the kernel has received it")
             arrival.read_bytes, arrival.read_count = 15_000, 1  # large requests so far
             assert arrival.backlog_bytes() == 15_000 + REQUEST_BYTES
             arrival.read_bytes, arrival.read_count = 16_500, 101  # and now those of 15 bytes
@@ -397,14 +397,14 @@ def test_the_gate_asks_only_about_connections_over_which_something_has_come() ->
         backlog = stack.enter_context(closing(Backlog(arrivals)))
         for arrival in arrivals.values():
             backlog.watch(arrival.socket)
-        assert backlog.look(1000, before=2) is None
+        assert backlog.check(1000, number_limit=2) is None
         assert select.select([backlog], [], [], 0)[0] == [], "an idle gate is not woken"
         clients[1].sendall(bytes(2000))
         assert len(accepted[1].recv(2000, socket.MSG_WAITALL)) == 2000  # as libzmq does, before the gate looks
         assert select.select([backlog], [], [], HONEST_S)[0] == [backlog]
-        assert backlog.look(1000, before=2) is arrivals[accepted[1].fileno()]
+        assert backlog.check(1000, number_limit=2) is arrivals[accepted[1].fileno()]
         arrivals[accepted[1].fileno()].read_bytes = 2000  # the loop has read it, and nothing new has come
-        assert backlog.look(1000, before=2) is None
+        assert backlog.check(1000, number_limit=2) is None
 
 
 def test_the_gate_also_notices_what_a_client_sends_that_reads_no_replies() -> None:
@@ -421,4 +421,4 @@ def test_the_gate_also_notices_what_a_client_sends_that_reads_no_replies() -> No
         while time.process_time() <= busy_s:
             client.sendall(bytes(2000))
             accepted.recv(2000, socket.MSG_WAITALL)
-        assert backlog.look(1000, before=2) is arrival
+        assert backlog.check(1000, number_limit=2) is arrival

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from penstock.broker.replication.entry_repair import AGAIN_MS, EntryRepair
+from penstock.broker.replication.entry_repair import RETRY_MS, EntryRepair
 from penstock.broker.storage.damaged_entries import DamagedEntries, record_damage
 from penstock.peers.commands import Noop
 from penstock.peers.entry import CorruptEntry, Entry, HardState, decode, encode, encode_thinned
@@ -68,7 +68,7 @@ def test_the_log_begins_behind_damaged_entries_that_the_checkpoint_contains(disk
     disk.spoil(3, 4, 6)
     log = disk.load(applied=8)
     assert (log.floor, log.last, log.term_at(7)) == (7, LAST, 2)
-    assert disk.damage.damaged() == [3, 4, 6]
+    assert disk.damage.list_damaged() == [3, 4, 6]
 
 
 @pytest.mark.parametrize("spoilt", [8, 9])
@@ -89,11 +89,11 @@ def test_an_entry_stays_listed_until_it_is_repaired_or_deleted(disk: MemoryLog, 
     record_damage(tmp_path, [5])
     record_damage(tmp_path, [2])
     again = DamagedEntries(tmp_path, disk)
-    assert again.damaged() == [2, 5]
+    assert again.list_damaged() == [2, 5]
     disk.replace_entry(2, sound(2))
-    assert again.damaged() == [5]
+    assert again.list_damaged() == [5]
     del disk.rows[5]
-    assert again.damaged() == []
+    assert again.list_damaged() == []
     assert list(tmp_path.iterdir()) == []
 
 
@@ -107,15 +107,15 @@ def test_rule_24_a_node_with_a_damaged_entry_cannot_campaign_until_it_has_a_soun
     assert raft.take_ready(0).messages == []
     ask = RequestEntry(2, 1, 3)
     assert made.next_messages(0) == [(2, ask)]
-    assert made.wait_ms(0) == AGAIN_MS
-    assert made.next_messages(AGAIN_MS - 1) == []
-    assert made.next_messages(AGAIN_MS) == [(3, ask)]
+    assert made.wait_ms(0) == RETRY_MS
+    assert made.next_messages(RETRY_MS - 1) == []
+    assert made.next_messages(RETRY_MS) == [(3, ask)]
     made.handle([EntryCopy(2, 3, 3, disk.rows[3]), EntryCopy(2, 3, 4, sound(4)), EntryCopy(2, 3, 3, sound(4))])
     assert not raft.may_campaign
     made.handle([EntryCopy(2, 2, 3, sound(3))])
     assert disk.rows[3] == sound(3)
     assert raft.may_campaign
-    assert made.next_messages(2 * AGAIN_MS) == []
+    assert made.next_messages(2 * RETRY_MS) == []
 
 
 def test_rule_24_only_committed_and_sound_entries_are_copied(disk: MemoryLog) -> None:
@@ -139,4 +139,4 @@ def test_a_thinned_copy_lets_a_node_with_the_same_log_catch_up_without_a_primary
     disk.spoil(3)
     made = repair(disk, commit=5)
     made.handle([ThinnedCopy(3, 2, 3, 8, term, encode_thinned(3, sound(3), b"less", 7))])
-    assert (made.raft.log.commit, disk.damage.damaged()) == (commit, [3])
+    assert (made.raft.log.commit, disk.damage.list_damaged()) == (commit, [3])

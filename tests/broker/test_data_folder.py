@@ -21,7 +21,7 @@ import pytest
 from kit.world import Client, World
 
 from penstock.broker.offline.backup import back_up
-from penstock.broker.offline.check import check_folder
+from penstock.broker.offline.check import check_directory
 from penstock.broker.storage import data_file, data_folder
 from penstock.broker.storage.data_folder import StartError
 from penstock.broker.storage.disk_reserve import DiskReserve
@@ -72,7 +72,7 @@ def test_a_second_process_is_refused_although_all_other_files_were_deleted(data:
     store = Store(data, 64 * MIB)
     for name in ("daemon.lock", "lock.mdb"):
         (data / name).unlink()
-    for use in (open_and_close, lambda folder: check_folder(folder, in_cluster=False)):
+    for use in (open_and_close, lambda folder: check_directory(folder, in_cluster=False)):
         with pytest.raises(StartError, match="in use by another broker"):
             use(data)
     store.close()
@@ -127,8 +127,8 @@ def open_umask() -> Iterator[None]:
 @pytest.mark.usefixtures("open_umask")
 def test_only_the_owner_may_read_the_data_whatever_the_umask_is(tmp_path: Path) -> None:
     store = Store(tmp_path / "data", 64 * MIB)
-    write_durably(store.folder / "endpoint", b"tcp://127.0.0.1:7470\n")
-    found = modes(store.folder)
+    write_durably(store.directory / "endpoint", b"tcp://127.0.0.1:7470\n")
+    found = modes(store.directory)
     store.close()
     assert {"data.mdb", "lock.mdb", "daemon.lock", "endpoint"} < found.keys()
     assert found.pop(".") == 0o700
@@ -154,7 +154,7 @@ def test_the_folder_of_another_user_is_refused_and_gets_no_file(data: Path, monk
     before = sorted(data.iterdir())
     monkeypatch.setattr(data_folder.os, "geteuid", lambda: os.getuid() + 1)
     copy = data.with_name("copy")
-    for use in (open_and_close, lambda folder: check_folder(folder, False), lambda folder: back_up(folder, copy)):
+    for use in (open_and_close, lambda folder: check_directory(folder, False), lambda folder: back_up(folder, copy)):
         with pytest.raises(StartError, match=r"belongs to .*, and this process runs as"):
             use(data)
     assert sorted(data.iterdir()) == before
@@ -194,7 +194,7 @@ def test_space_that_the_system_refuses_to_reserve_is_logged_once(
     monkeypatch.setattr(os, "posix_fallocate", Mock(side_effect=OSError(errno.EDQUOT, "Disk quota exceeded")))
     reserve = DiskReserve(tmp_path)
     for _ in range(3):
-        reserve.keep()
+        reserve.maintain()
     assert [record.getMessage() for record in caplog.records if "cannot reserve" in record.getMessage()] == [ANY]
     assert list(tmp_path.iterdir()) == []
 
@@ -217,7 +217,7 @@ def test_the_file_that_counted_starts_is_removed_whatever_a_power_cut_has_left_o
 def uses(folder: Path) -> dict[str, Callable[[], object]]:
     return {
         "start": lambda: open_and_close(folder),
-        "check": lambda: check_folder(folder, in_cluster=False),
+        "check": lambda: check_directory(folder, in_cluster=False),
         "backup": lambda: back_up(folder, folder.with_name("copy")),
     }
 

@@ -78,7 +78,7 @@ def test_each_parent_is_counted_once_for_each_child_also_after_restarts(seed: in
                 plain.waits.append((child, end - first, set(range(first, end))))
         stop = min(OFFSETS, at + dice.choice((1, 1, 30, 2_000)))
         assert bool(dependents) == bool(plain.waits)
-        assert counted(dependents.ended(at, stop, "done")) == plain.ended(at, stop)
+        assert counted(dependents.record_ended(at, stop, "done")) == plain.ended(at, stop)
         at = stop
         if dice.randrange(3) == 0:
             dependents = restored(dependents, store, at)
@@ -93,18 +93,18 @@ def test_children_hear_of_a_range_once_and_of_each_failure() -> None:
     for child in children:
         dependents.add(0, 1_000, child, 1_000)
     store.take()
-    assert [dependents.ended(at, at + 1, "done") for at in range(500)] == [[]] * 500
+    assert [dependents.record_ended(at, at + 1, "done") for at in range(500)] == [[]] * 500
     assert not store.take(), "nothing is done for each of them, and nothing written"
-    assert dependents.ended(500, 510, "dead") == [ParentEnd(*child, 510, True) for child in children]
-    assert dependents.ended(510, 999, "done") == []
-    assert dependents.ended(999, 1_000, "done") == [ParentEnd(*child, 490, False) for child in children]
+    assert dependents.record_ended(500, 510, "dead") == [ParentEnd(*child, 510, True) for child in children]
+    assert dependents.record_ended(510, 999, "done") == []
+    assert dependents.record_ended(999, 1_000, "done") == [ParentEnd(*child, 490, False) for child in children]
     assert not dependents
 
 
 def test_a_long_range_needs_no_more_memory_than_a_short_one() -> None:
     dependents, _ = dependents_on(MemoryDisk())
     dependents.add(1, 10**12, (1, 1), 10**12 - 1)
-    assert dependents.ended(10**11, 10**11 + 1, "dead") == [ParentEnd(1, 1, 1, True)]
+    assert dependents.record_ended(10**11, 10**11 + 1, "dead") == [ParentEnd(1, 1, 1, True)]
     assert sum(len(buckets) for buckets in dependents._ranges._buckets.values()) <= 2
 
 
@@ -114,7 +114,7 @@ def test_a_restored_node_resolves_children_in_the_same_order() -> None:
         dependents.add(0, 10, child, 10)
         dependents.add(4, 5, child, 1)
     again = restored(dependents, store)
-    assert dependents.ended(0, 10, "dead") == again.ended(0, 10, "dead") != []
+    assert dependents.record_ended(0, 10, "dead") == again.record_ended(0, 10, "dead") != []
 
 
 def test_a_checkpoint_writes_only_changed_dependencies(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -11,7 +11,7 @@ from kit.world import Client, World
 from penstock.broker.node.checkpoint import Writes
 from penstock.broker.queues.dependents import AwaitedRange, ParentEnd, WaitingBatch
 from penstock.broker.queues.message_ranges import Extent, JobRecord, Outcome, Span
-from penstock.broker.queues.pending_chunks import FIELDS
+from penstock.broker.queues.pending_chunks import FIELD_COUNT
 from penstock.broker.queues.queue_row import GroupRow, QueueRow
 from penstock.broker.rows.cells import SUBMITTERS
 from penstock.broker.storage.rows import FORMAT, TABLES
@@ -75,7 +75,7 @@ def shape() -> dict[str, Any]:
     client.append("jobs", b"x")
     client.pull("jobs")
     disk.commit(world.node.close(world.now_ms).writes)
-    saved = disk.saved_state()
+    saved = disk.read_saved_state()
     meta, (queue,), (session, *_) = saved.meta, saved.queues, saved.sessions
     assert meta is not None
     fields = msgpack.unpackb(queue)
@@ -95,7 +95,7 @@ def shape() -> dict[str, Any]:
         "awaited": " ".join(AwaitedRange._fields),
         "parent_end": len(ParentEnd._fields),
         "span": len(Span._fields),
-        "pending_range": FIELDS,
+        "pending_range": FIELD_COUNT,
         "with_users": shape_with_users(),
     }
 
@@ -115,7 +115,7 @@ def shape_with_users() -> dict[str, int]:
     admin.do("create", name="jobs", kind="queue")
     assert admin.do("schedule_add", pack_payload([b"x"]), name="tick", queue="jobs", every_ms=1_000).ok
     disk.commit(world.node.close(world.now_ms).writes)
-    saved = disk.saved_state()
+    saved = disk.read_saved_state()
     assert saved.meta is not None
     meta = msgpack.unpackb(saved.meta)
     (topic,) = [row for row in map(msgpack.unpackb, saved.queues) if row[1] == "news"]

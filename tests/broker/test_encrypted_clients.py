@@ -29,7 +29,7 @@ from penstock.broker.daemon.client_socket import ClientSocket
 from penstock.broker.daemon.connection_gate import ConnectionGate
 from penstock.broker.daemon.flow_control import Connection, FlowControl
 from penstock.broker.daemon.system import OWN_FILES
-from penstock.broker.daemon.user_load import AVERAGED_S, Pace, UserLoad
+from penstock.broker.daemon.user_load import AVERAGED_S, EventRateLimiter, UserLoad
 from penstock.broker.node.limit_checks import RESERVED
 from penstock.broker.node.turn_context import Counters
 from penstock.cli.local.private_cluster import PrivateCluster
@@ -331,7 +331,9 @@ def test_what_encryption_adds_is_no_backlog() -> None:
             received += server.receive(lambda: 100, 1000, 1 << 20)
         (connection,) = server._names.values()
         assert server.keys == {connection.name: raw(client_keys.public)}
-        assert 0 <= connection.arrival.socket.received_bytes() - connection.arrival.read_bytes < 1000  # the handshake
+        assert (
+            0 <= connection.arrival.socket.count_received_bytes() - connection.arrival.read_bytes < 1000
+        )  # the handshake
     server.close()
     context.term()
 
@@ -578,7 +580,7 @@ def test_admins_get_in_when_users_have_taken_all_connections_of_the_process(home
 
 
 def test_a_user_may_be_faster_for_a_while() -> None:
-    pace, now_s = Pace(), 1_000.0
+    pace, now_s = EventRateLimiter(), 1_000.0
     assert pace.allowance(50, now_s) == 500
     pace.count(50, now_s, 499)
     assert pace.allowance(50, now_s) == 1
@@ -599,10 +601,10 @@ def test_the_requests_of_a_user_go_on_at_his_rate_over_all_connections(monkeypat
     )
     one.arrival.read_count = other.arrival.read_count = 900
     flow.slow_down([one, two, other])
-    assert not flow.held, "they are fast, but not for 10 s"
+    assert not flow.held_connections, "they are fast, but not for 10 s"
     one.arrival.read_count += 2_000
     flow.slow_down([one, two, other])
-    assert [*flow.held] == [b"1", b"2"]
+    assert [*flow.held_connections] == [b"1", b"2"]
     for number in range(100):
         flow.hold(one, [b"%d" % number])
         flow.hold(two, [b"%d" % number])
@@ -626,7 +628,7 @@ def test_the_requests_of_a_user_go_on_at_his_rate_over_all_connections(monkeypat
     assert one.arrival.held_bytes == two.arrival.held_bytes == 0
     now_s += AVERAGED_S
     assert released() == []
-    assert not flow.held
+    assert not flow.held_connections
     gate.close()
     context.term()
 
@@ -635,9 +637,9 @@ def test_connections_count_from_the_handshake_on_and_not_twice() -> None:
     load = UserLoad()
     for now_s in (1.0, 2.0, 3.0):
         load.admit(now_s)
-    assert load.connections(0.0) == 3
-    load.met += 2
-    assert load.connections(0.0) == 3
-    load.left += 1
-    assert load.connections(0.0) == 2
-    assert load.connections(3.5) == 1, "the gate has closed the one that never said hello"
+    assert load.count_connections(0.0) == 3
+    load.identified += 2
+    assert load.count_connections(0.0) == 3
+    load.closed += 1
+    assert load.count_connections(0.0) == 2
+    assert load.count_connections(3.5) == 1, "the gate has closed the one that never said hello"

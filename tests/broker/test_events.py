@@ -187,7 +187,7 @@ def test_a_watch_learns_that_its_cursor_is_of_a_lost_log(world: World, ana: Clie
 
 
 def test_the_buffer_keeps_the_latest_events_and_knows_what_it_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(events, "KEPT", 10)
+    monkeypatch.setattr(events, "KEPT_EVENTS", 10)
     monkeypatch.setattr(events, "SLACK", 5)
     event_buffer = EventBuffer((0, -1))
     for index in range(1, 41):

@@ -8,7 +8,7 @@ import msgpack
 import pytest
 from kit.world import Client
 
-from penstock.broker.commands.access import EXPIRED_KEPT_MS
+from penstock.broker.commands.access import EXPIRED_RETENTION_MS
 from penstock.broker.state import access
 from penstock.broker.state.access import AccessTable
 from penstock.protocol.version import TASKS_PROTOCOL
@@ -56,7 +56,7 @@ def test_a_new_password_leaves_the_logins_remembered_but_not_the_old_password(of
 
 def test_a_key_that_expired_long_ago_keeps_its_owner(office: Office) -> None:
     assert add(office, "ana", "brief", expires_ms=office.now_ms + 1) == "ok"
-    office.skip(EXPIRED_KEPT_MS + 1)
+    office.skip(EXPIRED_RETENTION_MS + 1)
     assert add(office, "eve", "other") == "ok"
     assert key("brief") not in office.node.context.state.access.keys
     assert add(office, "eve", "brief") == "AlreadyExists"

@@ -19,29 +19,29 @@ def test_while_requests_come_there_is_no_collection_before_the_long_time_is_over
     collections = Collections()
     schedule = GcSchedule(0, collections)
     for now_ms in range(0, FORCED_MS, QUIET_MS // 2):
-        schedule.look(now_ms, received=True)
+        schedule.run_if_due(now_ms, has_requests=True)
     assert collections.count == 0
-    schedule.look(FORCED_MS, received=True)
+    schedule.run_if_due(FORCED_MS, has_requests=True)
     assert collections.count == 1
 
 
 def test_a_due_collection_runs_once_in_a_quiet_moment() -> None:
     collections = Collections()
     schedule = GcSchedule(0, collections)
-    schedule.look(DUE_MS - 1, received=False)
+    schedule.run_if_due(DUE_MS - 1, has_requests=False)
     assert collections.count == 0
-    schedule.look(DUE_MS, received=False)
-    schedule.look(DUE_MS + QUIET_MS, received=False)
+    schedule.run_if_due(DUE_MS, has_requests=False)
+    schedule.run_if_due(DUE_MS + QUIET_MS, has_requests=False)
     assert collections.count == 1
 
 
 def test_a_moment_is_quiet_only_some_time_after_the_last_request() -> None:
     collections = Collections()
     schedule = GcSchedule(0, collections)
-    schedule.look(DUE_MS, received=True)
-    schedule.look(DUE_MS + QUIET_MS - 1, received=False)
+    schedule.run_if_due(DUE_MS, has_requests=True)
+    schedule.run_if_due(DUE_MS + QUIET_MS - 1, has_requests=False)
     assert collections.count == 0
-    schedule.look(DUE_MS + QUIET_MS, received=False)
+    schedule.run_if_due(DUE_MS + QUIET_MS, has_requests=False)
     assert collections.count == 1
 
 
@@ -53,7 +53,7 @@ def test_freed_memory_is_returned_once_after_each_busy_time_but_not_too_often() 
         (3 * TRIM_MS, False, 1), (3 * TRIM_MS, True, 1), (4 * TRIM_MS, False, 2), (4 * TRIM_MS + 1, True, 2),
         (4 * TRIM_MS + 2 * QUIET_MS, False, 2), (5 * TRIM_MS, False, 3),
     ):  # fmt: skip
-        schedule.look(now_ms, received)
+        schedule.run_if_due(now_ms, received)
         assert returned.count == count, now_ms
 
 

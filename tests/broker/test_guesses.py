@@ -81,7 +81,7 @@ def test_many_sources_and_keys_need_little_memory() -> None:
     for number in range(3 * REMEMBERED_MAX):
         guess(guesses, number, 1_000.0 + number * PAUSE_S)
     assert len(guesses._sources) <= SOURCES_MAX
-    assert max(len(source.tried) for source in guesses._sources.values()) == REMEMBERED_MAX
+    assert max(len(source.tried_keys) for source in guesses._sources.values()) == REMEMBERED_MAX
 
 
 # -- at the gate of a node ---------------------------------------------------------------------------------------------

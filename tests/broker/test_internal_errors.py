@@ -69,7 +69,7 @@ def test_a_command_that_fails_halfway_changes_nothing(world: World, ana: Client,
     (unexpected,) = world.node.errors.take()
     assert unexpected.id in reply.body["message"]
     assert unexpected.id in reply.body["hint"]
-    assert unexpected.doing == "AppendMessages of jobs"
+    assert unexpected.activity == "AppendMessages of jobs"
     assert ana.do("describe", name="jobs").ok == before
     assert world.node.raft.log.last == last + 1, "only the refusal is in the log"
     assert ana.append("jobs", b"second").ok["offset"] == 1, "the session goes on"
@@ -107,7 +107,7 @@ def test_a_failed_pull_leaves_the_messages_to_others(world: World, ana: Client, 
 def test_a_message_that_cannot_be_delivered_becomes_a_dead_letter_and_blocks_no_other(
     world: World, ana: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    right = leasing.delivery
+    right = leasing.build_delivery
 
     def broken(*arguments: Any, **options: Any) -> Any:
         found = right(*arguments, **options)
@@ -115,7 +115,7 @@ def test_a_message_that_cannot_be_delivered_becomes_a_dead_letter_and_blocks_no_
             raise ValueError("a bug")
         return found
 
-    monkeypatch.setattr(leasing, "delivery", broken)
+    monkeypatch.setattr(leasing, "build_delivery", broken)
     ana.append("jobs", b"one", b"poison", b"two")
     delivery = ana.pull("jobs", 10)
     assert (delivery.bodies, delivery.body["ranges"][0][4]) == ([b"one"], 0), "no failure is counted"

@@ -16,12 +16,12 @@ import pytest
 
 from penstock.broker.node.checkpoint import Writes
 from penstock.broker.offline.backup import back_up
-from penstock.broker.offline.check import check_folder
+from penstock.broker.offline.check import check_directory
 from penstock.broker.offline.stored_data import StoredData
 from penstock.broker.storage import journal
 from penstock.broker.storage.data_folder import DATA, JOURNAL, StartError
 from penstock.broker.storage.journal import BLOCK_BYTES, JOURNAL_BYTES, RECORD_BYTES
-from penstock.broker.storage.journal_file import FILE_BYTES, NUMBER_AT, content_of
+from penstock.broker.storage.journal_file import FILE_BYTES, NUMBER_POSITIONS, content_of
 from penstock.broker.storage.store import Store
 from penstock.peers.commands import Noop, SetProtocol
 from penstock.peers.entry import CorruptEntry, Entry, HardState
@@ -49,7 +49,7 @@ class Node:
     def crashed(self) -> Path:
         """The directory as a crash would leave it now."""
         self._crashes += 1
-        return copytree(self.store.folder, self.store.folder.with_name(f"crash{self._crashes}"))
+        return copytree(self.store.directory, self.store.directory.with_name(f"crash{self._crashes}"))
 
 
 def payloads(folder: Path) -> list[bytes]:
@@ -93,7 +93,7 @@ def test_rule_38_a_small_turn_takes_one_flush_and_a_start_finds_it(node: Node, m
 @pytest.mark.slow
 def test_rule_38_old_records_do_not_count_and_the_file_stays_small(node: Node) -> None:
     node.write(*[b"%d" % number * 30_000 for number in range(80)], b"short", bytes(RECORD_BYTES), b"last")
-    assert (node.store.folder / JOURNAL).stat().st_size == FILE_BYTES
+    assert (node.store.directory / JOURNAL).stat().st_size == FILE_BYTES
     assert payloads(node.crashed()) == node.confirmed
 
 
@@ -108,7 +108,7 @@ def test_entries_that_were_truncated_do_not_come_back(node: Node) -> None:
 def test_rule_38_a_torn_last_record_is_left_out(node: Node) -> None:
     node.write(b"one", b"torn")
     flip((crashed := node.crashed()) / JOURNAL, b"torn")
-    assert check_folder(crashed, in_cluster=False).damaged == []
+    assert check_directory(crashed, in_cluster=False).damaged == []
     assert payloads(crashed) == [b"", b"one"]
 
 
@@ -117,7 +117,7 @@ def test_rule_38_a_torn_last_record_is_left_out(node: Node) -> None:
 def test_rule_24_a_damaged_record_before_others_is_a_damaged_entry(node: Node, payload: bytes, index: int) -> None:
     node.write(b"first", b"second", b"third")
     flip((crashed := node.crashed()) / JOURNAL, payload)
-    assert [it.entry for it in check_folder(crashed, in_cluster=False).damaged] == [index]
+    assert [it.entry for it in check_directory(crashed, in_cluster=False).damaged] == [index]
     with pytest.raises(CorruptEntry, match=f"log entry {index} "):
         payloads(crashed)
 
@@ -125,9 +125,9 @@ def test_rule_24_a_damaged_record_before_others_is_a_damaged_entry(node: Node, p
 @pytest.mark.slow
 def test_a_message_cannot_pass_for_a_record(node: Node) -> None:
     """Here it is the journal of another node, at all places at which a block may begin."""
-    other = Node(node.store.folder.with_name("other"))
+    other = Node(node.store.directory.with_name("other"))
     other.write(b"one", b"two", b"planted")
-    records = (other.store.folder / JOURNAL).read_bytes()[BLOCK_BYTES : 4 * BLOCK_BYTES]
+    records = (other.store.directory / JOURNAL).read_bytes()[BLOCK_BYTES : 4 * BLOCK_BYTES]
     other.store.close()
     for padding in range(BLOCK_BYTES - 98, BLOCK_BYTES - 48):
         node.write(bytes(padding) + records)
@@ -149,7 +149,7 @@ def test_the_journal_of_later_data_is_not_put_behind_a_restored_backup(node: Nod
 def test_a_missing_journal_is_named_and_can_be_given_up(node: Node, tmp_path: Path) -> None:
     node.write(b"one")
     ((crashed := node.crashed()) / JOURNAL).rename(tmp_path / "moved")
-    for use in (payloads, StoredData, lambda it: check_folder(it, False), lambda it: back_up(it, tmp_path / "copy")):
+    for use in (payloads, StoredData, lambda it: check_directory(it, False), lambda it: back_up(it, tmp_path / "copy")):
         with pytest.raises(StartError, match=f"^{crashed / JOURNAL} is missing") as refused:
             use(crashed)
         assert refused.value.hint.startswith("put it back")
@@ -168,17 +168,17 @@ def test_a_foreign_journal_is_refused_and_nothing_changes(node: Node, tmp_path: 
     if whose == "other":
         other = Node(tmp_path / whose)
         other.write(b"foreign")
-        foreign = content_of(other.store.folder)
+        foreign = content_of(other.store.directory)
         other.store.close()
     else:
         node.write(b"earlier")
-        foreign = content_of(node.store.folder)
+        foreign = content_of(node.store.directory)
         node.store.close()
         node.store = Store(tmp_path / whose, 64 * MIB)
     node.write(b"one", b"two")
     own = ((crashed := node.crashed()) / JOURNAL).read_bytes()
     (crashed / JOURNAL).write_bytes(foreign)
-    for use in (payloads, StoredData, lambda it: check_folder(it, False), lambda it: back_up(it, tmp_path / "copy")):
+    for use in (payloads, StoredData, lambda it: check_directory(it, False), lambda it: back_up(it, tmp_path / "copy")):
         with pytest.raises(StartError, match=f"^{crashed / JOURNAL} .* belongs to another broker"):
             use(crashed)
     assert content_of(crashed) == foreign
@@ -206,7 +206,7 @@ def test_a_journal_that_is_not_whole_is_refused_and_nothing_changes(node: Node, 
     node.write(b"one", b"two", b"three")
     own = (file := (crashed := node.crashed()) / JOURNAL).read_bytes()
     file.write_bytes(SPOILED[how](own))
-    for use in (payloads, StoredData, lambda it: check_folder(it, False), lambda it: back_up(it, tmp_path / "copy")):
+    for use in (payloads, StoredData, lambda it: check_directory(it, False), lambda it: back_up(it, tmp_path / "copy")):
         with pytest.raises(StartError, match=f"^{file} was cut short or overwritten"):
             use(crashed)
     assert file.read_bytes() == SPOILED[how](own)
@@ -232,14 +232,14 @@ def test_the_hint_for_damage_leads_to_this_folder(node: Node, tmp_path: Path) ->
     found = subprocess.run([*penstock, "check", "--data", damaged], check=False, capture_output=True, text=True)
     hinted = shlex.split(found.stderr.rpartition(": penstock ")[2])
     subprocess.run([*penstock, *hinted, "--yes"], check=True, capture_output=True, cwd=tmp_path)
-    assert check_folder(damaged, in_cluster=False).damaged == []
+    assert check_directory(damaged, in_cluster=False).damaged == []
 
 
 @pytest.mark.slow
 def test_the_data_file_says_how_large_its_journal_has_to_be(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     """A later release may give the file another size."""
     node.write(b"one")
-    monkeypatch.setattr("penstock.broker.storage.journal_file.NUMBER_AT", (0, 2 * NUMBER_AT[-1]))
+    monkeypatch.setattr("penstock.broker.storage.journal_file.NUMBER_POSITIONS", (0, 2 * NUMBER_POSITIONS[-1]))
     assert payloads(node.crashed()) == node.confirmed
 
 
@@ -247,9 +247,9 @@ def test_the_data_file_says_how_large_its_journal_has_to_be(node: Node, monkeypa
 def test_a_journal_without_records_is_whole_and_not_worth_keeping(node: Node) -> None:
     crashed = node.crashed()
     node.store.close()
-    copy(crashed / JOURNAL, node.store.folder)  # as after a crash just before the data file named the first run
-    assert payloads(crashed) == payloads(node.store.folder) == node.confirmed
-    assert not list(node.store.folder.glob(f"{JOURNAL}*"))
+    copy(crashed / JOURNAL, node.store.directory)  # as after a crash just before the data file named the first run
+    assert payloads(crashed) == payloads(node.store.directory) == node.confirmed
+    assert not list(node.store.directory.glob(f"{JOURNAL}*"))
 
 
 @pytest.mark.slow
@@ -260,7 +260,7 @@ def test_without_room_for_its_number_there_is_no_journal_until_there_is(
         patch.setattr(os, "pwrite", lambda descriptor, data, at: 0)
         node = Node(tmp_path / "data")
         node.write(b"one")
-        assert not (node.store.folder / JOURNAL).exists()
+        assert not (node.store.directory / JOURNAL).exists()
         assert payloads(node.crashed()) == node.confirmed
     node.write(b"two", b"three")
     assert in_lmdb(crashed := node.crashed()) == 3
@@ -279,20 +279,20 @@ def test_a_journal_with_only_old_records_is_not_foreign(node: Node, caplog: pyte
 @pytest.mark.parametrize("spoil", [Path.unlink, lambda file: os.truncate(file, 0)], ids=["deleted", "emptied"])
 def test_a_journal_that_is_spoiled_under_a_daemon_stops_it_and_loses_nothing(node: Node, spoil) -> None:
     node.write(b"one")
-    spoil(node.store.folder / JOURNAL)
+    spoil(node.store.directory / JOURNAL)
     node.write(b"two")
     with pytest.raises(StartError, match=f"{JOURNAL} was removed"):
         node.store.check_in_place()
     node.store.close()
-    assert payloads(node.store.folder) == node.confirmed
-    assert not list(node.store.folder.glob(f"{JOURNAL}*"))
+    assert payloads(node.store.directory) == node.confirmed
+    assert not list(node.store.directory.glob(f"{JOURNAL}*"))
 
 
 def test_after_a_clean_stop_the_data_file_has_everything(node: Node, tmp_path: Path) -> None:
     node.write(b"one")
     node.store.close()
-    assert not (node.store.folder / JOURNAL).exists()
-    assert payloads(node.store.folder) == node.confirmed
+    assert not (node.store.directory / JOURNAL).exists()
+    assert payloads(node.store.directory) == node.confirmed
 
 
 @pytest.mark.slow
@@ -303,13 +303,13 @@ def test_those_who_only_read_see_the_journal_and_change_nothing(node: Node) -> N
     assert ([entry.payload for entry in data.replay(0)], data.moment_ms) == (node.confirmed, 3)
     assert [entry.index for entry in data.replay(2)] == [3]
     data.close()
-    assert (check_folder(crashed, in_cluster=False).entries, in_lmdb(crashed)) == (3, 1)
+    assert (check_directory(crashed, in_cluster=False).entries, in_lmdb(crashed)) == (3, 1)
 
 
 @pytest.mark.slow
 def test_a_backup_of_a_running_node_has_all_that_was_confirmed(node: Node, tmp_path: Path) -> None:
     node.write(b"one", b"two")
-    words = ["backup", str(tmp_path / "copy"), "--data", str(node.store.folder)]
+    words = ["backup", str(tmp_path / "copy"), "--data", str(node.store.directory)]
     subprocess.run([sys.executable, "-m", "penstock.cli", *words], check=True, capture_output=True)
     assert in_lmdb(tmp_path / "copy") == 3
     assert payloads(tmp_path / "copy") == node.confirmed
@@ -336,7 +336,7 @@ def test_there_is_no_journal_while_an_earlier_version_may_open_the_folder_or_not
     node.write(b"one", b"two")
     node.store.flush()
     node.write(b"three")
-    assert not (node.store.folder / JOURNAL).exists()
+    assert not (node.store.directory / JOURNAL).exists()
     node.store.close()
 
 
@@ -371,7 +371,7 @@ def test_rule_23_a_flush_that_fails_stops_the_node_and_loses_nothing_confirmed(
     with pytest.raises(OSError, match="Input/output"):
         node.write(b"two")
     node.store.close()
-    assert payloads(node.store.folder)[:2] == node.confirmed
+    assert payloads(node.store.directory)[:2] == node.confirmed
 
 
 def test_zeros_are_no_record() -> None:

@@ -92,8 +92,8 @@ def test_arrays_without_outcomes_leave_nothing_behind(world, ana, end, monkeypat
 
 @pytest.mark.slow
 def test_the_scan_passes_the_results_of_a_running_array_only_once(world, ana, monkeypatch):
-    seen, unneeded = [], RetentionScan._unneeded
-    monkeypatch.setattr(RetentionScan, "_unneeded", lambda *args: (seen.extend(args[2]), unneeded(*args))[1])
+    seen, unneeded = [], RetentionScan._select_unneeded
+    monkeypatch.setattr(RetentionScan, "_select_unneeded", lambda *args: (seen.extend(args[2]), unneeded(*args))[1])
     submit(ana, 251, array=True)
     for _ in range(250):
         work(ana)

@@ -23,12 +23,12 @@ def test_a_file_without_room_is_written_when_there_is_some(
         assert not files.write("address", "old")
         assert not files.write("address", "new")
         assert not files.write("address", "new")
-        files.look()
+        files.write_outstanding()
         assert len(caplog.records) == 2, "once for each text"
         fault.errno = errno.EIO
         with pytest.raises(OSError, match="No space"):
-            files.look()
-    files.look()
+            files.write_outstanding()
+    files.write_outstanding()
     assert (tmp_path / "address").read_text() == "new"
     assert files.write("address", "new")
     files.remove("address")

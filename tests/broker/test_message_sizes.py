@@ -74,7 +74,7 @@ def test_existing_messages_are_counted_without_the_finished_bodies(way: str, mon
         ana.world.advance(11_000)
         assert ana.do("describe", name="q").ok["bytes"] > 14 * len(LARGE)
         ana.world.restart(clean=True)
-    ana.world.node.context.payload._stored = lambda index: msgpack.packb([[None, SMALL, None], None])
+    ana.world.node.context.payload._read_stored = lambda index: msgpack.packb([[None, SMALL, None], None])
     ana = Client(ana.world, "later")
     if way == "new limit":
         assert ana.do("configure", name="q", options={"max_bytes": 1_000, "overflow": "drop_oldest"}).ok

@@ -155,7 +155,9 @@ class TwoModels(TableRules):
         self.seen_groups: list[object] = []
         self.histories = Random(0)
         self.overview = Overview(self.model.state, self.histories)
-        self.viewer = Viewer(lambda **args: self.overview.answer({"until": 0, "limit": 2, **args}, self.now_ms, None))
+        self.viewer = Viewer(
+            lambda **args: self.overview.build_reply({"until": 0, "limit": 2, **args}, self.now_ms, None)
+        )
 
     # -- the two at once ----------------------------------------------------------------------------------------------
 
@@ -400,7 +402,7 @@ class TwoModels(TableRules):
         numbers, ready = None, True
         if tasks is not None and name in self.naive.queues and group in self.naive.queues[name].groups:
             queue = self.model.state.queues[name]
-            numbers = queue.groups[group].kinds.numbers_of(kind_index.Wanted(frozenset(tasks)))
+            numbers = queue.groups[group].kinds.numbers_of(kind_index.JobFilter(frozenset(tasks)))
             ready = queue.groups[group].has_ready(queue.next, self.now_ms, numbers)
         command = cmd.Pull(name, group, self.pulls, count, size_max, lease_ms, kinds=numbers)
         answer = self.log(session, 0, command)
@@ -774,7 +776,7 @@ class TwoModels(TableRules):
                 assert seen == ready[:3], (name, group, ready, list(queue.groups[group].pending.ranges()))
                 assert not any(places[offset].state == LEASED for offset in seen)
                 for tasks in () if plain.options["ordered_by"] else WANTED:
-                    numbers = queue.groups[group].kinds.numbers_of(kind_index.Wanted(frozenset(tasks)))
+                    numbers = queue.groups[group].kinds.numbers_of(kind_index.JobFilter(frozenset(tasks)))
                     pieces = queue.groups[group].peek(queue.extents, queue.next, self.now_ms, 3, numbers)
                     seen = [offset for _, span in pieces for offset in range(span.first, span.end)]
                     assert seen == self.naive.order(plain, group, self.now_ms, tasks)[:3], (name, group, tasks)
@@ -787,13 +789,13 @@ class TwoModels(TableRules):
             queue, places = self.model.state.queues[name], plain.groups[""]
             group, tasks = queue.groups[""], {offset: plain.messages[offset].task for offset in places}
             left = Counter(tasks[offset] for offset, place in places.items() if place.state not in ENDED)
-            assert _by_name(group, group.unfinished_by_kind(queue.next)) == left, name
+            assert _by_name(group, group.count_unfinished_by_kind(queue.next)) == left, name
             # A delayed job counts as such for up to a second longer.
             least, most = (
                 Counter(tasks[o] for o, it in places.items() if it.state == HELD or _is_later(it, self.now_ms - by_ms))
                 for by_ms in (0, 1 << BUCKET_BITS)
             )
-            assert least <= _by_name(group, group.pending.held_by_kind(self.now_ms)) <= most, name
+            assert least <= _by_name(group, group.pending.count_unready_by_kind(self.now_ms)) <= most, name
 
 
 def _by_name(group: Group, counts: Counter[int]) -> Counter[Any]:

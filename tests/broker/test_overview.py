@@ -95,7 +95,7 @@ def test_a_deleted_queue_goes_and_its_name_may_come_back(world: World, ana: Clie
 
 
 def test_who_was_away_while_many_queues_were_deleted_begins_anew(ana: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(overview, "GONE_MAX", 4)
+    monkeypatch.setattr(overview, "DELETED_MAX", 4)
     away, viewer = viewer_of(ana), viewer_of(ana)
     away.refresh()
     for number in range(8):
@@ -113,7 +113,7 @@ def test_a_request_looks_at_a_limited_number_of_queues(ana: Client, monkeypatch:
     for number in range(50):
         ana.append("a", b"x")
         ana.do("create", name=f"q{number}", kind="queue")
-    monkeypatch.setattr(overview, "LOOK_WORK", 10 * overview.QUEUE_WORK)
+    monkeypatch.setattr(overview, "REFRESH_WORK", 10 * overview.QUEUE_WORK)
     first = ana.do("overview").ok
     assert (len(first["items"]), first["more"]) == (10, True)
     viewer = viewer_of(ana)
@@ -122,7 +122,7 @@ def test_a_request_looks_at_a_limited_number_of_queues(ana: Client, monkeypatch:
 
 
 def test_a_refresh_ends_though_all_queues_change_meanwhile(ana: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(overview, "LOOK_WORK", overview.QUEUE_WORK)
+    monkeypatch.setattr(overview, "REFRESH_WORK", overview.QUEUE_WORK)
     asked: dict[str, Any] = {}
     for more in (True, True, False):
         for name in ("a", "b", "c"):

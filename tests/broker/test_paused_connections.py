@@ -26,13 +26,13 @@ def test_a_paused_connection_is_granted_no_lease_and_others_get_the_messages(wor
     publisher.do("create", name="jobs", kind="queue")
     for client in (deaf, ana):
         client.ask("pull", queue="jobs", **WAIT)
-    world.node.around.paused.add(deaf.route)
+    world.node.surroundings.paused.add(deaf.route)
     publisher.append("jobs", b"0")
     publisher.append("jobs", b"1")
     assert (offsets(deaf), offsets(ana)) == ([], [0])
     assert ana.pull("jobs").offsets == [1], "who comes later is not held up either"
     publisher.append("jobs", b"2")
-    world.node.around.paused.clear()
+    world.node.surroundings.paused.clear()
     world.turn()
     assert offsets(deaf) == [2]
 
@@ -42,7 +42,7 @@ def test_the_wait_of_a_paused_connection_ends_in_time_also_if_the_topic_is_gone(
     for name in ("news", "other"):
         publisher.do("create", name=name, kind="topic")
         deaf.ask("read", topic=name, start="latest", wait_ms=1_000)
-    world.node.around.paused.add(deaf.route)
+    world.node.surroundings.paused.add(deaf.route)
     publisher.do("delete", name="news")
     world.advance(1_001)
     assert sorted(reply.status for reply in deaf.heard()) == ["NotFound", "ok"]

@@ -6,7 +6,7 @@ import pytest
 from sim.disk import Disk
 from sim.machine import Config, Machine, address_of
 
-from penstock.broker.daemon.peer_io import stand_ins
+from penstock.broker.daemon.peer_io import find_superseded_peers
 from penstock.broker.storage.data_folder import StartError
 from penstock.peers.entry import HardState
 from penstock.peers.node_address import Address
@@ -20,9 +20,9 @@ KNOWN = {node: PeerAddress(address.listen, address.publish) for node, address in
 
 
 def test_a_node_that_only_the_configuration_names_stays_connected_unless_a_member_has_its_address() -> None:
-    assert stand_ins(KNOWN, (1, 2, 3), ADDRESSES) == []
-    assert stand_ins(KNOWN, (2, 3), ADDRESSES) == []
-    assert stand_ins(KNOWN, (2, 3, 4), {**ADDRESSES, 4: ADDRESSES[1]}) == [1]
+    assert find_superseded_peers(KNOWN, (1, 2, 3), ADDRESSES) == []
+    assert find_superseded_peers(KNOWN, (2, 3), ADDRESSES) == []
+    assert find_superseded_peers(KNOWN, (2, 3, 4), {**ADDRESSES, 4: ADDRESSES[1]}) == [1]
 
 
 ELECTION_MS, HEARTBEAT_MS = 1000, 100
@@ -48,7 +48,7 @@ class Restarted:
 
     def receive(self, message: IdentityMessage | RequestVote) -> None:
         wires = self.machine.wires
-        wires.received.append((message, wires.identities.own._replace(number=message.sender, process=9)))
+        wires.received.append((message, wires.identities.local_report._replace(number=message.sender, process=9)))
 
 
 ASKS = [(2, IdentityMessage), (3, IdentityMessage)]

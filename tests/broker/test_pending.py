@@ -11,7 +11,7 @@ from penstock.broker.queues.kind_index import KindIndex
 from penstock.broker.queues.message_ranges import AWAITING_PARENTS, BLOCKED, NEVER, READY, PendingRange
 from penstock.broker.queues.pending import STALE_MAX, PendingMessages
 from penstock.broker.queues.pending_chunks import PendingChunks
-from penstock.broker.queues.timer_queue import LOOKED_MAX, TimerQueue
+from penstock.broker.queues.timer_queue import SEARCHED_MAX, TimerQueue
 from penstock.broker.queues.wall_clock import WallClock
 from penstock.broker.rows.row_store import RowStore
 from penstock.testing.memory_disk import MemoryDisk
@@ -261,7 +261,7 @@ def test_pruning_keeps_the_valid_pairs_in_order(seed: int) -> None:
     assert timers.count == 0
 
 
-@pytest.mark.parametrize(("due", "late_ms"), [(1, 0), (10 * LOOKED_MAX, 1_024)])
+@pytest.mark.parametrize(("due", "late_ms"), [(1, 0), (10 * SEARCHED_MAX, 1_024)])
 def test_the_next_due_time_is_known_although_due_messages_are_not_taken(due: int, late_ms: int) -> None:
     """Behind very many due messages it is known only to the second."""
     pending = Pending()

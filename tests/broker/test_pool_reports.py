@@ -6,8 +6,8 @@ from typing import Any
 
 from kit.world import Client, Reply, World
 
-from penstock.broker.node.pool_failures import KEPT_MAX, KEPT_MS
-from penstock.broker.node.pool_reports import HEARD_MS, LISTED_MAX
+from penstock.broker.node.pool_failures import FAILURES_MAX, RETENTION_MS
+from penstock.broker.node.pool_reports import LISTED_MAX, REPORT_TIMEOUT_MS
 from penstock.client.types.info import HandlerInfo, PoolInfo, WorkerInfo
 from penstock.protocol.headers import TASK
 from penstock.protocol.limits import WORKERS_MAX
@@ -35,7 +35,7 @@ def test_a_pool_is_listed_until_it_ends_or_is_not_heard_any_more() -> None:
     assert hosts(first, after=page["items"][-1]["session"]) == ["c"]
     second.do("bye")
     assert hosts(first) == ["a", "c"]
-    world.advance(HEARD_MS - 1_000)
+    world.advance(REPORT_TIMEOUT_MS - 1_000)
     report(first, "jobs", busy=1)
     assert hosts(first) == ["a", "c"]
     world.advance(1_000)
@@ -103,7 +103,7 @@ def test_a_pool_is_a_consumer_of_its_queues_also_while_it_does_not_pull() -> Non
     report(pool, "jobs", phase="stopping")
     assert seen() == (["no_consumer"], 0)
     report(pool, "jobs")
-    world.advance(HEARD_MS)
+    world.advance(REPORT_TIMEOUT_MS)
     assert seen() == (["no_consumer"], 0)
 
 
@@ -137,9 +137,9 @@ def test_a_pool_keeps_failing_from_its_third_failure_until_its_successor_is_read
 
 def test_failures_of_pools_are_bounded_and_expire() -> None:
     client = Client(world := World(), "pool")
-    for host in range(KEPT_MAX):
+    for host in range(FAILURES_MAX):
         fail(client, 3, str(host))
-    assert len(fail(client, 3)) == KEPT_MAX
-    for _ in range(KEPT_MS // 1_000):
+    assert len(fail(client, 3)) == FAILURES_MAX
+    for _ in range(RETENTION_MS // 1_000):
         world.advance(1_000)
     assert fail(Client(world, "later"), 1) == []

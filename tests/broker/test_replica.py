@@ -7,7 +7,7 @@ import msgpack
 import pytest
 
 from penstock.broker.commands.state_machine import StateMachine
-from penstock.broker.node.checkpoint_policy import KEPT_ENTRIES
+from penstock.broker.node.checkpoint_policy import RETAIN_ENTRIES_ON_REQUEST
 from penstock.broker.node.node import FLOOR_STEP, Node, Turn
 from penstock.broker.node.outbox import Message
 from penstock.broker.node.request_handler import STALE_MS
@@ -93,7 +93,7 @@ def test_a_replica_that_has_heard_no_primary_for_long_answers_nodes_only() -> No
     """It may have missed that a key was revoked."""
     replica, key = Replica(), b"k" * 32
     replica.turn(AppendEntries(1, 2, 0, 0, (Entry(1, 1, 0, 0, 0, Secure("0f", "admin", key), b""),), 1, 1, 1, False))
-    replica.node.around.keys[b"reader"] = key
+    replica.node.surroundings.keys[b"reader"] = key
 
     def status() -> str:
         hello = _frames("hello", 0, {"version": 1, "client": "test", "read_only": True})
@@ -103,7 +103,7 @@ def test_a_replica_that_has_heard_no_primary_for_long_answers_nodes_only() -> No
     assert status() == "ok"
     replica.now_ms += STALE_MS + 1
     assert status() == "NoQuorum"
-    replica.node.around.node_keys.add(key)
+    replica.node.surroundings.node_keys.add(key)
     assert status() == "ok"
 
 
@@ -117,7 +117,7 @@ def test_a_primary_that_has_lost_the_others_says_for_how_long_and_not_since_its_
     replica.now_ms += 2500
     while replica.node.raft.is_primary:
         replica.turn()
-    assert replica.now_ms - replica.node.heard_primary_ms == 2500
+    assert replica.now_ms - replica.node.primary_contact_ms == 2500
 
 
 def heartbeat(sender: int = 2, round: int = 1) -> AppendEntries:
@@ -179,7 +179,7 @@ def test_a_primary_that_only_loses_connections_for_a_moment_goes_on() -> None:
     assert replica.node.raft.is_primary
 
 
-@pytest.mark.parametrize("count", [10, KEPT_ENTRIES + 10, KEPT_ENTRIES + FLOOR_STEP + 10])
+@pytest.mark.parametrize("count", [10, RETAIN_ENTRIES_ON_REQUEST + 10, RETAIN_ENTRIES_ON_REQUEST + FLOOR_STEP + 10])
 def test_a_snapshot_of_a_replica_is_a_checkpoint_of_all_it_has_and_cuts_its_log(count: int) -> None:
     replica = Replica()
     log = [Entry(index, 1, 0, 0, 0, Noop(), b"x" * 10) for index in range(1, count + 1)]
@@ -188,7 +188,7 @@ def test_a_snapshot_of_a_replica_is_a_checkpoint_of_all_it_has_and_cuts_its_log(
         replica.turn()
     used_bytes, floor_before = replica.disk.usage()["used_bytes"], replica.node.raft.log.floor
     reply = replica.ask("snapshot")
-    floor = max(0, count - KEPT_ENTRIES)
+    floor = max(0, count - RETAIN_ENTRIES_ON_REQUEST)
     assert (reply.status, reply.sequence) == ("ok", -1)
     freed_bytes = used_bytes - replica.disk.usage()["used_bytes"]
     entries = floor - floor_before
@@ -309,11 +309,13 @@ def test_rule_7_a_change_of_members_tells_on_which_disk_each_of_them_is() -> Non
     assert state.disks == {1: 101, 2: 102, 3: 103}
     replica.turn()
     replica.turn(*(AppendEntriesResponse(1, node, raft.log.last, raft.round) for node in (2, 3, 4)))
-    assert membership.promotion(raft, state, {1: 101, 2: 102, 3: 103}, {2, 3, 4}, replica.now_ms) is None, (
+    assert membership.propose_promotion(raft, state, {1: 101, 2: 102, 3: 103}, {2, 3, 4}, replica.now_ms) is None, (
         "nobody knows where 4 would vote from"
     )
-    assert membership.promotion(raft, state, disks, {2, 3}, replica.now_ms) is None, "the primary cannot reach node 4"
-    promoted = membership.promotion(raft, state, {**disks, 2: 999}, {2, 3, 4}, replica.now_ms)
+    assert membership.propose_promotion(raft, state, disks, {2, 3}, replica.now_ms) is None, (
+        "the primary cannot reach node 4"
+    )
+    promoted = membership.propose_promotion(raft, state, {**disks, 2: 999}, {2, 3, 4}, replica.now_ms)
     assert promoted is not None
     assert promoted.voters == (1, 2, 3, 4)
     assert promoted.disks == ((1, 101), (2, 102), (3, 103), (4, 104)), "what the log has said once stays"
@@ -345,7 +347,7 @@ def test_rule_6_a_learner_gets_its_vote_only_if_a_majority_is_alive_then() -> No
     assert raft.members.voters == (1, 2, 3), "of four, two would be dead"
     replica.turn(AppendEntriesResponse(1, 4, raft.log.last, raft.round))
     assert raft.members.voters == (1, 2, 3), "the primary cannot reach the new node"
-    replica.node.around.connected.add(4)
+    replica.node.surroundings.connected.add(4)
     replica.turn(AppendEntriesResponse(1, 4, raft.log.last, raft.round))
     assert raft.members.voters == (1, 2, 3, 4), "of four, one is dead"
 
@@ -462,7 +464,7 @@ def test_a_replica_tells_the_same_events_as_its_primary() -> None:
 )
 def test_a_node_without_a_primary_advises_starting_only_unreachable_nodes(connected: set[int], reason: str) -> None:
     replica = Replica()
-    replica.node.around.connected = connected
+    replica.node.surroundings.connected = connected
     reply = replica.reply()
     assert reply.status == "NoQuorum"
     assert reply.body["message"].endswith(reason)

@@ -13,8 +13,8 @@ from penstock.broker.node import checkpoint
 from penstock.broker.offline.export import Reader
 from penstock.broker.queues import outcomes
 from penstock.broker.storage.recovery import load_state_machine
-from penstock.cli.commands.transfer import as_json
-from penstock.cli.files.stored import Line, requests
+from penstock.cli.commands.transfer import to_json_record
+from penstock.cli.files.stored import Line, build_restore_requests
 from penstock.peers import commands as cmd
 from penstock.peers.raft.core import Raft
 from penstock.protocol import wire
@@ -88,14 +88,14 @@ def move(source: World, target: World) -> Client:
     """All that the first has, into the second."""
     ana, lines, incarnations = Client(target, "importer"), [], {}
     for record in Reader(source.disk.copy()).records():
-        text = json.dumps(as_json(record))
+        text = json.dumps(to_json_record(record))
         match json.loads(text):
             case {"create": kind, "name": name, "options": options, **more}:
                 assert ana.do("create", name=name, kind=kind, options=options, explicit=more.get("explicit")).ok
                 incarnations[name] = more.get("incarnation")
             case line if next(iter(line)) in OF_QUEUES:
                 lines.append(Line(line, len(text)))
-    for args, payload, _ in requests(lines):
+    for args, payload, _ in build_restore_requests(lines):
         assert ana.do("restore", payload, **args, incarnation=incarnations[args["queue"]]).ok == {"next": args["end"]}
     return ana
 

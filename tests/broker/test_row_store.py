@@ -68,10 +68,10 @@ def test_rows_are_found_wherever_they_lie(seed: int) -> None:
         assert list(rows.scan()) == sorted(plain.items())
         now_ms = dice.randrange(20)
         dues = sorted((item.due_ms, key) for key, item in plain.items() if item.due_ms is not None)
-        due, next_ms = rows.overdue(now_ms, 100)
+        due, next_ms = rows.find_overdue(now_ms, 100)
         assert sorted(due) == sorted(key for due_ms, key in dues if due_ms <= now_ms)
         assert due or next_ms == (dues[0][0] if dues else NEVER_MS)
-        assert len(rows.overdue(now_ms, 2)[0]) == min(2, len(due))
+        assert len(rows.find_overdue(now_ms, 2)[0]) == min(2, len(due))
         lowest = rows.lowest()
         assert lowest is not None if plain else True
         assert not plain or lowest <= min(plain)

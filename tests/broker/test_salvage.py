@@ -15,7 +15,7 @@ from kit.world import Client, World
 
 from penstock.broker.config import Cluster, Config, Node, Peer
 from penstock.broker.offline import salvage as salvage_module
-from penstock.broker.offline.check import check_folder
+from penstock.broker.offline.check import check_directory
 from penstock.broker.offline.salvage import SalvageReport, salvage
 from penstock.broker.storage.data_folder import StartError
 from penstock.broker.storage.store import Store
@@ -68,7 +68,7 @@ class Disk:
         """Salvage, and check that everything left is sound."""
         report = salvage(self.config)
         assert report is not None
-        assert check_folder(self.folder, in_cluster=False).damaged == []
+        assert check_directory(self.folder, in_cluster=False).damaged == []
         return report
 
     def give_up(self, *indexes: int, clean: bool = True) -> SalvageReport:

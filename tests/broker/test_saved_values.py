@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from kit.world import Client, Reply, World
 
-from penstock.broker.state.state import SAVED
+from penstock.broker.state.state import SAVED_TABLE
 from penstock.protocol import wire
 from penstock.protocol.limits import SAVED_BYTES, SAVED_MAX
 
@@ -37,7 +37,7 @@ def saved(client: Client, name: str, offset: int = 0) -> bytes | None:
 
 
 def rows(client: Client) -> int:
-    return int(client.do("describe", name=SAVED).ok["rows"])
+    return int(client.do("describe", name=SAVED_TABLE).ok["rows"])
 
 
 def dead_and_retried(client: Client, **args: Any) -> None:
@@ -112,7 +112,7 @@ def test_too_many_and_too_large_values_are_refused(pool: Client) -> None:
 
 def test_clients_cannot_write_to_the_tables_of_the_daemon(pool: Client) -> None:
     save(pool, pool.pull("jobs").ok["lease"], "charge", b"1")
-    row = [SAVED, "key", None, None, None]
+    row = [SAVED_TABLE, "key", None, None, None]
     for reply in (
         pool.do("transact", wire.pack_payload([b"forged"]), put=[row]),
         pool.do("create", name="penstock.mine", kind="queue"),

@@ -153,10 +153,10 @@ def test_housekeeping_reads_a_few_of_many_queues_in_each_turn(monkeypatch: pytes
     ana = Client(world, "ana")
     many(world, ana, 3_000)
     looked: list[str] = []
-    aged = RetentionScan._retention_of
+    aged = RetentionScan._delete_expired
     monkeypatch.setattr(
         RetentionScan,
-        "_retention_of",
+        "_delete_expired",
         lambda self, queue, now_ms: (looked.append(queue.name), aged(self, queue, now_ms))[1],
     )
     most = 0

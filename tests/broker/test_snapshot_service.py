@@ -21,9 +21,9 @@ from penstock.broker.node.turn_context import Limits
 from penstock.broker.replication import snapshot_service
 from penstock.broker.replication.snapshot_service import SnapshotService
 from penstock.broker.replication.snapshot_transfer import (
-    AGAIN_MS,
     GIVE_UP_MS,
     NO_PIECE,
+    RESEND_MS,
     BadSnapshot,
 )
 from penstock.broker.storage import snapshot_import
@@ -89,7 +89,7 @@ class Replica:
 
     def start(self) -> None:
         self.store = Store(self.data, 8 * MIB)  # the file grows with the snapshot
-        found = self.store.saved_state()
+        found = self.store.read_saved_state()
         applied = model_of(self.store).state.applied
         log = RaftLog(applied, 0, self.store.entries)
         self.raft = Raft(2, found.hard, log, Members((1,), (2,)), Timing(), Random(2), 0)
@@ -278,13 +278,13 @@ def test_rule_21_a_snapshot_keeps_the_receivers_term_vote_and_disk_numbers(prima
     primary.fill(100, 80)
     replica.store.commit(Writes(None, [], HardState(77, 3), None))
     replica.store.keep_disks({1: 11})
-    disk, written = replica.store.saved_state().disk, replica.store.write_number
+    disk, written = replica.store.read_saved_state().disk, replica.store.write_number
     for _ in transfer(primary, replica):
         pass
     assert replica.store.write_number > written, "else the others would take the new file for an older copy"
-    assert replica.store.saved_state().hard == HardState(77, 3)
-    assert (replica.store.saved_state().disk, replica.store.saved_state().disks) == (disk, {1: 11})
-    assert primary.store.saved_state().hard == HardState(1, 1)
+    assert replica.store.read_saved_state().hard == HardState(77, 3)
+    assert (replica.store.read_saved_state().disk, replica.store.read_saved_state().disks) == (disk, {1: 11})
+    assert primary.store.read_saved_state().hard == HardState(1, 1)
 
 
 @pytest.mark.slow
@@ -429,7 +429,7 @@ def test_rule_21_a_crash_at_any_step_of_the_installation_leaves_the_old_or_the_n
     assert not (replica.data / INCOMING).exists(), "an unfinished snapshot is deleted"
     is_new = STEPS.index(step) > STEPS.index("replace")
     assert checkpoint.digest(model_of(replica.store)) == (new if is_new else old)
-    assert replica.store.saved_state().hard == HardState(1, 7), "term and vote always stay"
+    assert replica.store.read_saved_state().hard == HardState(1, 7), "term and vote always stay"
 
 
 def replica_with_something(replica: Replica) -> StateMachine:
@@ -484,7 +484,7 @@ def test_rule_26_the_export_is_closed_when_no_node_answers(primary: Primary) -> 
     service = primary.service
     service.start([2, 3], 0)
     assert {node for node, _ in service.next_messages(0)} == {2, 3}
-    assert service.wait_ms(0) <= AGAIN_MS + WRITING_MS
+    assert service.wait_ms(0) <= RESEND_MS + WRITING_MS
     assert service.next_messages(GIVE_UP_MS) == []
     assert not reads(primary.store)
     service.start([2], GIVE_UP_MS)
@@ -525,7 +525,7 @@ def test_a_node_that_has_the_snapshot_does_not_get_the_same_again(primary: Prima
     chunk = next(message for _, message in service.next_messages(0) if isinstance(message, SnapshotChunk))
     service.handle([SnapshotChunkAck(chunk.term, 2, chunk.index, chunk.index_term, NO_PIECE)], 10)
     service.start([2], 10)
-    assert {node for node, _ in service.next_messages(AGAIN_MS + WRITING_MS)} == {3}
+    assert {node for node, _ in service.next_messages(RESEND_MS + WRITING_MS)} == {3}
 
 
 @pytest.mark.slow

@@ -10,10 +10,10 @@ import msgpack
 import pytest
 
 from penstock.broker.replication.snapshot_transfer import (
-    AGAIN_MS,
     GIVE_UP_MS,
     NO_PIECE,
     REJECT_MS,
+    RESEND_MS,
     STALE_MS,
     WINDOW_BYTES,
     SnapshotReceiver,
@@ -102,7 +102,7 @@ class Network:
 
     def step(self) -> None:
         self.now_ms += 10
-        for piece in self.sending.due(self.now_ms, 1000):
+        for piece in self.sending.next_pieces(self.now_ms, 1000):
             self.sent += 1
             self.transmit(make_chunk(5, 1, 100, 3, *piece))
         arrived = sorted(in_transit for in_transit in self.in_transit if in_transit[0] <= self.now_ms)
@@ -140,7 +140,7 @@ def test_without_loss_each_piece_is_sent_once() -> None:
     sending, receiver = SnapshotSender(source, 0), new_receiver()
     sent = []
     for now_ms in range(0, 3_000, 10):
-        for piece in sending.due(now_ms, 1000):
+        for piece in sending.next_pieces(now_ms, 1000):
             sent.append(piece.number)
             wanted = receiver.handle(chunk_of(source, piece.number), 0, now_ms)
             assert wanted is not None
@@ -178,23 +178,23 @@ def test_rule_21_a_restarted_sender_continues_where_the_receiver_is(seed: int) -
 @pytest.mark.slow
 def test_unacknowledged_bytes_are_bounded() -> None:
     sending = SnapshotSender(Pieces([b"x" * MIB] * 50), 0)
-    pieces = [piece for _ in range(100) for piece in sending.due(0, MIB)]
+    pieces = [piece for _ in range(100) for piece in sending.next_pieces(0, MIB)]
     assert len(pieces) == WINDOW_BYTES // MIB + 1
-    again_ms = AGAIN_MS + sum(len(piece.payload) for piece in pieces) // HANDLED_BYTES_PER_MS
-    assert sending.due(again_ms - 1, MIB) == []
-    assert [piece.number for piece in sending.due(again_ms, MIB)] == [0, 1], (
+    again_ms = RESEND_MS + sum(len(piece.payload) for piece in pieces) // HANDLED_BYTES_PER_MS
+    assert sending.next_pieces(again_ms - 1, MIB) == []
+    assert [piece.number for piece in sending.next_pieces(again_ms, MIB)] == [0, 1], (
         "without an acknowledgement it repeats from the first one"
     )
 
 
 def test_a_turn_sends_a_bounded_number_of_bytes() -> None:
     sending = SnapshotSender(Pieces([b"x" * 1000] * 50), 0)
-    assert [len(sending.due(0, 3000)) for _ in range(4)] == [4, 3, 3, 3]
+    assert [len(sending.next_pieces(0, 3000)) for _ in range(4)] == [4, 3, 3, 3]
 
 
 def test_rule_21_a_sender_gives_up_after_a_time_without_progress() -> None:
     sending = SnapshotSender(Pieces([b"x"] * 50), 0)
-    sending.due(0, 10)
+    sending.next_pieces(0, 10)
     assert not sending.is_stuck(GIVE_UP_MS - 1)
     sending.acknowledge(1, GIVE_UP_MS - 1)
     assert not sending.is_stuck(2 * GIVE_UP_MS - 2)
@@ -205,20 +205,20 @@ def test_rule_21_a_sender_gives_up_after_a_time_without_progress() -> None:
 
 def test_rule_21_an_acknowledgement_from_before_a_restart_of_the_receiver_does_not_stop_it() -> None:
     sending = SnapshotSender(Pieces([b"x"] * 50), 0)
-    sending.due(0, 100)
+    sending.next_pieces(0, 100)
     sending.acknowledge(30, 10)  # delayed: the receiver has restarted since
     sending.acknowledge(3, 20)
-    assert sending.due(9 + AGAIN_MS, 100) == [], "the lower number may be the delayed one"
-    assert sending.due(10 + AGAIN_MS, 100)[0].number == 3
+    assert sending.next_pieces(9 + RESEND_MS, 100) == [], "the lower number may be the delayed one"
+    assert sending.next_pieces(10 + RESEND_MS, 100)[0].number == 3
 
 
 def test_rule_21_a_delayed_acknowledgement_does_not_restart_the_transfer() -> None:
     sending = SnapshotSender(Pieces([b"x"] * 50), 0)
-    sending.due(0, 100)
+    sending.next_pieces(0, 100)
     sending.acknowledge(30, 10)
     sending.acknowledge(3, 20)  # delayed
     sending.acknowledge(30, 30)
-    assert sending.due(10 + AGAIN_MS, 100)[0].number == 30
+    assert sending.next_pieces(10 + RESEND_MS, 100)[0].number == 30
 
 
 @pytest.mark.parametrize("commit", [100, 101])

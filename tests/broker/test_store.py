@@ -398,7 +398,7 @@ def test_rule_26_the_file_stays_small_while_messages_come_and_go(make: Make) -> 
         sizes.append(disk.file.stat().st_size)
     assert sizes[-1] < 16 * MIB
     assert sizes[-1] == sizes[150], "it has stopped growing"
-    assert disk.store.used_bytes() < 8 * MIB
+    assert disk.store.measure_used_bytes() < 8 * MIB
 
 
 def test_a_request_reads_the_jobs_that_ended_together_from_disk_once(
@@ -452,7 +452,7 @@ def test_rule_26_no_reader_stays_open_between_turns(disk: Disk) -> None:
     client = Client(disk.world, "bob")
     client.do("peek", name="jobs", limit=1)
     disk.world.turn()
-    assert disk.store._read is None
+    assert disk.store._read_txn is None
     assert all("-" in line.split()[-1] for line in disk.store._env.readers().splitlines()[1:])
 
 
@@ -520,7 +520,7 @@ def test_after_a_commit_error_nothing_is_sent(disk: Disk, monkeypatch: pytest.Mo
 def test_rule_7_each_data_folder_has_a_disk_number_of_its_own(tmp_path: Path) -> None:
     def number(folder: str) -> int:
         store = Store(tmp_path / folder, 16 * MIB)
-        disk = store.saved_state().disk
+        disk = store.read_saved_state().disk
         store.close()
         return disk
 
@@ -562,7 +562,7 @@ def test_rule_7_the_disk_numbers_of_other_nodes_outlive_a_restart(tmp_path: Path
     store.keep_disks({2: 200, 3: 2**63 - 1})
     store.close()
     store = Store(tmp_path, 16 * MIB)
-    assert store.saved_state().disks == {2: 200, 3: 2**63 - 1}
+    assert store.read_saved_state().disks == {2: 200, 3: 2**63 - 1}
     store.close()
 
 
@@ -587,5 +587,5 @@ def test_rule_7_what_other_nodes_reported_goes_to_disk_with_the_next_commit(tmp_
     store.commit(Writes(None, [], HardState(1, 1), None))
     store.close()
     store = Store(tmp_path, 16 * MIB)
-    assert store.saved_state().reports == {2: report(200, written=50)}
+    assert store.read_saved_state().reports == {2: report(200, written=50)}
     store.close()

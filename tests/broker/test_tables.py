@@ -313,7 +313,7 @@ def test_rule_36_a_watch_gets_the_latest_values(world: World, client: Client) ->
 def test_a_busy_table_does_not_make_the_watch_of_a_quiet_one_begin_anew(
     world: World, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(changes, "KEPT", 20)
+    monkeypatch.setattr(changes, "CHANGES_KEPT", 20)
     client.do("create", name="busy", kind="table")
     start = put(client, "stock", {"a": 1}).ok["version"]
     put(client, "stock", {"b": 1})

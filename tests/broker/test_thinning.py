@@ -259,14 +259,14 @@ def test_a_thinned_directory_can_be_backed_up_checked_and_exported(tmp_path):
         settle(client)
     finally:
         store.close()
-    assert back_up(store.folder, tmp_path / "copy").damaged == []
+    assert back_up(store.directory, tmp_path / "copy").damaged == []
     assert BODIES[0] not in (tmp_path / "copy" / "data.mdb").read_bytes()
     messages = {it["message"]: it["body"] for it in read_all(tmp_path / "copy", 4 << 20) if "message" in it}
     assert messages == {"jobs.dead/0": BODIES[7], "other/19": BODIES[19]}
 
 
 def test_large_payloads_are_kept_only_while_they_are_being_delivered(client, monkeypatch):
-    monkeypatch.setattr(payload_reader, "KEPT_BYTES", 10_000)
+    monkeypatch.setattr(payload_reader, "CACHE_BYTES", 10_000)
     for queue in ("jobs", "other"):
         client.append(queue, *BODIES)
     settle(client)

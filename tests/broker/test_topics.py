@@ -59,7 +59,7 @@ def test_retention_deletes_what_is_too_old_or_too_much_and_nothing_else(
         gone = end
     if messages is not None:
         gone = max(gone, topic.next - messages)
-    assert topics.past_retention(topic, NOW_MS) == (gone, False)
+    assert topics.find_past_retention(topic, NOW_MS) == (gone, False)
 
 
 @pytest.mark.slow
@@ -71,7 +71,7 @@ def test_reading_since_a_time_begins_with_the_first_message_of_then_or_later(
     topic.trimmed = min(trimmed, topic.next)
     stamps = [batch.stamp_ms for batch in some for _ in range(batch.messages)]
     expected = next((at for at, stamp_ms in enumerate(stamps) if stamp_ms >= at_ms and at >= topic.trimmed), topic.next)
-    assert topics.first_since(topic, at_ms) == expected
+    assert topics.find_first_since(topic, at_ms) == expected
 
 
 def test_a_message_is_found_by_its_time_on_disk_as_in_memory() -> None:

@@ -20,7 +20,7 @@ def limited(**limits: int) -> Office:
 
 def hello(office: Office, route: bytes, user: str) -> str:
     """The status of a hello."""
-    office.node.around.keys[route] = key(user)
+    office.node.surroundings.keys[route] = key(user)
     office.turn([(route, wire.request("hello", 0, {"version": 1}))])
     return office.replies.pop(route)[-1].status
 

@@ -18,10 +18,10 @@ import numpy as np
 import pytest
 from kit.small_programs import SmallProgram
 
-from penstock.capture.fingerprint import Fingerprint, Scope, loaded_sources
+from penstock.capture.fingerprint import Fingerprint, Scope, read_loaded_sources
 from penstock.capture.objects.digests import Doubt
 
-SCOPE = Scope(loaded_sources)
+SCOPE = Scope(read_loaded_sources)
 KEYWORDS = [([], {"a": 1, "b": 2}), ([], {"b": 2, "a": 1})]
 
 
@@ -172,7 +172,7 @@ def test_indirect_dependencies_count(script, module, tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setattr(sys, "dont_write_bytecode", True)
     (tmp_path / "small_space").mkdir()
-    scope = Scope(lambda names: loaded_sources({*names, "small_space.model"}), has_bundle=True)
+    scope = Scope(lambda names: read_loaded_sources({*names, "small_space.model"}), has_bundle=True)
     digests = set()
     for number in "12":
         monkeypatch.setattr(sys, "argv", ["study.py", number])

@@ -91,10 +91,10 @@ def here(daemon: PrivateDaemon, monkeypatch: pytest.MonkeyPatch, capfd: pytest.C
 def patient(here: Here, monkeypatch: pytest.MonkeyPatch) -> Here:
     """For a short --timeout or --wait that is meant to end. --timeout also limits the time to connect, and the last
     answer may be only a second late: a busy machine needs longer for both."""
-    monkeypatch.setattr(Options, "patience", RUN_S)
+    monkeypatch.setattr(Options, "connect_timeout_s", RUN_S)
     monkeypatch.setattr("penstock.client.connection.steps.LATE_MS", round(RUN_S * 1000))
-    monkeypatch.setattr("penstock.client.jobs.idle.ANSWER_S", RUN_S)
-    monkeypatch.setattr("penstock.client.messages.prefetch.ANSWER_S", RUN_S)
+    monkeypatch.setattr("penstock.client.jobs.idle.EXPLAIN_TIMEOUT_S", RUN_S)
+    monkeypatch.setattr("penstock.client.messages.prefetch.LAST_REPLY_TIMEOUT_S", RUN_S)
     return here
 
 

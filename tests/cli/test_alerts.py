@@ -12,7 +12,7 @@ import pytest
 import yaml
 from kit.waiting import wait_until
 
-from penstock.cli.metrics.dashboard import dashboard
+from penstock.cli.metrics.dashboard import build_dashboard
 from penstock.cli.metrics.metrics import ALERTS
 
 from .conftest import Here, Shell
@@ -20,7 +20,7 @@ from .conftest import Here, Shell
 RULES = {rule["alert"]: rule["expr"] for rule in yaml.safe_load(ALERTS.read_text())["groups"][0]["rules"]}
 PANELS = {
     f"{panel['title']}: {target['legendFormat']}": target["expr"]
-    for panel in dashboard()["panels"]
+    for panel in build_dashboard()["panels"]
     for target in panel.get("targets", [])
 }
 PROMTOOL = shutil.which("promtool")
@@ -165,5 +165,5 @@ def test_each_alert_fires_and_clears(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_both_files_are_printed_and_nothing_else(here: Here) -> None:
     assert here.ok("metrics", "--alerts") == ALERTS.read_text()
-    assert json.loads(here.ok("metrics", "--dashboard")) == dashboard()
+    assert json.loads(here.ok("metrics", "--dashboard")) == build_dashboard()
     assert here("metrics", "--dashboard", "--queues", "*").returncode == 2

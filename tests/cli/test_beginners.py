@@ -6,7 +6,7 @@ import pytest
 
 import penstock
 from penstock.cli.main import run as command_line
-from penstock.compute.calls.commands import _find
+from penstock.compute.calls.commands import _find_executable
 
 COMMANDS = {
     "job submit study params.xlsx": "study --from params.xlsx",
@@ -104,7 +104,7 @@ def test_errors_tell_beginners_what_to_do(broker, tmp_path, monkeypatch, capsys)
         words = shlex.split(line)
         if "zcat" in line:  # Only the pool can tell that there is no such program.
             with pytest.raises(penstock.InvalidArgument) as error:
-                _find(words[-1], ".", {})
+                _find_executable(words[-1], ".", {})
             said[line] = str(error.value)
         else:
             assert command_line(words) != 0, line

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from penstock.cli.bench.job_cases import COLUMNS, JOB_CASES, ideal_s
+from penstock.cli.bench.job_cases import COLUMNS, JOB_CASES, compute_ideal_s
 
 pytestmark = pytest.mark.slow
 
@@ -41,6 +41,6 @@ def test_collective_jobs_are_measured_beside_one_mpiexec_each(shell: Any) -> Non
 
 
 def test_the_ideal_makespan_counts_the_ranks_that_come_later() -> None:
-    assert ideal_s(8, 2.0, [0.0] * 4) == 4.0
-    assert ideal_s(5, 2.0, [0.0] * 4) == 4.0
-    assert ideal_s(4, 2.0, [0.0, 3.0]) == 6.0
+    assert compute_ideal_s(8, 2.0, [0.0] * 4) == 4.0
+    assert compute_ideal_s(5, 2.0, [0.0] * 4) == 4.0
+    assert compute_ideal_s(4, 2.0, [0.0, 3.0]) == 6.0

@@ -39,7 +39,7 @@ def views(monkeypatch):
             raise view
         return view
 
-    monkeypatch.setattr(cluster_commands, "look", look)
+    monkeypatch.setattr(cluster_commands, "fetch_cluster_info", look)
     monkeypatch.setattr("time.sleep", lambda seconds: None)
     return views
 

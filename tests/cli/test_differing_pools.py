@@ -10,7 +10,7 @@ from penstock import PoolInfo, connect
 from penstock.cli.common import health_warnings
 from penstock.client.connection import operations
 from penstock.client.types.info import PoolOffer
-from penstock.client.types.job_errors import job_failed
+from penstock.client.types.job_errors import make_job_error
 from penstock.compute.protocol.job_errors import pack_error
 
 MODEL = """
@@ -92,7 +92,7 @@ def test_health_warns_of_a_token_that_expires_soon_unless_an_allocation_ends_wit
         return [PoolOffer(info, frozenset(), "", token=(token, int(time.time() + days * 86_400) * 1000))]
         yield
 
-    monkeypatch.setattr(operations, "pool_offers", offers)
+    monkeypatch.setattr(operations, "list_pool_offers", offers)
     assert [f"'{token}' of the pool {pool} on n4" in it for it in health_warnings.find_warnings(broker.connect())] == [
         True
     ] * warns
@@ -100,8 +100,8 @@ def test_health_warns_of_a_token_that_expires_soon_unless_an_allocation_ends_wit
 
 def test_an_error_names_its_host_unless_that_is_the_reader_s_own(monkeypatch):
     error = pack_error("OSError", "no file", 0)
-    assert "failed on rank 0: OSError" in str(job_failed("q/1", error, None))
+    assert "failed on rank 0: OSError" in str(make_job_error("q/1", error, None))
     with monkeypatch.context() as patch:
         patch.setattr("socket.gethostname", lambda: "n3")
         error = pack_error("OSError", "no file", 0)
-    assert "failed on rank 0 of n3: OSError" in str(job_failed("q/1", error, None))
+    assert "failed on rank 0 of n3: OSError" in str(make_job_error("q/1", error, None))

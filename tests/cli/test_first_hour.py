@@ -22,7 +22,7 @@ from penstock.cli.main import SECTIONS, cli
 from penstock.client.connection.steps import Steps
 from penstock.client.jobs.submit import with_starting_pool
 from penstock.client.login import starting_pools
-from penstock.client.messages.in_order import parts
+from penstock.client.messages.in_order import split_bodies
 from penstock.common.errors import InvalidArgument, NotFound, TooLarge
 from penstock.common.text.decoding import PART_BYTES, byte_lines, read_bytes
 from penstock.compute.loading import import_watch
@@ -43,7 +43,7 @@ def test_a_missing_queue_is_awaited_only_while_a_pool_starts(tmp_path: Path, mon
         next(with_starting_pool(connection, submit))
     with starting_pools.announce_pool(connection._endpoints), monkeypatch.context() as patch:
         assert not starting_pools.is_pool_starting(connection._endpoints)  # A pool never waits for itself.
-        patch.setattr(starting_pools, "_own", [])
+        patch.setattr(starting_pools, "_announcements", [])
         assert not starting_pools.is_pool_starting([f"ipc://{tmp_path}/other"])
         with pytest.raises(NotFound):
             next(with_starting_pool(connection, submit, timeout=0))
@@ -60,13 +60,13 @@ def test_ranks_auto_uses_all_cores(command: click.Command, monkeypatch: pytest.M
     monkeypatch.setattr(resources, "cores_of", lambda: 12)
     (option,) = (each for each in command.params if each.name == "ranks")
     assert (option.default, option.type.convert("auto", None, None), option.type.convert("3", None, None)) == (2, 12, 3)
-    assert "2 of 12 cores" in daemon._unused_cores(2)[0]
-    assert daemon._unused_cores(6) == []
+    assert "2 of 12 cores" in daemon._describe_unused_cores(2)[0]
+    assert daemon._describe_unused_cores(6) == []
 
 
 def test_the_overview_names_the_pools() -> None:
     client: Any = SimpleNamespace(pools=lambda: [SimpleNamespace(busy=1, ranks=4, queues=("squares",))])
-    overview = status._overview(client, {"role": "primary", "storage": {}, "counters": {"commits": 1}})
+    overview = status._summarize_status(client, {"role": "primary", "storage": {}, "counters": {"commits": 1}})
     assert overview["pools"] == "1, with 1 of 4 ranks busy, for squares"
     assert "counters" not in overview
 
@@ -76,11 +76,11 @@ def test_a_wait_without_a_client_is_no_missing_guard(monkeypatch: pytest.MonkeyP
     caller, places = test_the_overview_names_the_pools.__code__, []
 
     async def load_data() -> None:
-        places.append(import_watch._waits_at(sys._getframe(), caller))
+        places.append(import_watch._find_waiting_line(sys._getframe(), caller))
 
     asyncio.run(load_data())
     future: Future[None] = Future()
-    future.add_done_callback(lambda _: places.append(import_watch._waits_at(sys._getframe(), caller)))
+    future.add_done_callback(lambda _: places.append(import_watch._find_waiting_line(sys._getframe(), caller)))
     future.set_result(None)
     assert places == [None, None]
 
@@ -135,7 +135,7 @@ def test_an_export_with_a_null_body_is_refused() -> None:
 def test_a_long_line_is_refused_before_it_is_read(encoding: str) -> None:
     fits = "x" * (PART_BYTES + 5)
     file = io.BytesIO(f"a\n{fits}\r\n{fits * 20}".encode(encoding))
-    batches: Iterator[list[bytes]] = parts(byte_lines(file, size_max=len(fits)), 10)
+    batches: Iterator[list[bytes]] = split_bodies(byte_lines(file, size_max=len(fits)), 10)
     assert next(batches) == [b"a", fits.encode()]
     with pytest.raises(TooLarge, match="line 3"):
         next(batches)

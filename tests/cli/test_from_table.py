@@ -17,7 +17,7 @@ from openpyxl import Workbook
 
 from penstock.cli.common.options import Options
 from penstock.cli.jobs.from_table import Source
-from penstock.cli.jobs.placeholders import check_columns, command_for_row, commands_for_lists, listed_in, split_lists
+from penstock.cli.jobs.placeholders import check_columns, expand_lists, fill_columns, read_list_items, split_lists
 from penstock.cli.jobs.run import run
 from penstock.cli.jobs.submit import submit
 from penstock.common.errors import InvalidArgument
@@ -51,7 +51,7 @@ def read(tmp_path):
         else:
             path.write_bytes(text.encode())
         source = Source(str(path), None, None, None, None, (), False)._replace(**given)
-        rows = [*source.arguments(function and Signature("f", function, 0), labels)]
+        rows = [*source.iter_arguments(function and Signature("f", function, 0), labels)]
         return [(row.values, row.labels) if labels else row.values for row in rows]
 
     return read
@@ -157,7 +157,7 @@ def test_a_dry_run_prints_the_first_jobs_without_a_broker():
 
 
 def expanded(*command):
-    return [*commands_for_lists(*split_lists(command, None), print)]
+    return [*expand_lists(*split_lists(command, None), print)]
 
 
 def test_placeholders_are_those_of_gnu_parallel():
@@ -166,8 +166,8 @@ def test_placeholders_are_those_of_gnu_parallel():
         "x", name, "a.d/b c;$(x){}.tar", "b c;$(x){}.tar.gz", "a.d", "b c;$(x){}.tar", "1", "${}", "{print $1}", "a{2}"
     ]]  # fmt: skip
     assert expanded("x", "{2}-{1.}", ":::", "a.c", "b", ":::", "1") == [["x", "1-a"], ["x", "1-b"]]
-    assert [*commands_for_lists(["gzip"], [["a"]], print)] == [["gzip", "a"]]
-    assert [*listed_in(io.BytesIO(b"a\nb\0c\0"), "list", True)] == ["a\nb", "c"]
+    assert [*expand_lists(["gzip"], [["a"]], print)] == [["gzip", "a"]]
+    assert [*read_list_items(io.BytesIO(b"a\nb\0c\0"), "list", True)] == ["a\nb", "c"]
 
 
 @pytest.mark.parametrize("command", [["parallel", "gzip", "{}", ":::", "a"], ["echo", ":::"], ["find", "-exec", "{}"]])
@@ -206,7 +206,7 @@ def test_a_file_name_may_follow_a_script(words):
 def test_columns_are_filled_in_and_other_braces_stay():
     words = ["awk", "{print}", "${sigma}", "s={sigma}", "{{sigma}}"]
     check_columns(words, ["sigma"], pytest.fail)
-    assert command_for_row(words, {"sigma": "1"}) == ["awk", "{print}", "${sigma}", "s=1", "{sigma}"]
+    assert fill_columns(words, {"sigma": "1"}) == ["awk", "{print}", "${sigma}", "s=1", "{sigma}"]
     for wrong, said in (
         (["s", "{sigm}"], "the columns are sigma"),
         (["s"], "no column"),
@@ -347,7 +347,7 @@ def test_a_label_is_a_number_only_if_that_gives_its_text_back(read):
 
 def test_the_columns_of_a_command_come_back_as_typed(tmp_path):
     (tmp_path / "p.csv").write_text("version,n\n3.10,1\n3.9,NA\n")
-    rows = Source(str(tmp_path / "p.csv"), None, None, None, None, (), False).words()
+    rows = Source(str(tmp_path / "p.csv"), None, None, None, None, (), False).iter_words()
     assert [row[1:] for row in rows] == [
         ({"version": "3.10", "n": "1"}, {"version": "3.10", "n": 1}),
         ({"version": "3.9", "n": "NA"}, {"version": "3.9"}),

@@ -5,7 +5,7 @@ from unittest.mock import MagicMock
 import pytest
 
 from penstock.cli.common import health
-from penstock.cli.common.health import problems
+from penstock.cli.common.health import check_readiness
 from penstock.cli.common.options import Options
 
 from ..client.test_concerns import counts
@@ -45,7 +45,7 @@ def test_a_node_without_a_primary_or_without_room_is_not_ready(monkeypatch: pyte
         "failed_entry": [7, "Ack", "a bug"],
     }
     monkeypatch.setattr(Options, "connect", lambda options, read_only: client)
-    assert problems(Options()) == [
+    assert check_readiness(Options()) == [
         "node 2 knows no primary", "the storage of node 2 is full", "node 2 cannot apply log entry 7 (Ack)",
     ]  # fmt: skip
 
@@ -70,13 +70,13 @@ def test_a_full_queue_is_named_at_once(here: Here) -> None:
 
 
 @pytest.mark.quick
-@pytest.mark.parametrize("asked_max", [0, health.ASKED_MAX])
+@pytest.mark.parametrize("asked_max", [0, health.DETAILS_MAX])
 @pytest.mark.parametrize("kind", ["queue", "topic"])
 def test_a_key_that_holds_up_the_others_is_named(kind: str, asked_max: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(health, "ASKED_MAX", asked_max)
+    monkeypatch.setattr(health, "DETAILS_MAX", asked_max)
     client = MagicMock()
     client.overview().queues = {name: counts(name, kind=kind, ready=20_000) for name in ("orders", "long")}
     client.describe = lambda name: MagicMock(kind=kind, blocking_key="acme" if name == "orders" else None)
-    (alert,) = health._of_queues(client, [], 0)
+    (alert,) = health._find_queue_alerts(client, [], 0)
     assert alert.name == "orders"
     assert alert.text.endswith("unfinished, the key 'acme' holds up all other keys")

@@ -11,7 +11,7 @@ import pytest
 
 from penstock.broker.config import Config
 from penstock.broker.config_file import load
-from penstock.cli.local.node_folder import KEY_FILE, configuration
+from penstock.cli.local.node_folder import KEY_FILE, format_configuration
 from penstock.common.sockets.curve import read_keys
 
 from .conftest import Shell
@@ -63,7 +63,7 @@ def test_force_overwrites_the_configuration_and_keeps_the_key(shell: Shell, tmp_
 
 
 def test_the_lines_of_a_peer_that_are_given_as_an_example_hold_once_they_are_used(tmp_path: Path) -> None:
-    lines = configuration(2, "k" * 40).splitlines()
+    lines = format_configuration(2, "k" * 40).splitlines()
     at = next(number for number, line in enumerate(lines) if line.startswith("# [[cluster.peer]]"))
     for number in range(at, at + 6):
         lines[number] = lines[number].removeprefix("# ")

@@ -225,7 +225,7 @@ def test_a_terminal_shows_how_many_lines_were_read(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(shown, "isatty", lambda: True)
     monkeypatch.setattr("sys.stderr", shown)
     monkeypatch.setattr("time.monotonic", itertools.count(step=0.6).__next__)
-    with output.counted(range(1000), "lines") as lines:
+    with output.show_count(range(1000), "lines") as lines:
         assert [*lines] == [*range(1000)]
     assert shown.getvalue().startswith("\r100 lines\r300 lines")
     assert shown.getvalue().endswith("\r900 lines\r\x1b[K")

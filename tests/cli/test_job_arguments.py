@@ -9,10 +9,10 @@ from typing import Any
 import click
 import pytest
 
-from penstock.cli.common.flags import NO_LIMIT, given
+from penstock.cli.common.flags import NO_LIMIT, select_given_options
 from penstock.cli.common.message_flags import due_time
 from penstock.cli.common.options import DEMO_TASKS
-from penstock.cli.jobs.submit import _array, indices
+from penstock.cli.jobs.submit import _expand_array, parse_indices
 from penstock.cli.main import run
 from penstock.client.jobs import packed_jobs
 from penstock.common.errors import InvalidArgument
@@ -29,13 +29,13 @@ from penstock.protocol.values import unpack
     ],
 )
 def test_an_array_is_a_set_of_numbers(text: str, numbers: list[int]) -> None:
-    assert [*indices(text)] == numbers
+    assert [*parse_indices(text)] == numbers
 
 
 @pytest.mark.parametrize("text", ["", "a", "5-1", "1-", "-3", "1-5:0", "1,,2", "1-99999999999", "1-5:2:3"])
 def test_what_is_no_array_is_refused(text: str) -> None:
     with pytest.raises(click.BadParameter, match=r"is not a range|is more than"):
-        indices(text)
+        parse_indices(text)
 
 
 @pytest.mark.parametrize(
@@ -51,12 +51,12 @@ def test_what_is_no_array_is_refused(text: str) -> None:
     ],
 )
 def test_each_job_of_an_array_finds_its_number(template: Any, filled: Any) -> None:
-    assert [*_array(template, [7])] == [filled]
+    assert [*_expand_array(template, [7])] == [filled]
 
 
 def test_arguments_without_a_place_for_the_number_are_refused() -> None:
     with pytest.raises(InvalidArgument, match="no place"):
-        _array([1, 2], [7])
+        _expand_array([1, 2], [7])
 
 
 def test_many_jobs_are_in_a_file_and_can_be_read_again(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -87,7 +87,7 @@ def test_what_is_no_moment_is_refused(text: str) -> None:
 
 def test_what_was_not_given_is_not_passed_on() -> None:
     options = {"priority": 0, "after": (), "delay": None, "key": "none", "max_failures": NO_LIMIT}
-    assert given(options) == {"priority": 0, "key": "none", "max_failures": None}
+    assert select_given_options(options) == {"priority": 0, "key": "none", "max_failures": None}
 
 
 @pytest.mark.parametrize(

@@ -52,11 +52,11 @@ def test_it_counts_jobs_and_shows_the_ranks_at_work() -> None:
 def test_it_estimates_the_rest_only_from_what_it_has_seen() -> None:
     waiting = Waiting("work/0-99", 100, 0.0)
     waiting.ended["done"] = 40  # they had ended before
-    assert [waiting.left_s(now_s) for now_s in (1.0, 2.0, 20.0)] == [None] * 3
+    assert [waiting.estimate_remaining_s(now_s) for now_s in (1.0, 2.0, 20.0)] == [None] * 3
     waiting.ended["done"] += 9
-    assert waiting.left_s(20.0) is None
+    assert waiting.estimate_remaining_s(20.0) is None
     waiting.running = [job(1, 0.5), job(2, 0.5)]
-    assert waiting.left_s(22.0) == 100.0  # 10 in 20 s, and 50 are left
+    assert waiting.estimate_remaining_s(22.0) == 100.0  # 10 in 20 s, and 50 are left
     assert ", about 1.7 min left" in text(waiting, 22.0)[0]
 
 
@@ -100,7 +100,7 @@ def test_whoever_waits_without_a_pool_is_told_so_once(
             client.jobs(queue, status="unfinished").cancel()  # this ends the command
 
     here.ok("job", "submit", queue, "1")
-    monkeypatch.setattr(idle, "PATIENCE_S", 0.01)
+    monkeypatch.setattr(idle, "WARN_AFTER_S", 0.01)
     monkeypatch.setattr("penstock.cli.jobs.idle.output.note", note)
     done = here(*command.format(queue).split())
     option = f"--allow-commands --queue {queue}" if "run" in command else "--tasks MODULE"
@@ -110,7 +110,7 @@ def test_whoever_waits_without_a_pool_is_told_so_once(
 
 
 def test_with_json_stderr_has_only_the_error(patient: Shell, queue: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(idle, "PATIENCE_S", 0.01)
+    monkeypatch.setattr(idle, "WARN_AFTER_S", 0.01)
     done = patient("job", "submit", queue, "1", "--wait", "--json", "--timeout", "0.5")
     assert (done.returncode, json.loads(done.stderr)["error"]["code"]) == (6, "Timeout")
 
@@ -119,9 +119,9 @@ def test_a_job_behind_others_is_only_a_matter_of_time(timed: Shell, broker: Brok
     with broker.connect() as client, client.consumer("q", prefetch=1) as consumer:
         client.submit_many("q", range(9))
         assert consumer.receive(timeout=60)
-        assert [client._run(idle.why_not_taken("q", offset)) for offset in (0, 8)] == ["", ""]
+        assert [client._run(idle.explain_not_taken("q", offset)) for offset in (0, 8)] == ["", ""]
         client.pause("q")
-        assert client._run(idle.why_not_taken("q", 8)) == "queue q is paused: resume it"
+        assert client._run(idle.explain_not_taken("q", 8)) == "queue q is paused: resume it"
 
 
 @pytest.mark.parametrize(("words", "code"), [([], 0), (["--timeout", "1s"], 6)], ids=["patient", "timeout"])
@@ -137,7 +137,7 @@ def test_a_waiting_command_outlasts_an_outage_unless_it_has_a_timeout(tmp_path, 
             consumer.receive(60).complete(42)
 
     wait_more, is_waiting, is_over = ArrayWait.more, Event(), Event()
-    monkeypatch.setattr("penstock.cli.common.options.PATIENCE_S", 1.0)
+    monkeypatch.setattr("penstock.cli.common.options.DEFAULT_TIMEOUT_S", 1.0)
     monkeypatch.setattr(ArrayWait, "more", lambda self: is_waiting.set() or wait_more(self))
     with PrivateDaemon(listen=f"ipc://{tmp_path}/s") as daemon, ThreadPoolExecutor(1) as thread:
         here = Here(daemon.listen, monkeypatch, capfd)

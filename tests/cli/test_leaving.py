@@ -15,7 +15,7 @@ def test_tokens_that_were_made_with_a_token_are_listed_and_handed_over_unless_th
     client = MagicMock()
     client.users.tokens = lambda user: [each for each in tokens if each.user == user]
     client.users.list.return_value = [UserInfo(name, (), False) for name in ("eve", "svc")]
-    own = Belongings.of(client, "eve")
-    assert [*own.lines()] == ["the token first for all that the user may", "the token service for pull:mail"]
+    own = Belongings.fetch(client, "eve")
+    assert [*own.format_lines()] == ["the token first for all that the user may", "the token service for pull:mail"]
     assert [*hand_over(client, own, "eve", "svc")] == ["first", "service"]
     client.users.add_token.assert_called_with("service", ("pull:mail",), None, "svc")

@@ -11,7 +11,7 @@ import pytest
 
 import penstock
 from penstock.cli.local.private_daemon import PrivateDaemon
-from penstock.testing.read_only_broker import Shown, shown
+from penstock.testing.read_only_broker import ServedBackup, shown
 
 from .conftest import Shell
 
@@ -44,12 +44,12 @@ def backup(daemon: PrivateDaemon, shell: Shell, tmp_path_factory: pytest.TempPat
 
 
 @pytest.fixture(scope="module")
-def copy(backup: Path) -> Iterator[Shown]:
+def copy(backup: Path) -> Iterator[ServedBackup]:
     with shown(backup) as place:
         yield place
 
 
-def test_lists_jobs_results_messages_and_tables_are_those_of_the_backup(copy: Shown) -> None:
+def test_lists_jobs_results_messages_and_tables_are_those_of_the_backup(copy: ServedBackup) -> None:
     with penstock.connect(copy.endpoint) as client:
         assert {it.name for it in client.list_queues()} == {"sums", "mails"}
         assert client.job("sums/0").result(timeout=60) == 3
@@ -60,7 +60,7 @@ def test_lists_jobs_results_messages_and_tables_are_those_of_the_backup(copy: Sh
         assert [it.name for it in client.schedules.list()] == ["tick"]
 
 
-def test_nothing_can_be_changed_and_nothing_happens_by_itself(copy: Shown, backup: Path) -> None:
+def test_nothing_can_be_changed_and_nothing_happens_by_itself(copy: ServedBackup, backup: Path) -> None:
     before = hashlib.sha256((backup / "data.mdb").read_bytes()).digest()
     with penstock.connect(copy.endpoint) as client:
         ready = client.describe("mails").ready

@@ -20,9 +20,9 @@ def test_the_invitation_is_revoked_although_the_first_attempt_times_out(tmp_path
     (file := tmp_path / "invitation").touch()
     care = member_care.MemberCare(config, tmp_path / "key", is_founding=False)
     with pytest.raises(penstock.Timeout):
-        care._look(client)
+        care._update_tokens(client)
     for _ in range(2):  # The second look must spare an invitation that the user has created since.
-        care._look(client)
+        care._update_tokens(client)
         assert (client.users.revoke_token.call_count, file.exists()) == (2, False)
 
 
@@ -33,6 +33,6 @@ def test_the_tokens_of_nodes_belong_to_an_admin_who_still_exists():
     client.users.list.return_value = [penstock.UserInfo(name, it, False) for name, it in roles.items()]
     client.users.add_token.side_effect = penstock.Timeout("the test ends here")
     with pytest.raises(penstock.Timeout):
-        member_care._new_token(client, "penstock-node-2")
+        member_care._replace_token(client, "penstock-node-2")
     client.users.revoke_token.assert_called_once_with("penstock-node-2", "ben")
     assert client.users.add_token.call_args.kwargs["user"] == "ana"

@@ -27,7 +27,7 @@ from penstock.broker.config_file import parse
 from penstock.broker.requests import notices
 from penstock.cli.notify import sender
 from penstock.cli.notify.destinations import NotDelivered, Notice, deliver
-from penstock.cli.notify.listing import pending
+from penstock.cli.notify.listing import list_pending_notices
 from penstock.cli.notify.sender import Sender
 from penstock.client.connection.operations import ask
 from penstock.testing import Broker
@@ -189,11 +189,11 @@ def store(client: Any, *subjects: str, to: str = "me") -> None:
 
 def failing(client: Any, monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
     """Return the problems that a node with the destination `me` reports, from pages of one row."""
-    listed = notices.listed
+    listed = notices.list_notices
     with monkeypatch.context() as patch:
-        patch.setattr(notices, "listed", lambda *args: listed(*args[:-1], ["me"]))
+        patch.setattr(notices, "list_notices", lambda *args: listed(*args[:-1], ["me"]))
         patch.setattr(notices, "LIST_WORK", 0)
-        return {row["about"]: row["problem"] for row in pending(client) or () if row["problem"]}
+        return {row["about"]: row["problem"] for row in list_pending_notices(client) or () if row["problem"]}
 
 
 def test_a_refused_notice_is_reported_and_holds_up_no_other(client: Any, server: Any, monkeypatch: Any) -> None:

@@ -36,7 +36,7 @@ def test_only_the_journal_gets_priorities(tmp_path, monkeypatch, is_journal, wan
     with (tmp_path / "stderr").open("w") as stream:
         found = os.fstat(stream.fileno())
         monkeypatch.setenv("JOURNAL_STREAM", f"{found.st_dev}:{found.st_ino + (not is_journal)}")
-        monkeypatch.setattr("penstock.common.stderr_log.END_S", math.inf)
+        monkeypatch.setattr("penstock.common.stderr_log.FLUSH_TIMEOUT_S", math.inf)
         (handler := BackgroundHandler(stream)).emit(logging.makeLogRecord({"msg": "one\ntwo", "levelno": 30}))
         handler.flush()
     assert (tmp_path / "stderr").read_text() == wanted
@@ -65,8 +65,8 @@ def test_a_unit_obeys_the_configuration_unless_the_broker_would_be_empty(
 def test_the_user_of_the_service_finds_its_pools(monkeypatch):
     monkeypatch.setattr(os, "getuid", lambda: 999)
     monkeypatch.setenv("XDG_RUNTIME_DIR", "/")  # `su` keeps the directory of the previous user.
-    monkeypatch.setattr(registry, "_is_own", lambda path: path == "/run/penstock")
-    assert registry.default_folder() == Path("/run/penstock/pools")
+    monkeypatch.setattr(registry, "_is_owned_by_user", lambda path: path == "/run/penstock")
+    assert registry.default_directory() == Path("/run/penstock/pools")
 
 
 def test_a_closed_working_directory_is_named(monkeypatch):

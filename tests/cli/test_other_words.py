@@ -8,10 +8,10 @@ from typing import Any
 import click
 import pytest
 
-from penstock.cli.common.other_words import SHORT, NoSuchCommand, understood
-from penstock.cli.common.placed_arguments import placed
+from penstock.cli.common.other_words import TOP_LEVEL_ALIASES, NoSuchCommand, resolve_aliases
+from penstock.cli.common.placed_arguments import move_options_to_positions
 from penstock.cli.main import cli, run
-from penstock.protocol.option_hints import LONG
+from penstock.protocol.option_hints import COMMAND_LINE_GUESSES
 from penstock.protocol.version import VERSION
 
 ROOT = click.Context(cli, info_name="penstock")
@@ -22,12 +22,12 @@ def read(line: str) -> str:
     group: click.Command = cli
     context, words, path = ROOT, line.split(), []
     while isinstance(group, click.Group) and words and not words[0].startswith("-"):
-        path.append((words := understood(group, context, words))[0])
+        path.append((words := resolve_aliases(group, context, words))[0])
         if words[0].startswith("-"):
             return " ".join([*path[:-1], *words])
         group = group.commands[words.pop(0)]
         context = click.Context(group, info_name=path[-1], parent=context, **group.context_settings)
-    return " ".join([*path, *placed(group, context, words)])
+    return " ".join([*path, *move_options_to_positions(group, context, words)])
 
 
 @pytest.mark.parametrize(
@@ -149,7 +149,7 @@ def test_other_words_are_answered_with_what_to_type(
 
 
 def test_each_command_that_an_answer_names_exists() -> None:
-    for line in [*SHORT, *LONG]:
+    for line in [*TOP_LEVEL_ALIASES, *COMMAND_LINE_GUESSES]:
         group: click.Command = cli
         for word in line.split():
             if isinstance(group, click.Group) and not word.startswith("-"):
@@ -158,12 +158,12 @@ def test_each_command_that_an_answer_names_exists() -> None:
 
 
 def test_no_word_stands_for_two_commands_and_none_hides_a_command() -> None:
-    words = [word for others in SHORT.values() for word in others]
+    words = [word for others in TOP_LEVEL_ALIASES.values() for word in others]
     assert len(words) == len({*words})
     assert not {*words} & {*cli.commands}
-    assert not {*words} & {word for others in LONG.values() for word in others}
+    assert not {*words} & {word for others in COMMAND_LINE_GUESSES.values() for word in others}
     with pytest.raises(NoSuchCommand):
-        understood(cli, ROOT, ["frobnicate"])
+        resolve_aliases(cli, ROOT, ["frobnicate"])
 
 
 @pytest.mark.parametrize(

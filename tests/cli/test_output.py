@@ -28,7 +28,7 @@ def show(monkeypatch: pytest.MonkeyPatch, **row: Any) -> list[str]:
         patched.setattr(sys, "stdout", terminal)
         patched.setenv("COLUMNS", "40")
         patched.setenv("TERM", "dumb")
-        output.rows([row], list(row), as_json=False)
+        output.print_rows([row], list(row), as_json=False)
     return terminal.getvalue().splitlines()
 
 
@@ -64,7 +64,7 @@ def test_control_characters_of_others_reach_neither_a_terminal_nor_a_pipe(
     for name in ("stdout", "stderr"):
         monkeypatch.setattr(sys, name, terminal)
     bodies = [lambda text: output.print_body(text.encode())] if kind is Terminal else []  # a pipe gets them as they are
-    for show_it in (output.print_line, output.note, *bodies):
+    for show_it in (output.print_line, output.print_note, *bodies):
         terminal.seek(terminal.truncate(0))
         show_it(EVIL)
         assert terminal.getvalue() == SHOWN + "\n"
@@ -72,14 +72,14 @@ def test_control_characters_of_others_reach_neither_a_terminal_nor_a_pipe(
     output.print_json({"text": EVIL})
     assert terminal.getvalue().rstrip("\n").isprintable()
     assert json.loads(terminal.getvalue()) == {"text": EVIL}
-    output.rows([{"text": EVIL}], ["text"], as_json=False)
-    output.one({"text": EVIL}, as_json=False)
-    output.section("title", [{"text": EVIL}], ["text"])
+    output.print_rows([{"text": EVIL}], ["text"], as_json=False)
+    output.print_item({"text": EVIL}, as_json=False)
+    output.print_section("title", [{"text": EVIL}], ["text"])
     assert not any(part in terminal.getvalue() for part in ("\x1b]", "\x07", "\x9b", "\u202e"))
 
 
 def test_the_name_of_a_header_cannot_look_like_another_line(capsys: pytest.CaptureFixture[str]) -> None:
-    output.one({"status": "dead", "headers": {"x\nstatus\tdone": 1}}, as_json=False)
+    output.print_item({"status": "dead", "headers": {"x\nstatus\tdone": 1}}, as_json=False)
     assert capsys.readouterr().out == "status\tdead\nheaders.x status done\t1\n"
 
 

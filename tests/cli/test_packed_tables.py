@@ -97,7 +97,7 @@ def test_the_limit_counts_the_unpacked_bytes_of_csv_only(monkeypatch):
     Path("rows.gz").write_bytes(gzip.compress(b'{"text": "%s"}\n' % (b"x" * 10_000) * 800))
     tracemalloc.start()
     try:
-        count = sum(1 for _ in Source("rows.gz", None, None, None, None, (), False).arguments(None, ()))
+        count = sum(1 for _ in Source("rows.gz", None, None, None, None, (), False).iter_arguments(None, ()))
         assert (count, tracemalloc.get_traced_memory()[1] < 4 << 20) == (800, True)
     finally:
         tracemalloc.stop()

@@ -58,7 +58,7 @@ def test_a_pool_that_cannot_restart_is_named_with_the_reason(capsys, name, offer
 
 @pytest.mark.slow
 def test_a_pool_that_has_not_reported_to_the_new_primary_is_not_left_out_silently(capsys, monkeypatch):
-    monkeypatch.setattr(pool_restart, "REPORTED_S", 0)
+    monkeypatch.setattr(pool_restart, "REPORT_TIMEOUT_S", 0)
     with Broker(3) as broker:
         broker.connect()._run(report_pool(describe("n1", "prices"), wire.REVISION))
         broker.crash()

@@ -68,11 +68,11 @@ def test_each_cell_arrives_with_its_value_or_the_file_is_refused(tmp_path, write
         write(path, names, rows, rng, locale)
         source = Source(str(path), None, None, None, None, (), False)
         try:
-            found = [*source.arguments(None, ())]
+            found = [*source.iter_arguments(None, ())]
         except InvalidArgument as error:
             # Only a number such as 1.250 has two readings, and the option that the error names settles it.
             if "--decimal" not in error.hint or locale == LOCALES[0]:
                 raise
-            found, refused = [*source._replace(decimal=locale[1]).arguments(None, ())], refused + 1
+            found, refused = [*source._replace(decimal=locale[1]).iter_arguments(None, ())], refused + 1
         assert [[row.values.get(name) for name in names] for row in found] == rows, seed
     assert refused < 40

@@ -294,7 +294,9 @@ def test_up_works_on_the_queue_of_its_tasks(monkeypatch: pytest.MonkeyPatch, tmp
     )
     monkeypatch.syspath_prepend(tmp_path)
     started = []
-    monkeypatch.setattr(daemon_commands, "_with_pools", lambda source, settings, pools, *_: started.extend(pools))
+    monkeypatch.setattr(
+        daemon_commands, "_supervise_with_pools", lambda source, settings, pools, *_: started.extend(pools)
+    )
     done = CliRunner().invoke(cli, ["up", "--data", str(tmp_path / "data"), "--tasks", "tasks_for_up"])
     assert (done.exception, [[*tasks_by_queue(*p.tasks, p.queue)] for p in started]) == (None, [["study"]])
 
@@ -341,7 +343,7 @@ def test_a_violated_rule_of_raft_stops_the_daemon_with_a_remedy(monkeypatch: pyt
     monkeypatch.setattr(loop, "serve", serve)
     monkeypatch.setattr(daemon_commands, "log_to_stderr", lambda level: None)
     with pytest.raises(Refused, match=r"both primary of term 7.*same node.id"):
-        daemon_commands._run(None, Config())
+        daemon_commands._run_broker(None, Config())
 
 
 def test_a_daemon_listens_on_ipv6() -> None:

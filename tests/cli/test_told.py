@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from penstock.cli.common.told import told
+from penstock.cli.common.told import print_outcome
 
 pytestmark = pytest.mark.slow
 
@@ -36,7 +36,7 @@ def test_people_read_a_sentence_and_scripts_all_properties(
 ) -> None:
     file = stdout()
     monkeypatch.setattr(sys, "stdout", file)
-    told("created the queue mails", ROW, as_json)
+    print_outcome("created the queue mails", ROW, as_json)
     assert file.getvalue() == printed
 
 

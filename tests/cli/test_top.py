@@ -12,8 +12,8 @@ from kit.terminal import Window
 from rich.cells import cell_len
 
 from penstock.cli.live.figures import CLIENTS, NODES, POOLS, History, Sample
-from penstock.cli.live.screen import arranged, draw
-from penstock.cli.live.terminal import keys_of
+from penstock.cli.live.screen import draw, sort_queues
+from penstock.cli.live.terminal import decode_keys
 from penstock.cli.live.view import View
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.cli.local.processes import PENSTOCK
@@ -50,7 +50,7 @@ def sample(*queues: QueueCounts, at: float = 1000.0, **more: Any) -> Sample:
 def shown(figures: Sample, view: View, width: int = 100, height: int = 30, trouble: str = "") -> list[str]:
     history = History(2.0)
     history.add(figures)
-    view.order = arranged(figures.queues, history, view)
+    view.order = sort_queues(figures.queues, history, view)
     lines = draw(figures, history, view, width, height, trouble).lines
     assert len(lines) == height
     return [line.plain for line in lines]
@@ -85,7 +85,7 @@ def test_queues_are_sorted_and_filtered_by_keys() -> None:
     assert names(shown(figures, view)) == ["mail-2", "mail-1"]
     view.press("enter")
     view.press("q")
-    assert view.ended
+    assert view.has_quit
 
 
 def test_rows_with_about_the_same_rate_keep_their_order() -> None:
@@ -95,11 +95,11 @@ def test_rows_with_about_the_same_rate_keep_their_order() -> None:
         rates = {"a": first, "b": second, "c": third}
         figures = sample(*(queue(name, settled_rate=rate) for name, rate in rates.items()))
         history.add(figures)
-        view.order = arranged(figures.queues, history, view)
+        view.order = sort_queues(figures.queues, history, view)
         assert view.order == ["c", "a", "b"]
     for _ in range(5):
         history.add(sample(*figures.queues.values()))
-    assert arranged(figures.queues, history, view) == ["a", "c", "b"]
+    assert sort_queues(figures.queues, history, view) == ["a", "c", "b"]
 
 
 def pool() -> PoolInfo:
@@ -205,7 +205,7 @@ def test_old_figures_are_marked() -> None:
 
 def test_texts_take_exactly_their_cells() -> None:
     assert fit("宽字符", 4) == "宽 …"
-    assert fit("ab", 4, left=False) == "  ab"
+    assert fit("ab", 4, is_left=False) == "  ab"
     assert fit("abcdef", 4) == "abc…"
     assert fit("a\x1b\nb", 9) == r"a\u001b b"
     assert sparkline([0, 1, 2, 4, 8], 6) == "  " + "".join(TICKS[place] for place in (1, 2, 4, 7))
@@ -213,7 +213,7 @@ def test_texts_take_exactly_their_cells() -> None:
 
 def test_keys() -> None:
     pressed = b"a\x1b[A\x1bOB\x1b[5~\x1b[99~\r\x7f" + "é".encode() + b"\x1b"
-    assert keys_of(pressed) == ["a", "up", "down", "page up", "enter", "backspace", "é", "escape"]
+    assert decode_keys(pressed) == ["a", "up", "down", "page up", "enter", "backspace", "é", "escape"]
 
 
 # -- the command -------------------------------------------------------------------------------------------------------

@@ -169,7 +169,7 @@ class Interrupted(Exception):
 
 def run_until(client: penstock.Client, changes: int, lines: list[str], monkeypatch: pytest.MonkeyPatch) -> bool:
     """Import these lines, but die after so many changes. Returns whether the import has ended before."""
-    left, made = changes, Importer._change
+    left, made = changes, Importer._send_once
 
     def change(importer: Importer, *args: Any, **more: Any) -> Any:
         nonlocal left
@@ -179,7 +179,7 @@ def run_until(client: penstock.Client, changes: int, lines: list[str], monkeypat
         return made(importer, *args, **more)
 
     with monkeypatch.context() as patch:
-        patch.setattr(Importer, "_change", change)
+        patch.setattr(Importer, "_send_once", change)
         try:
             Importer(client, users=False).run(lines)
         except Interrupted:

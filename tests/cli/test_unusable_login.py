@@ -9,7 +9,7 @@ import penstock
 from penstock.cli.common.options import Options
 from penstock.cli.local.ports import ReservedPorts
 from penstock.cli.local.private_daemon import PrivateDaemon
-from penstock.cli.local.relay import _endpoints
+from penstock.cli.local.relay import _find_endpoints
 from penstock.client.connection.credentials import Credentials
 from penstock.client.login import contexts
 from penstock.client.login.keys import remember
@@ -76,7 +76,7 @@ def test_the_health_check_still_notices_that_the_broker_is_down(here: Here, nobo
 def test_the_health_check_and_the_relay_find_the_broker_in_a_login_that_others_can_read(here: Here, secured):
     store_login(secured, "open")
     assert Here("", here.monkeypatch, here.capfd).ok("health", "--timeout", "60s") == "ok\n"
-    assert _endpoints(Options(), None) == (secured,)
+    assert _find_endpoints(Options(), None) == (secured,)
 
 
 @FAULTS

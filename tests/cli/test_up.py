@@ -19,7 +19,7 @@ from click.testing import CliRunner, Result
 from penstock.broker.config import Pool
 from penstock.cli.commands import daemon
 from penstock.cli.commands.pools import start
-from penstock.cli.local.supervisor import _PoolProcess, _start_arguments
+from penstock.cli.local.supervisor import _build_start_arguments, _PoolProcess
 from penstock.cli.main import cli
 from penstock.common.errors import NotFound
 from penstock.compute.pool.config import PoolPlan
@@ -55,7 +55,7 @@ def up(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Callable[..., tuple[R
         words = ["up", "--no-web", "--data", str(tmp_path / "data"), "--tasks", "tasks_without_mpi"]
         return CliRunner().invoke(cli, words), started
 
-    monkeypatch.setattr(daemon, "_with_pools", run)
+    monkeypatch.setattr(daemon, "_supervise_with_pools", run)
     return begin
 
 
@@ -102,7 +102,7 @@ def test_up_for_commands_says_nothing_of_the_demo(
         names.append(name)
         ready("tcp://127.0.0.1:7471", pools[0].queue)
 
-    monkeypatch.setattr(daemon, "_with_pools", run)
+    monkeypatch.setattr(daemon, "_supervise_with_pools", run)
     done = CliRunner().invoke(cli, ["up", "--no-web", "--data", str(tmp_path / "data"), "--allow-commands"])
     assert (done.exception, names) == (None, ["commands"])
     assert "    penstock job run --wait --endpoint tcp://127.0.0.1:7471 -- hostname\n" in done.stderr
@@ -115,9 +115,9 @@ def test_each_key_of_a_pool_in_the_configuration_reaches_its_command() -> None:
         "gpus": 1, "jobs_per_process": 7, "launcher": "mpiexec", "hosts": "n1", "mpi": "none",
     }  # fmt: skip
     assert values.keys() == {field.name for field in dataclasses.fields(Pool)}
-    plain = _start_arguments(Pool(), "", [])
+    plain = _build_start_arguments(Pool(), "", [])
     for name, value in values.items():
-        words = _start_arguments(Pool(**{name: value}), "m" if name == "tasks" else "", [])
+        words = _build_start_arguments(Pool(**{name: value}), "m" if name == "tasks" else "", [])
         assert words != plain, name
         start.make_context("start", words[2:])  # it knows all of them
 

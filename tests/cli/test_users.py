@@ -23,7 +23,7 @@ from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.cli.local.processes import PENSTOCK, spawn, stop
 from penstock.client.connection.operations import ask, report_pool
 from penstock.client.connection.socket import NodeSocket
-from penstock.client.login.keys import known_address, resolve
+from penstock.client.login.keys import get_known_address, resolve
 from penstock.client.types.info import PoolInfo
 from penstock.common.sockets.curve import new_keys, raw
 from penstock.protocol import wire
@@ -299,7 +299,7 @@ def test_one_of_several_logins_is_used(
     assert ana.json("--user", "ana", "whoami")[0]["kind"] == "token"
     monkeypatch.setenv("XDG_CONFIG_HOME", str(ana.home / ".config"))
     hint = "choose reader with `penstock context use NAME`"
-    with pytest.raises(penstock.Closed, match=hint), Options().reaching([DEFAULT_ENDPOINT]):
+    with pytest.raises(penstock.Closed, match=hint), Options().explain_connect_errors([DEFAULT_ENDPOINT]):
         raise penstock.Timeout("nobody is there")
 
 
@@ -435,7 +435,7 @@ def test_another_user_takes_over_what_ends_with_one_who_leaves(client: penstock.
     client.create_queue("reports")
     users.add("olaf", roles=["manager"])
     users.add("services", roles=["other"])
-    key, address = new_keys(), known_address(client._connection)
+    key, address = new_keys(), get_known_address(client._connection)
     client._connection.call("key_add", {"public": raw(key.public), "kind": "login", "user": "olaf"})
     with (
         penstock.connect(token=users.add_token("ci", ["push:reports"], user="olaf"), name="ci") as ci,

@@ -71,13 +71,13 @@ async def settle_down(ready: Callable[[], Coroutine[Any, Any, object]]) -> None:
 def note_renewals(monkeypatch: pytest.MonkeyPatch) -> list[Request]:
     """A list that grows with each renewal of leases that the broker has answered."""
     renewals: list[Request] = []
-    renewed = Prefetcher._renewed
+    renewed = Prefetcher._on_renewed
 
     def note(prefetcher: Prefetcher, request: Request) -> None:
         renewed(prefetcher, request)
         renewals.append(request)
 
-    monkeypatch.setattr(Prefetcher, "_renewed", note)
+    monkeypatch.setattr(Prefetcher, "_on_renewed", note)
     return renewals
 
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.client.messages.ack_batcher import GATHER_MAX, AckBatcher, Settlement, joined
+from penstock.client.messages.ack_batcher import GATHER_MAX, AckBatcher, Settlement, merge_adjacent
 from penstock.common.errors import LeaseLost
 from penstock.protocol.limits import RANGES_MAX
 
@@ -45,10 +45,10 @@ def test_nacks_with_different_arguments_are_separate_requests() -> None:
 def test_acks_gather_while_some_are_under_way() -> None:
     acks = AckBatcher()
     acks.add("ack", 7, {}, [(1, 1)])
-    assert acks.due()
+    assert acks.is_due()
     acks.take()
     acks.add("ack", 7, {}, [(2, 1)])
-    assert not acks.due()
+    assert not acks.is_due()
 
 
 def test_many_acks_do_not_wait() -> None:
@@ -56,7 +56,7 @@ def test_many_acks_do_not_wait() -> None:
     acks.add("ack", 7, {}, [(1, 1)])
     acks.take()
     acks.add("ack", 7, {}, [(2, GATHER_MAX)])
-    assert acks.due()
+    assert acks.is_due()
 
 
 def offsets(ranges: Any) -> list[int]:
@@ -69,7 +69,7 @@ ranges = st.lists(st.tuples(st.integers(0, 50), st.integers(1, 5)), min_size=1, 
 @pytest.mark.slow
 @given(ranges)
 def test_joining_keeps_every_message_in_its_place(given_ranges: list[tuple[int, int]]) -> None:
-    assert offsets(joined(given_ranges)) == offsets(given_ranges)
+    assert offsets(merge_adjacent(given_ranges)) == offsets(given_ranges)
 
 
 @pytest.mark.slow
@@ -78,7 +78,7 @@ def test_halves_have_the_same_operation_and_messages(given_ranges: list[tuple[in
     bodies = [str(offset).encode() for offset in offsets(given_ranges)]
     whole = Settlement("complete", 7, {}, [])
     whole.add(given_ranges, bodies)
-    first, second = whole.halves()
+    first, second = whole.split_in_halves()
     assert offsets(first.ranges) + offsets(second.ranges) == offsets(given_ranges)
     assert (first.bodies or []) + (second.bodies or []) == bodies
     assert first.count > 0
@@ -89,7 +89,7 @@ def test_halves_have_the_same_operation_and_messages(given_ranges: list[tuple[in
 def test_a_split_settlement_ends_with_both_halves() -> None:
     whole = Settlement("ack", 7, {})
     whole.add([(1, 2)], None)
-    first, second = whole.halves()
+    first, second = whole.split_in_halves()
     error = LeaseLost("gone")
     first.end(error)
     assert not whole.done

@@ -128,7 +128,7 @@ def test_arrays_can_be_read_from_a_node_of_an_earlier_release(broker: Broker, mo
     jobs = client.submit_many("q", range(6))
     end(client, "q", ORDER)
     known = operations.OPERATIONS["outcomes"]
-    stream = operations._uncounted(
+    stream = operations._declare_read(
         operations.SUBMITTER, **{name: known.kinds[name] for name in ("queue", "after", "limit", "bytes", "wait_ms")}
     )
     stream.defaults = {**known.defaults}

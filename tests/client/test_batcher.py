@@ -10,9 +10,9 @@ from penstock.common.errors import InvalidArgument, QueueFull
 
 def leave(batcher: Batcher, now_ms: int = 0) -> Batch | None:
     """The batch that is due, on its way."""
-    batch = batcher.due(now_ms)
+    batch = batcher.find_due(now_ms)
     if batch is not None:
-        batcher.sent(batch)
+        batcher.mark_sent(batch)
     return batch
 
 
@@ -26,7 +26,7 @@ def put(batcher: Batcher, body: bytes, header: Header = None) -> Batch:
 def test_a_lone_message_leaves_at_once() -> None:
     batcher = Batcher()
     batch = put(batcher, b"a")
-    assert batcher.due(0) is batch
+    assert batcher.find_due(0) is batch
 
 
 def test_messages_gather_while_a_batch_is_under_way() -> None:
@@ -35,7 +35,7 @@ def test_messages_gather_while_a_batch_is_under_way() -> None:
     leave(batcher)
     put(batcher, b"b")
     put(batcher, b"c")
-    assert batcher.due(0) is None
+    assert batcher.find_due(0) is None
 
 
 def test_what_has_gathered_leaves_when_the_answer_comes() -> None:
@@ -45,7 +45,7 @@ def test_what_has_gathered_leaves_when_the_answer_comes() -> None:
     assert first is not None
     put(batcher, b"b")
     second = put(batcher, b"c")
-    batcher.answered(first, 7, 0, None)
+    batcher.mark_answered(first, 7, 0, None)
     assert leave(batcher) is second
     assert second.bodies == [b"b", b"c"]
 
@@ -69,14 +69,14 @@ def test_a_batch_is_full_by_its_bytes_too() -> None:
 def test_a_lingering_batch_leaves_when_its_time_has_come() -> None:
     batcher = Batcher(linger_ms=10)
     batch = put(batcher, b"a")
-    assert (batcher.due(9), batcher.due_ms(), batcher.due(10)) == (None, 10, batch)
+    assert (batcher.find_due(9), batcher.due_ms(), batcher.find_due(10)) == (None, 10, batch)
 
 
 def test_a_landed_batch_keeps_its_offset_and_lets_its_messages_go() -> None:
     batcher = Batcher()
     batch = put(batcher, b"a")
     leave(batcher)
-    batcher.answered(batch, 5, 0, None)
+    batcher.mark_answered(batch, 5, 0, None)
     assert (batch.done, batch.offset, batch.bodies, batcher.in_flight_bytes) == (True, 5, [], 0)
 
 
@@ -85,7 +85,7 @@ def test_a_refused_batch_keeps_its_error() -> None:
     batch = put(batcher, b"a")
     leave(batcher)
     error = QueueFull("full")
-    batcher.answered(batch, -1, 0, error)
+    batcher.mark_answered(batch, -1, 0, error)
     assert (batch.done, batch.error) == (True, error)
 
 

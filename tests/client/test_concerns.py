@@ -5,7 +5,14 @@ from unittest.mock import Mock
 
 import pytest
 
-from penstock.client.alerts import explained, filled, of_clients, of_cluster, of_queues, of_schedules
+from penstock.client.alerts import (
+    add_cause,
+    add_main_submitter,
+    find_client_alerts,
+    find_cluster_alerts,
+    find_queue_alerts,
+    find_schedule_alerts,
+)
 from penstock.client.overview import QueueCounts
 from penstock.client.types.cluster_info import ClusterInfo, MemberInfo
 from penstock.client.types.info import PoolInfo, WorkerInfo
@@ -26,20 +33,22 @@ def test_dead_jobs_come_first_then_what_waits_for_longest() -> None:
         counts("held", ready=5, paused=True, oldest_s=3.0),
         counts("mail", dead=2),
     ]
-    assert [(it.name, it.text, it.command) for it in of_queues(rows)] == [
+    assert [(it.name, it.text, it.command) for it in find_queue_alerts(rows)] == [
         ("mail", "2 dead", "penstock job list mail --status dead"),
         ("later", "5 ready, oldest 15 min", "penstock job explain later"),
         ("late", "5 ready, oldest 90 s", "penstock job explain late"),
         ("held", "paused with 5 ready", "penstock queue resume held"),
     ]
-    assert [it.command for it in of_schedules(["report"])] == ["penstock schedule show report"]
+    assert [it.command for it in find_schedule_alerts(["report"])] == ["penstock schedule show report"]
 
 
 def test_a_client_that_holds_tens_of_thousands_of_messages_is_named() -> None:
     def holder(id: int, name: str, leased: int) -> ClientInfo:
         return ClientInfo(id, name, "ana", "token", "ci", "10.0.0.7:99", 0, leased, 0)
 
-    found = of_clients([holder(3, "a.py", 9_999), holder(4, "b.py on n1:7", 50_000), holder(5, "c.py", 120_000)])
+    found = find_client_alerts(
+        [holder(3, "a.py", 9_999), holder(4, "b.py on n1:7", 50_000), holder(5, "c.py", 120_000)]
+    )
     assert [(it.name, it.text, it.command) for it in found] == [
         ("Client c.py", "has leased 120k messages", "penstock client kick 5"),
         ("Client b.py on n1:7", "has leased 50,000 messages", "penstock client kick 4"),
@@ -47,24 +56,24 @@ def test_a_client_that_holds_tens_of_thousands_of_messages_is_named() -> None:
 
 
 def test_who_fills_a_queue_is_named() -> None:
-    (late,) = of_queues([counts("pdf", ready=5, oldest_s=900.0)])
+    (late,) = find_queue_alerts([counts("pdf", ready=5, oldest_s=900.0)])
 
     def text(*submitters: str | None) -> str:
-        return filled(late, [Mock(submitter=each) for each in submitters]).text.removeprefix(late.text)
+        return add_main_submitter(late, [Mock(submitter=each) for each in submitters]).text.removeprefix(late.text)
 
     assert text("a.py on n1:7", "b.py", "a.py on n1:7") == ", mostly by a.py on n1:7"
     assert text("a.py", "b.py") == text(None, None) == text() == ""
 
 
 def test_a_queue_that_waits_is_explained_by_its_consumers() -> None:
-    (late,) = of_queues([counts("pdf", ready=5, oldest_s=900.0)])
+    (late,) = find_queue_alerts([counts("pdf", ready=5, oldest_s=900.0)])
     workers = tuple(WorkerInfo(rank, 1, "pdf", 7 - rank, since_ms=1_000 - rank) for rank in range(2))
     pool = PoolInfo("host", 1, "pdf", "ready", ("pdf",), 2, 2, 2, 0, 0, "tasks", 0, workers=workers)
 
     def text(consumers: int, *pools: PoolInfo, fullness: float = 0.5) -> str:
         info = Mock(spec=QueueInfo, kind="queue", ready=5, paused=False, consumers=consumers, fullness=fullness)
         info.name, info.blocking_key = "pdf", None
-        return explained(late, info, pools, 600_999).text.removeprefix(late.text)
+        return add_cause(late, info, pools, 600_999).text.removeprefix(late.text)
 
     assert text(0) == ", no consumer"
     assert text(1, fullness=1.0) == ", full"
@@ -96,5 +105,5 @@ def cluster(voters: str, learners: str = "", down: str = "", listen: str | None 
     ],
 )  # fmt: skip
 def test_a_cluster_that_cannot_lose_another_node_needs_attention(seen: ClusterInfo, risk: str | None) -> None:
-    texts = [it.text for it in of_cluster(seen) if it.name == "Cluster"]
+    texts = [it.text for it in find_cluster_alerts(seen) if it.name == "Cluster"]
     assert texts == ([] if risk is None else [f"one more loss stops it: {risk}"])

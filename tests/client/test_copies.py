@@ -47,7 +47,7 @@ def test_a_copy_is_as_the_table_is(timed: Client, monkeypatch: pytest.MonkeyPatc
         table.delete("0007")  # the watch has its row already, but the application has not received it
         del rows["0007"]
         assert follow(copy, watch) == rows
-        monkeypatch.setattr(changes, "KEPT", 10)  # the broker forgets what has changed
+        monkeypatch.setattr(changes, "CHANGES_KEPT", 10)  # the broker forgets what has changed
         rows = write(timed, 3)
         table.delete("0008")
         del rows["0008"]

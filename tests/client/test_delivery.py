@@ -85,6 +85,6 @@ def test_messages_of_a_settled_delivery_can_still_be_named() -> None:
 
 def test_nothing_of_a_lost_delivery_can_be_settled() -> None:
     some = delivery((0, 2))
-    some.lost_why = "its lease has ended"
+    some.lost_reason = "its lease has ended"
     assert some.settle(0, 2) == []
-    assert "lease has ended" in str(some.why_lost(0))
+    assert "lease has ended" in str(some.make_lost_error(0))

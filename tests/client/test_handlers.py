@@ -58,9 +58,9 @@ def test_only_different_failures_in_a_row_pause_the_loop(client, queue):
         messages, pauses = [consumer.receive(60) for _ in range(9)], []
         handling = handlers.Handling(consumer, print, is_async=False)
         for message in (messages[0], *messages[:8], messages[0]):
-            assert handling.note_error(message, ConnectionError())
+            assert handling.on_error(message, ConnectionError())
             pauses.append(handling.pause_s)
-        handling.note_return(messages[8], None)
+        handling.on_return(messages[8], None)
     assert [*pauses, handling.pause_s] == [0, 0, 0.25, 0.5, 1, 2, 3, 3, 3, 0.75, 0]
 
 
@@ -88,9 +88,9 @@ def test_the_loop_pauses_if_several_messages_in_a_row_are_put_off(client, queue)
         handling, pauses = handlers.Handling(consumer, print, is_async=False), []
         for number in range(6):
             if number == 4:
-                handling.note_return(consumer.receive(60), None)
+                handling.on_return(consumer.receive(60), None)
             else:
-                assert handling.note_error(consumer.receive(60), penstock.RetryLater("1h"))
+                assert handling.on_error(consumer.receive(60), penstock.RetryLater("1h"))
             pauses.append(handling.pause_s)
     assert pauses == [0, 0.25, 0.5, 1, 0, 0]
 

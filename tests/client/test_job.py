@@ -417,7 +417,7 @@ def test_whoever_waits_in_vain_learns_why(timed: penstock.Client, caplog: pytest
 def test_whoever_waits_long_is_told_once_why(
     timed: penstock.Client, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("penstock.client.jobs.idle.PATIENCE_S", 0.01)
+    monkeypatch.setattr("penstock.client.jobs.idle.WARN_AFTER_S", 0.01)
     job = timed.submit("q", 1)
     waiting = threading.Thread(target=job.wait)
     waiting.start()

@@ -149,7 +149,7 @@ def test_whoever_waits_is_told_that_no_pool_takes_the_jobs(
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    monkeypatch.setattr(idle, "PATIENCE_S", 0.01)
+    monkeypatch.setattr(idle, "WARN_AFTER_S", 0.01)
     client.submit(QUEUE, 0)
     with caplog.at_level(logging.WARNING, "penstock.idle"), ThreadPoolExecutor(1) as thread:
         waiting = thread.submit(wait, client)

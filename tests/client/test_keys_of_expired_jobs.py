@@ -51,7 +51,7 @@ def test_only_a_repetition_looks_up_its_jobs_and_survives_a_failure(client, erro
         lookups.append(arguments)
         raise error("the lookup has failed", "try again")
 
-    monkeypatch.setattr("penstock.client.jobs.array_reading._ranges_from", fail)
+    monkeypatch.setattr("penstock.client.jobs.array_reading._make_ranges_request", fail)
     first = submit_many(client)
     assert not lookups
     assert (submit_many(client), len(lookups)) == (first, 1)

@@ -133,7 +133,7 @@ def test_one_job_of_an_array_that_has_ended_is_no_error() -> None:
 
 def test_dead_jobs_are_retried_until_there_are_no_more_or_enough() -> None:
     pages = [{"offset": 0, "count": n, "retried": [[0, n, 50_000]]} for n in (2_000, 4)]
-    plan, children = {"runs": [], "forgotten": None}, [{"dependents": []}] * retries.TOLD_MAX
+    plan, children = {"runs": [], "forgotten": None}, [{"dependents": []}] * retries.WARNED_MAX
     again, asked = play(retries.retry_dead("jobs", None), plan, pages[0], plan, pages[1], *children)
     assert again == [(50_000, 2_000), (50_000, 4)]
     assert [each.args["limit"] for each in asked[:4]] == [2_000] * 4

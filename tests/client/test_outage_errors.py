@@ -27,7 +27,7 @@ def fail(script: Script, answers: dict[str, PenstockError], is_silent: bool = Fa
 
 def reword(error: PenstockError, **options: bool) -> PenstockError:
     """Return the error as the command line reports it."""
-    with pytest.raises(PenstockError) as caught, Options().reaching([A, B, C], **options):
+    with pytest.raises(PenstockError) as caught, Options().explain_connect_errors([A, B, C], **options):
         raise error
     return caught.value
 

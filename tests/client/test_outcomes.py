@@ -8,12 +8,14 @@ import traceback
 import pytest
 
 from penstock.client.jobs.outcomes import JobOutcome
-from penstock.client.types.job_errors import job_failed, original, pack_error, reason_of
+from penstock.client.types.job_errors import make_job_error, pack_error, reason_of, rebuild_exception
 from penstock.common.errors import JobFailed
 
 
 def test_an_uncaught_job_failure_shows_where_the_job_failed() -> None:
-    error = job_failed("work/7", pack_error({"type": "KeyError", "message": "'x'", "traceback": "in line 9 of it"}), "")
+    error = make_job_error(
+        "work/7", pack_error({"type": "KeyError", "message": "'x'", "traceback": "in line 9 of it"}), ""
+    )
     shown = "".join(traceback.format_exception(error))
     assert "job work/7 failed: KeyError: 'x'\n    in line 9 of it" in shown
     again = pickle.loads(pickle.dumps(error))
@@ -44,7 +46,7 @@ def unicode_error(size: int) -> Exception:
 def test_an_exception_of_python_stays_what_it_is_however_long_its_text_is(error: Exception) -> None:
     data = pack_error(error)
     assert len(data) < 1 << 16
-    again = original(data)
+    again = rebuild_exception(data)
     assert type(again) is type(error)
     if len(str(error.args)) < 10_000:
         assert again.args == error.args
@@ -55,7 +57,7 @@ def test_an_exception_of_python_stays_what_it_is_however_long_its_text_is(error:
 
 def test_a_name_that_is_not_a_text_can_be_printed() -> None:
     fault = FileNotFoundError("no file '/a/\udcff'")
-    assert "no file '/a/\\udcff'" in str(job_failed("work/7", pack_error(fault), ""))
+    assert "no file '/a/\\udcff'" in str(make_job_error("work/7", pack_error(fault), ""))
     assert reason_of(fault) == "FileNotFoundError: no file '/a/\\udcff'"
 
 

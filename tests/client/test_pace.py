@@ -12,11 +12,11 @@ def paced(each_ms: int, count: int = 40, threads: int = 1) -> Pace:
     pace, now_ms, taken = Pace(0), 0, 0
     for _ in range(threads):
         taken += 1
-        pace.follow(now_ms, taken, taken)
+        pace.update(now_ms, taken, taken)
     for _ in range(count):
         now_ms += each_ms
         for _ in range(threads):
-            pace.follow(now_ms, taken, threads - 1)
+            pace.update(now_ms, taken, threads - 1)
             taken += 1
     return pace
 
@@ -38,13 +38,13 @@ def test_a_single_easy_message_says_little() -> None:
 def test_messages_that_are_settled_together_later_count_as_done() -> None:
     pace = Pace(0)
     for taken in range(AHEAD_MS + 10):  # one each ms, none of them settled
-        pace.follow(taken, taken, taken)
+        pace.update(taken, taken, taken)
     assert pace.ahead == pytest.approx(AHEAD_MS, rel=0.1)
 
 
 def test_time_without_messages_does_not_count() -> None:
     pace = paced(1, 100)
     before = pace.ahead
-    pace.rested(10_000_000)
-    pace.follow(10_000_001, 102, 0)
+    pace.skip_idle_time(10_000_000)
+    pace.update(10_000_001, 102, 0)
     assert pace.ahead == pytest.approx(before, rel=0.1)

@@ -80,7 +80,7 @@ def test_what_comes_as_the_wait_is_ended_is_received(fake: Any) -> None:
 
 @pytest.mark.slow
 def test_a_message_that_comes_after_the_receive_ended_is_given_back(fake: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(prefetch, "ANSWER_S", 0.0)
+    monkeypatch.setattr(prefetch, "LAST_REPLY_TIMEOUT_S", 0.0)
     late = threading.Event()
 
     def handle(request: wire.Request) -> Any:

@@ -66,7 +66,7 @@ def test_each_task_that_flushes_learns_of_its_own_refusal(client, daemon, queue,
     [("acks", b"bacd"), ("acks late", b"bdac"), ("keeps", b"bd"), ("flushes", b"bd"), ("releases", b"bd")],
 )
 def test_a_taken_id_splits_only_a_batch_that_would_be_lost(client, service, queue, out, monkeypatch, program, stored):
-    monkeypatch.setattr(lane, "LOOK_MS", 10 if program == "acks late" else 600_000)
+    monkeypatch.setattr(lane, "REFUSAL_GRACE_MS", 10 if program == "acks late" else 600_000)
     message, producer = service.consumer(queue).receive(60), service.producer(out)
     with service._connection.lock:
         kept = [producer.send_many([b"a", b"b", b"c"], ids=[*"abc"])]
@@ -121,7 +121,7 @@ def test_a_waiting_ack_ends_linger(client, service, queue, out):
 
 @pytest.mark.parametrize(("trouble", "failures"), [("full", 0), ("late", 0), ("missing", 1)])
 def test_a_refused_completion_gives_its_input_back(client, service, queue, out, monkeypatch, trouble, failures):
-    monkeypatch.setattr(unsettled, "LOOK_MS", 10)
+    monkeypatch.setattr(unsettled, "REFUSAL_GRACE_MS", 10)
     monkeypatch.setattr(unsettled, "MISSING_MS", 0 if trouble == "missing" else 600_000)
     client.configure(out, max_messages=1)
     consumer = service.consumer(queue, lease=3)
@@ -130,7 +130,7 @@ def test_a_refused_completion_gives_its_input_back(client, service, queue, out, 
 
 
 def test_a_program_that_keeps_the_receipt_can_settle_again(client, service, queue, out, monkeypatch):
-    monkeypatch.setattr(unsettled, "LOOK_MS", 10)
+    monkeypatch.setattr(unsettled, "REFUSAL_GRACE_MS", 10)
     consumer = service.consumer(queue, lease=600)
     message = consumer.receive(60)
     receipt = message.complete(outputs={"nowhere": [b"x"]})

@@ -192,7 +192,7 @@ def test_a_failover_costs_no_scan_and_loses_no_handle(nodes, monkeypatch):
         with table.watch() as watch:
             watch.catch_up()
             if nodes > 1:  # A node that restarts has forgotten the latest changes, and asks for a scan itself.
-                monkeypatch.delattr(Scan, "more_packed")
+                monkeypatch.delattr(Scan, "read_packed_page")
             broker.advance(1)
             broker.crash_primary()
             broker.advance(1)

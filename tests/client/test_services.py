@@ -285,7 +285,7 @@ def test_sends_into_the_own_full_queue_wait_at_the_limit(
 def test_the_loss_of_sends_into_the_own_full_queue_is_announced_and_counted(
     client, service, queue, prepare, monkeypatch, caplog, is_ack_late
 ):
-    monkeypatch.setattr(lane, "WARN_MS", 3_600_000)
+    monkeypatch.setattr(lane, "WARN_INTERVAL_MS", 3_600_000)
     prepare(2)
     client.configure(queue, max_messages=2)
     producer, message = service.producer(queue), service.consumer(queue).receive(timeout=60)

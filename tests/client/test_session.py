@@ -7,7 +7,7 @@ from kit.session_script import RETRY_FOR_MS, A, B, C, Script
 
 from penstock.client.session.failure_detector import CONNECT_MS, SILENCE_MS
 from penstock.client.session.request import Request
-from penstock.client.session.session import LEARN_MS, State
+from penstock.client.session.session import REFRESH_MS, State
 from penstock.client.session.window import LARGE_BYTES
 from penstock.common.errors import (
     Closed,
@@ -25,7 +25,7 @@ from penstock.common.errors import (
     Unauthenticated,
 )
 from penstock.protocol import wire
-from penstock.protocol.refusal_texts import GAP
+from penstock.protocol.refusal_texts import SEQUENCE_GAP_HINT
 from penstock.protocol.users.addresses import Address
 
 
@@ -147,12 +147,12 @@ def test_a_client_that_knows_more_than_the_cluster_asks_again_until_all_nodes_ar
     script.link_up()
     script.greet(revision=wire.REVISION - 1)
     script.sent()
-    script.pass_time(LEARN_MS)
+    script.pass_time(REFRESH_MS)
     ((op, sequence),) = script.sent()
     assert op == "ping"
     script.answer(sequence, now_ms=1, revision=wire.REVISION)
     assert script.session.revision == wire.REVISION
-    script.pass_time(LEARN_MS)
+    script.pass_time(REFRESH_MS)
     assert script.sent() == []
 
 
@@ -418,7 +418,7 @@ def test_a_request_on_a_forgotten_connection_is_sent_again(script: Script, has_e
 
 def test_a_session_that_a_restore_has_set_back_is_replaced(script: Script) -> None:
     append = script.ask("append")
-    script.answer(1, ProtocolError("sequence 9 leaves a gap", GAP))
+    script.answer(1, ProtocolError("sequence 9 leaves a gap", SEQUENCE_GAP_HINT))
     assert isinstance(append.error, SessionExpired)
     script.ready("s2")
     assert (script.session.id, script.session.epoch) == ("s2", 2)

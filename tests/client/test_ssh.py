@@ -20,8 +20,8 @@ from kit.waiting import wait_until
 import penstock
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.client.connection import ssh_link
-from penstock.client.connection.credentials import mechanism_of
-from penstock.client.connection.ssh_command import command, failure
+from penstock.client.connection.credentials import query_mechanism
+from penstock.client.connection.ssh_command import build_ssh_command, explain_failure
 from penstock.client.connection.ssh_link import SshLogins
 from penstock.common.errors import InvalidArgument, NotFound, PenstockError, Unauthenticated
 from penstock.common.text.ssh_addresses import read_ssh
@@ -156,7 +156,7 @@ def test_an_event_loop_and_a_plain_socket_get_there_as_well(address: str, queue:
             return [each.name for each in await client.list_queues()]
 
     assert queue in asyncio.run(names())
-    assert mechanism_of(address) == "NULL"
+    assert query_mechanism(address) == "NULL"
 
 
 @pytest.mark.long
@@ -213,7 +213,7 @@ def test_others_on_this_machine_cannot_use_the_way(address: str, monkeypatch: py
     wait_until(lambda: link.is_done, "the login")
     host, _, port = link.proxy.rpartition(":")
     with socket.create_connection((host, int(port)), 5) as stranger, pytest.raises(ConnectionError):
-        ssh_link.ask_for("x" * 33, stranger)
+        ssh_link.request_socks_host("x" * 33, stranger)
     link.end()
 
 
@@ -228,7 +228,7 @@ def far(home: Home, address: str, program: str = "penstock") -> subprocess.Compl
         place.write_text('#!/bin/sh\necho "$0|$PWD|$PENSTOCK_CONTEXT|$*"\n')
         place.chmod(0o755)
     path = f"{home.folder / 'bin'}:/usr/bin:/bin"
-    words = ["sh", "-c", command(read_ssh(address), may_ask=True, settings={})[-1]]
+    words = ["sh", "-c", build_ssh_command(read_ssh(address), may_ask=True, settings={})[-1]]
     return subprocess.run(
         words,
         cwd=home.folder,
@@ -276,7 +276,7 @@ def test_the_address_chooses_program_folder_and_login(home: Home) -> None:
 def test_only_what_waiting_does_not_mend_is_an_error(
     address: str, code: int, said: str, error: PenstockError | None
 ) -> None:
-    why, found = failure(read_ssh(address), code, said)
+    why, found = explain_failure(read_ssh(address), code, said)
     assert why
     assert type(found) is type(error)
     assert found is None or error is None or found.message.startswith(error.message)
@@ -285,11 +285,11 @@ def test_only_what_waiting_does_not_mend_is_an_error(
 @pytest.mark.quick
 def test_a_name_that_was_there_before_may_come_back() -> None:
     logins, missing = SshLogins(), NotFound("ssh: Could not resolve hostname login")
-    logins.ended("ssh://login", "", None)
-    logins.ended("ssh://login", missing.message, missing)
-    assert logins.first == {"ssh://login": None}
-    logins.ended("ssh://lgoin", missing.message, missing)
-    assert logins.first["ssh://lgoin"] is missing
+    logins.record_login("ssh://login", "", None)
+    logins.record_login("ssh://login", missing.message, missing)
+    assert logins.first_outcomes == {"ssh://login": None}
+    logins.record_login("ssh://lgoin", missing.message, missing)
+    assert logins.first_outcomes["ssh://lgoin"] is missing
 
 
 def test_a_missing_folder_and_a_missing_program_have_exit_codes_of_their_own(home: Home) -> None:

@@ -22,7 +22,7 @@ from kit.waiting import wait_until
 import penstock
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.client.connection import ssh_link
-from penstock.client.connection.ssh_command import command
+from penstock.client.connection.ssh_command import build_ssh_command
 from penstock.client.connection.ssh_link import SshLink, SshLogins
 from penstock.common.errors import NotFound, Unauthenticated
 from penstock.common.text.ssh_addresses import read_ssh
@@ -158,7 +158,7 @@ def test_timeouts_leave_time_for_a_person_and_respect_the_configuration(
     site: Site, configured: str, passed: set[str]
 ) -> None:
     site.configure(configured)
-    words = command(read_ssh(ADDRESS), may_ask=True)
+    words = build_ssh_command(read_ssh(ADDRESS), may_ask=True)
     assert {word for word in words if word.startswith(("Con", "ServerAlive"))} == passed
 
 
@@ -170,7 +170,7 @@ def test_a_second_factor_may_take_its_time(site: Site) -> None:
 
 
 def test_an_unconfirmed_login_is_not_repeated(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ssh_link, "PERSON_S", 0.5)
+    monkeypatch.setattr(ssh_link, "INTERACTIVE_LOGIN_S", 0.5)
     site.phone("sleep 5", "ServerAliveInterval 1\nServerAliveCountMax 1\n")
     with pytest.raises(Unauthenticated, match="the login to login was not completed"):
         penstock.connect(ADDRESS)
@@ -185,7 +185,7 @@ def test_a_missing_broker_does_not_cause_a_second_prompt(site: Site) -> None:
     attempt(logins)
     attempt(logins)
     assert site.prompts == 1
-    error = logins.explained(penstock.Timeout("no answer"))
+    error = logins.add_failure_hint(penstock.Timeout("no answer"))
     assert error is not None
     assert "no broker answers" in error.hint
 
@@ -195,17 +195,17 @@ def test_a_login_that_reached_no_server_may_still_prompt(site: Site) -> None:
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         site.configure(f"Port {closed.getsockname()[1]}\n{JUMP}")
-        assert attempt(logins).found is None
+        assert attempt(logins).resolved_endpoint is None
     site.configure(JUMP)
-    assert attempt(logins).found is not None
+    assert attempt(logins).resolved_endpoint is not None
 
 
 @pytest.mark.long
 def test_a_jump_host_neither_prompts_again_nor_gets_an_empty_password(site: Site) -> None:
     site.configure(JUMP)
     logins = SshLogins()
-    assert attempt(logins).found is not None
-    assert "a jump host asks for input" in attempt(logins).why
+    assert attempt(logins).resolved_endpoint is not None
+    assert "a jump host asks for input" in attempt(logins).failure_reason
     assert site.prompts == 1
     assert "Failed" not in (site.home / "log").read_text()
 
@@ -234,10 +234,10 @@ def test_a_silent_shared_connection_is_bypassed_and_kept(site: Site, monkeypatch
     os.killpg(site.servers[0].pid, signal.SIGSTOP)
     logins = SshLogins()
     logins.may_ask = False
-    assert attempt(logins).found is not None
+    assert attempt(logins).resolved_endpoint is not None
     assert len(site.servers) == 2
     site.write("authorized", "")
-    assert "run `ssh -O exit login`" in attempt(logins).why
+    assert "run `ssh -O exit login`" in attempt(logins).failure_reason
     os.killpg(site.servers[0].pid, signal.SIGCONT)
     subprocess.run(["ssh", "login", "true"], stdin=subprocess.DEVNULL, check=True)
 

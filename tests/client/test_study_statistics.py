@@ -8,8 +8,8 @@ import penstock
 from penstock.client.stats import report, timeline
 from penstock.client.stats.reading import Attempt, Part, Period
 from penstock.client.stats.summary import Summary
-from penstock.client.stats.time_left import time_left
-from penstock.protocol.runs import ALONE, Run, within
+from penstock.client.stats.time_left import estimate_time_left
+from penstock.protocol.runs import ALONE, Run, slice_runs
 from penstock.testing import Broker
 from penstock.web.study_html import study_file
 
@@ -34,7 +34,7 @@ def study_of(seconds: list[int]) -> tuple[Summary, timeline.Timeline]:
 
 def test_idle_time_is_counted_and_explained() -> None:
     study, bars = study_of([1] * 40 + [80])
-    assert (study.elapsed_s, study.busy, study.seconds.percentile(95), study.seconds.most) == (100, 0.6, 1, 80)
+    assert (study.elapsed_s, study.busy, study.seconds.percentile(95), study.seconds.maximum) == (100, 0.6, 1, 80)
     tail, memory, cores = report.advice_of(study)
     assert "idle during the last 80 s" in tail
     assert "study/40" in tail
@@ -58,11 +58,11 @@ def test_a_timeline_of_very_many_jobs_has_a_bounded_number_of_bars(monkeypatch: 
     [([(20, 0.5)], True, 20), ([(1, None)], False, 5), ([(9, None)], False, None), ([(1, None)], True, None)],
 )
 def test_the_time_left_respects_the_running_jobs(running: list, is_last: bool, left_s: float | None) -> None:
-    assert time_left(5, running, is_last) == left_s
+    assert estimate_time_left(5, running, is_last) == left_s
 
 
 def test_a_record_of_tiny_jobs_is_divided_evenly() -> None:
-    assert within([Run(10, 4, 1_000, 400), Run(14, 1, 1_400, 9)], 12, 20) == (
+    assert slice_runs([Run(10, 4, 1_000, 400), Run(14, 1, 1_400, 9)], 12, 20) == (
         Run(12, 2, 1_200, 200),
         Run(14, 1, 1_400, 9),
     )

@@ -459,7 +459,7 @@ def test_tables_for_an_event_loop(with_client: Play) -> None:
             await mirror.wait(await table.put("b", 3), LIMIT_S)
             assert dict(mirror) == {"a": 2, "b": 3}
         async with table.lock("lock") as lock:
-            waiting = asyncio.create_task(table.lock("lock")._begin())
+            waiting = asyncio.create_task(table.lock("lock")._open_resource())
             while (await table.describe()).rows < 4:
                 await asyncio.sleep(0)
             waiting.cancel()

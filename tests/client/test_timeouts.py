@@ -69,7 +69,7 @@ def test_a_program_without_a_daemon_is_told_once_that_it_waits(
     endpoint = f"ipc://{tmp_path}/none"
     monkeypatch.setattr(base_connection, "SILENT_S", 0.01)
     for patient_ms, warnings in (501, []), (500, [f"no broker at {endpoint} yet: waiting up to 0.5 s"]):
-        monkeypatch.setattr(base_connection, "PATIENT_MS", patient_ms)
+        monkeypatch.setattr(base_connection, "WAIT_WARNING_MIN_MS", patient_ms)
         with pytest.raises(penstock.Timeout, match="found no broker"):
             asyncio.run(open_it()) if factory is penstock.connect_async else factory(endpoint, retry_for=0.5)
         assert [record.getMessage() for record in caplog.records] == warnings

@@ -17,7 +17,7 @@ from opentelemetry.sdk.trace import TracerProvider
 import penstock
 from penstock import InvalidArgument, NotFound, current_job, task
 from penstock.client import trace_choice
-from penstock.client.tracing import Tracing, _names_of_system
+from penstock.client.tracing import Tracing, _system_attribute_names
 from penstock.common.installation import install_hint
 from penstock.protocol import wire
 from penstock.testing import Broker, Ran
@@ -100,13 +100,13 @@ def test_the_new_name_of_the_system_is_sent_to_who_asks_for_it(
     traced: penstock.Client, monkeypatch: pytest.MonkeyPatch, wanted: str, names: set[str]
 ) -> None:
     monkeypatch.setenv("OTEL_SEMCONV_STABILITY_OPT_IN", wanted)
-    _names_of_system.cache_clear()
+    _system_attribute_names.cache_clear()
     try:
         with traced.producer("q") as producer:
             producer.send(b"x").wait(LIMIT_S)
         assert {name for name, value in attributes(Spans().one("send q")).items() if value == "penstock"} == names
     finally:
-        _names_of_system.cache_clear()
+        _system_attribute_names.cache_clear()
 
 
 def test_a_batch_is_one_span_and_has_one_caller(traced: penstock.Client) -> None:

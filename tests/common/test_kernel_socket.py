@@ -39,7 +39,7 @@ def test_a_connection_is_closed_by_its_descriptor(pair: Pair) -> None:
     daemon, client = pair
     found = KernelSocket.of(daemon.fileno())
     assert found is not None
-    found.shut()
+    found.shut_down()
     assert client.recv(1) == b""
     assert daemon.fileno() >= 0, "the descriptor stays that of libzmq"
 
@@ -57,7 +57,7 @@ def test_a_connection_that_has_taken_the_last_descriptor_is_known_all_the_same(p
                 taken.append(os.dup(0))
         found = KernelSocket.of(daemon.fileno())
         assert found is not None
-        found.shut()
+        found.shut_down()
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
         for fd in taken:
@@ -74,9 +74,9 @@ def test_a_descriptor_that_another_connection_has_now_is_left_alone(pair: Pair) 
     former[1].close()
     os.dup2(daemon.fileno(), fd)  # what the kernel does when libzmq closes it and accepts the next connection
     try:
-        found.shut()
-        assert found.received_bytes() == 0
-        assert found.sending() == (None, 0)
+        found.shut_down()
+        assert found.count_received_bytes() == 0
+        assert found.count_outgoing_bytes() == (None, 0)
         client.sendall(b"x")
         assert daemon.recv(1) == b"x"
     finally:
@@ -97,15 +97,15 @@ def test_the_kernel_knows_what_the_other_side_has_read(pair: Pair) -> None:
     received = 0
     while received < 10_000:
         received += len(client.recv(10_000))
-    wait_until(lambda: found.sending()[1] == 0, "everything has arrived")
+    wait_until(lambda: found.count_outgoing_bytes()[1] == 0, "everything has arrived")
     client.sendall(bytes(500))
     if daemon.family == socket.AF_INET:
-        assert found.sending()[0] == 10_000
-        wait_until(lambda: found.received_bytes() == 500, "the kernel counts it")
+        assert found.count_outgoing_bytes()[0] == 10_000
+        wait_until(lambda: found.count_received_bytes() == 500, "the kernel counts it")
     daemon.setblocking(False)
     with pytest.raises(BlockingIOError):
         list(iter(lambda: daemon.send(bytes(1 << 20)), 0))  # until nothing fits any more
-    assert found.sending()[1] > 0
+    assert found.count_outgoing_bytes()[1] > 0
 
 
 def test_a_small_reply_over_ipc_that_was_not_read_yet_holds_nobody_back(tmp_path: Path) -> None:
@@ -114,4 +114,4 @@ def test_a_small_reply_over_ipc_that_was_not_read_yet_holds_nobody_back(tmp_path
         found = KernelSocket.of(daemon.fileno())
         assert found is not None
         daemon.sendall(bytes(100))
-        assert found.sending() == (None, 0)
+        assert found.count_outgoing_bytes() == (None, 0)

@@ -11,7 +11,7 @@ import pytest
 import zmq
 
 from penstock.common.sockets import host_search
-from penstock.common.sockets.listening import CannotListen, as_asked, bind
+from penstock.common.sockets.listening import CannotListen, bind, fill_in_port
 
 HOSTS = {"node1": [(socket.AF_INET, "127.0.1.1")], "six": [(socket.AF_INET6, "::1")]}
 Socket = zmq.Socket[bytes]
@@ -39,10 +39,10 @@ def hosts(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_the_name_of_a_member_is_bound_on_all_addresses(listener: Socket) -> None:
     bound = bind(listener, "tcp://node1:*", is_member=True)
     port = int(bound.rpartition(":")[2])
-    assert (bound, as_asked("tcp://node1:*", bound)) == (f"tcp://0.0.0.0:{port}", f"tcp://node1:{port}")
+    assert (bound, fill_in_port("tcp://node1:*", bound)) == (f"tcp://0.0.0.0:{port}", f"tcp://node1:{port}")
     for host in ("127.0.0.1", "127.0.0.9", "::1"):
         if host != "::1" or has_ipv6():
-            host_search.first_to_answer([(socket.AF_INET6 if ":" in host else socket.AF_INET, host, port)])
+            host_search.find_answering_address([(socket.AF_INET6 if ":" in host else socket.AF_INET, host, port)])
 
 
 def test_any_other_name_is_bound_on_its_own_address(listener: Socket, caplog: pytest.LogCaptureFixture) -> None:
@@ -83,7 +83,7 @@ def test_a_file_that_is_no_socket_is_kept(listener: Socket, tmp_path: Path) -> N
 
 def has_ipv6() -> bool:
     try:
-        host_search._begin((socket.AF_INET6, "::1", 1)).close()
+        host_search._start_connect((socket.AF_INET6, "::1", 1)).close()
     except OSError as fault:
         return isinstance(fault, ConnectionRefusedError)
     return True

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from penstock.common.errors import InvalidArgument
-from penstock.common.text.moments import distance_of, next_moment, past_moment
+from penstock.common.text.moments import next_moment, parse_relative_time, past_moment
 from penstock.common.units import moment_ms, moment_text
 
 NOW = datetime(2030, 6, 12, 14, 30, 15, tzinfo=ZoneInfo("Europe/Berlin"))  # two hours before UTC
@@ -143,4 +143,4 @@ def test_an_age_is_as_long_as_the_duration(age: timedelta, space: str) -> None:
     [("now", 0), ("+15m", 900), ("in 5 min", 300), ("15m", None), ("-15m", None), ("15m ago", None), ("18:00", None)],
 )
 def test_a_time_may_be_a_distance_from_now(written: str, seconds: int | None) -> None:
-    assert distance_of(written) == (None if seconds is None else timedelta(seconds=seconds))
+    assert parse_relative_time(written) == (None if seconds is None else timedelta(seconds=seconds))

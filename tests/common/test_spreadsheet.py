@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from penstock.common.spreadsheets.csv_writer import CELL_MAX, Spreadsheet, cell
+from penstock.common.spreadsheets.csv_writer import CELL_MAX, Spreadsheet, to_cell
 from penstock.common.text.json_values import jsonable
 from penstock.protocol.job_status import kind_of_error
 
@@ -21,12 +21,12 @@ PLAIN = ["study/17", "node3", "ValueError: no disk", "a=1", "1st", "marble", "x-
 
 @pytest.mark.parametrize("text", TAKEN_FOR_SOMETHING_ELSE)
 def test_a_text_that_looks_like_something_else_is_marked(text: str) -> None:
-    assert cell(text) == f"'{text}"
+    assert to_cell(text) == f"'{text}"
 
 
 @pytest.mark.parametrize("text", PLAIN)
 def test_other_texts_stay_as_they_are(text: str) -> None:
-    assert cell(text) == text
+    assert to_cell(text) == text
 
 
 @pytest.mark.parametrize(
@@ -37,11 +37,11 @@ def test_other_texts_stay_as_they_are(text: str) -> None:
     ],
 )  # fmt: skip
 def test_values_are_shown_as_a_spreadsheet_reads_them(value: Any, shown: Any) -> None:
-    assert cell(value) == shown
+    assert to_cell(value) == shown
 
 
 def test_a_long_text_does_not_flow_into_other_rows() -> None:
-    shown = str(cell("x" * 100_000))
+    shown = str(to_cell("x" * 100_000))
     assert len(shown) < 32_767
     assert shown.endswith(f"... {100_000 - CELL_MAX} characters left out")
 
@@ -58,10 +58,10 @@ def test_columns_come_from_all_rows() -> None:
 
 def test_a_long_line_of_numbers_is_examined_in_linear_time() -> None:
     text = "0.5 " * 7_000 + "done"  # A pattern that backtracks would take hours, and the test would be stopped.
-    assert cell(text) == text
+    assert to_cell(text) == text
     assert kind_of_error("x" * 1_000_000).startswith("xxx")
 
 
 def test_infinity_differs_from_a_missing_value() -> None:
     assert jsonable([math.inf, -math.inf, math.nan, None]) == ["inf", "-inf", "nan", None]
-    assert [cell(-math.inf), cell([math.inf])] == [-math.inf, '["inf"]']
+    assert [to_cell(-math.inf), to_cell([math.inf])] == [-math.inf, '["inf"]']

@@ -67,13 +67,13 @@ def test_the_life_of_a_child(system, tmp_path):
         assert system.parent_of(child.pid) == os.getpid()
         assert child.pid in {*system.pids()} & {*system.with_descendants([os.getpid()])}
         assert system.has_children()
-        assert system.started(child.pid) >= system.started(os.getpid())
+        assert system.read_start_ticks(child.pid) >= system.read_start_ticks(os.getpid())
         assert system.has_open(child.pid, os.fstat(file.fileno()))
         assert not system.has_open(child.pid, tmp_path.stat())
         wait_until(lambda: system.cpu_and_memory(child.pid)[1] > 0 < system.resident_bytes(child.pid), "its memory")
         child.terminate()
         system.wait_for_exit(child.pid)
-        assert system.started(child.pid) is None
+        assert system.read_start_ticks(child.pid) is None
         assert child.wait() == -signal.SIGTERM  # It was still there to be reaped.
     system.wait_for_exit(child.pid)
     assert (system.cpu_and_memory(child.pid), system.command_line(child.pid)) == ((0, 0), [])
@@ -97,10 +97,10 @@ def test_connections_differ_and_a_full_one_has_queued_bytes(system):
             assert system.socket_identity(one) == system.socket_identity(same) != system.socket_identity(other)
     one, other = socket.socketpair()
     with one, other:
-        assert system.queued_bytes(one) == 0
+        assert system.count_queued_bytes(one) == 0
         one.setblocking(False)
         one.send(bytes(10 << 20))
-        assert system.queued_bytes(one) > 0
+        assert system.count_queued_bytes(one) > 0
 
 
 @both
@@ -139,7 +139,7 @@ def test_a_context_asks_for_no_more_sockets_than_libzmq_allows(monkeypatch):
 
 def test_a_connection_has_begun_if_it_would_block(monkeypatch):
     monkeypatch.setattr(socket.socket, "connect_ex", lambda *_: errno.EWOULDBLOCK)
-    with host_search._begin((socket.AF_INET, "127.0.0.1", 1)) as attempt:
+    with host_search._start_connect((socket.AF_INET, "127.0.0.1", 1)) as attempt:
         assert attempt.fileno() >= 0
 
 
@@ -147,6 +147,6 @@ def test_a_connection_has_begun_if_it_would_block(monkeypatch):
 def test_the_reason_is_kept_if_a_connection_cannot_be_attempted(monkeypatch):
     monkeypatch.setattr(zmq.Socket, "connect", Mock(side_effect=zmq.ZMQError(errno.EPROTONOSUPPORT)))
     endpoint = "ipc:///nowhere"
-    with pytest.raises(Closed) as caught, Options().reaching([endpoint]):
+    with pytest.raises(Closed) as caught, Options().explain_connect_errors([endpoint]):
         penstock.connect(endpoint, retry_for="100ms")
     assert caught.value.hint == f"cannot even try to connect to {endpoint}: Protocol not supported"

@@ -217,7 +217,7 @@ class Stage:
 
     def end(self, first: int, size: int, seconds: float = 0.01, faults: Sequence[Fault] = ()) -> None:
         """Jobs of the last chunk have ended."""
-        failed = {fault.place for fault in faults}
+        failed = {fault.job_index for fault in faults}
         packed = [None if place in failed else b"\x01" for place in range(first, first + size)]
         payload = pack_results(packed, list(faults))
         self.dispatcher.handle(
@@ -239,14 +239,14 @@ class Stage:
             assert running is not None
             old = running._replace(started_ns=time.monotonic_ns() - int(since_s * 1e9))
             self.slots.read = lambda rank: old  # type: ignore[method-assign]
-            self.dispatcher._jobs.look_s = 0.0
+            self.dispatcher._jobs.next_check_s = 0.0
 
 
 def fetching(stage: Stage, count: int) -> None:
     """The worker process runs so many jobs of a concurrent task, and nothing else."""
     stage.finish()
     stage.source.done.clear()
-    stage.dispatcher._jobs.ahead.was_idle()
+    stage.dispatcher._jobs.ahead.forget_estimate()
     stage.prefetcher.give(range(100, 100 + count), "fetch")
     stage.turn()
     stage.slots.mark(0, CONCURRENT, 0, 0)

@@ -149,7 +149,7 @@ def test_jobs_for_the_next_call_stay_only_while_no_other_queue_has_work(is_alone
     scheduler.add(1, "model", 8, 80, 0, shape)
     (call,) = scheduler.assign(0)
     for _ in range(2):
-        scheduler.batches.sizer_of(call.chunk).note_success(call.size, 1.0)
+        scheduler.batches.sizer_of(call.chunk).record_success(call.size, 1.0)
     scheduler.batches.is_alone = is_alone
     assert len(scheduler.take_surplus(0.0, 300)) == returned
 
@@ -204,7 +204,7 @@ def test_several_pools_finish_together():
 def test_slow_jobs_after_quick_ones_start_again_with_single_jobs():
     sizer = BatchSizer()
     for _ in range(6):
-        sizer.note_success(sizer.choose(), 0.06)
-    assert sizer.choose() > 100
-    sizer.note_success(100, 100.0)
-    assert sizer.choose() == 1
+        sizer.record_success(sizer.choose_size(), 0.06)
+    assert sizer.choose_size() > 100
+    sizer.record_success(100, 100.0)
+    assert sizer.choose_size() == 1

@@ -97,7 +97,7 @@ def test_ranks_that_are_not_one_world_never_become_ready(ranks: tuple[int, ...],
         world = MpiWorld(start, 2, connect_ranks, selector, handled.append)
         for rank in ranks:
             handlers[0](
-                Frame(Kind.READY, rank=rank, payload=pack((size, "Some MPI 5.0,\nbuilt yesterday", Place.own())))
+                Frame(Kind.READY, rank=rank, payload=pack((size, "Some MPI 5.0,\nbuilt yesterday", Place.detect())))
             )
         assert (world.foreign_library, world.ready_s) == ("Some MPI 5.0", None)
         assert len(handled) == len(ranks) - 1

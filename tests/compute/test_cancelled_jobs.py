@@ -20,7 +20,7 @@ SQUARES = [("square", {"n": n}) for n in range(100)]
 @pytest.fixture(autouse=True)
 def _jobs_are_leased_ahead(monkeypatch: pytest.MonkeyPatch) -> None:
     """As if all were known to be short. Otherwise the pool would not hold a job that has not begun."""
-    monkeypatch.setattr(job_dispatcher.JobDispatcher, "_target", lambda self: (1000, 1))
+    monkeypatch.setattr(job_dispatcher.JobDispatcher, "_compute_lease_target", lambda self: (1000, 1))
     monkeypatch.setattr(job_dispatcher, "LONG_S", 60.0)
 
 

@@ -22,7 +22,7 @@ from penstock.compute.dispatch.wide_jobs import AGEING_MS
 from penstock.protocol.job_needs import Needs
 
 ALL = Shape(2, is_collective=True)
-WIDE = {"all": ALL, "heavy": Shape(each=2)}
+WIDE = {"all": ALL, "heavy": Shape(ranks_per_process=2)}
 CONCURRENCY = {"fetch": 10, "ask": 3}
 
 
@@ -31,7 +31,7 @@ def learned(ranks: int, seconds_each: float) -> ChunkScheduler:
     scheduler = ChunkScheduler(ranks)
     scheduler.add(99, "map", 1, 10, 0)
     (assignment,) = scheduler.assign(0)
-    scheduler.ended(assignment.chunk, 1, seconds_each)
+    scheduler.record_end(assignment.chunk, 1, seconds_each)
     return scheduler
 
 
@@ -102,9 +102,9 @@ def test_an_aged_wide_job_holds_ranks_free_until_it_fits() -> None:
     scheduler.add(2, "all", 1, 10, 0, ALL)
     scheduler.add(3, "map", 5, 10, 0)
     (second,) = scheduler.assign(1)
-    scheduler.ended(second.chunk, 1, 1.0)
+    scheduler.record_end(second.chunk, 1, 1.0)
     assert scheduler.assign(1 + AGEING_MS) == []
-    scheduler.ended(first.chunk, 1, 1.0)
+    scheduler.record_end(first.chunk, 1, 1.0)
     (wide,) = scheduler.assign(2 + AGEING_MS)
     assert (wide.batch, wide.ranks) == (2, (0, 1))
 
@@ -119,7 +119,7 @@ def test_a_stream_of_wide_jobs_overtakes_a_plain_job_only_until_it_has_aged(kind
         (started,) = scheduler.assign(now_ms)
         if started.batch == 0:
             break
-        scheduler.ended(started.chunk, 1, 0.1)
+        scheduler.record_end(started.chunk, 1, 0.1)
     assert now_ms == AGEING_MS
 
 
@@ -128,21 +128,21 @@ def test_ranks_that_are_held_run_jobs_that_end_before_the_wide_one_can_start() -
     for task, seconds in (("long", 10.0), ("short", 4.0)):
         scheduler.add(1, task, 1, 1, 0)
         (known,) = scheduler.assign(0)
-        scheduler.ended(known.chunk, 1, seconds)
+        scheduler.record_end(known.chunk, 1, seconds)
     scheduler.add(2, "long", 1, 1, 0)
     (long,) = scheduler.assign(0)
     scheduler.add(3, "all", 1, 1, 0, ALL)
     for batch, (task, limit_s) in enumerate([("short", None), ("new", 1.0), ("long", None), ("short", None)], 4):
         scheduler.add(batch, task, 1, 1, 1000, limit_s=limit_s)
     (short,) = scheduler.assign(1000)
-    assert (long.batch, short.batch, scheduler.open_ranks("short", None, 1000)) == (2, 4, 0)
-    scheduler.ended(short.chunk, 1, 4.0)
+    assert (long.batch, short.batch, scheduler.count_open_ranks("short", None, 1000)) == (2, 4, 0)
+    scheduler.record_end(short.chunk, 1, 4.0)
     (new,) = scheduler.assign(5500)
     assert new.batch == 5, "its time limit says that it is short"
-    scheduler.ended(new.chunk, 1, 1.0)
+    scheduler.record_end(new.chunk, 1, 1.0)
     assert scheduler.assign(6500) == [], "the next one is too long"
     assert scheduler.held_ranks == 1
-    scheduler.ended(long.chunk, 1, 10.0)
+    scheduler.record_end(long.chunk, 1, 10.0)
     assert scheduler.assign(10_000)[0].batch == 3
 
 
@@ -194,10 +194,10 @@ def test_wide_and_narrow_jobs_end_close_to_the_ideal_time(arrive_s: int) -> None
 
 def test_a_pool_with_fewer_ranks_gives_back_what_has_become_too_wide() -> None:
     scheduler = ChunkScheduler(4)
-    scheduler.add(1, "four", 2, 2, 0, Shape(each=4))
+    scheduler.add(1, "four", 2, 2, 0, Shape(ranks_per_process=4))
     scheduler.add(2, "one", 1, 1, 0)
     (running,) = scheduler.assign(0)
-    scheduler.resize(2, lambda batch: Shape(each={1: 4, 2: 2}[batch]))
+    scheduler.resize(2, lambda batch: Shape(ranks_per_process={1: 4, 2: 2}[batch]))
     assert scheduler.take_too_wide() == [Span(1, 1, 1)]
     scheduler.requeue(running.chunk, [(0, 1)])
     assert scheduler.take_too_wide() == [Span(1, 0, 1)]
@@ -209,9 +209,9 @@ def test_a_chunk_may_end_in_parts() -> None:
     scheduler.add(1, "map", 6, 10, 0)
     (assignment,) = scheduler.assign(0)
     assert assignment.size == 3
-    scheduler.ended(assignment.chunk, 2, 0.2)
+    scheduler.record_end(assignment.chunk, 2, 0.2)
     assert scheduler.chunks_of(0) == [assignment]
-    scheduler.ended(assignment.chunk, 1, 0.1)
+    scheduler.record_end(assignment.chunk, 1, 0.1)
     assert scheduler.chunks_of(0) == []
 
 
@@ -264,10 +264,10 @@ def test_nothing_waits_behind_a_long_job_not_even_quick_jobs_of_another_task() -
     scheduler = learned(1, 1e-6)
     scheduler.add(1, "slow", 1, 1, 0)
     (long,) = scheduler.assign(0)
-    scheduler.found_long(long.chunk, 1.0)
+    scheduler.mark_long(long.chunk, 1.0)
     scheduler.add(2, "map", 1, 1, 0)
     assert scheduler.assign(0) == []
-    scheduler.ended(long.chunk, 1, 2.0)
+    scheduler.record_end(long.chunk, 1, 2.0)
     assert [each.batch for each in scheduler.assign(0)] == [2]
 
 
@@ -279,7 +279,7 @@ def test_the_end_of_a_chunk_can_be_taken_back_and_goes_first() -> None:
     scheduler.cut(first.chunk, first.first + 1)  # a second time changes nothing
     (mine,) = scheduler.chunks_of(first.ranks[0])
     assert (mine.first, mine.size) == (first.first, 1)
-    scheduler.ended(first.chunk, 1, 0.001)
+    scheduler.record_end(first.chunk, 1, 0.001)
     assert scheduler.free_ranks == 1
     assert scheduler.assign(0)[0].first == first.first + 1
 
@@ -294,16 +294,16 @@ def test_jobs_of_a_dead_process_go_first_one_by_one_if_wanted() -> None:
 
 def test_jobs_of_a_concurrent_task_are_spread_evenly_and_each_that_ends_is_replaced() -> None:
     scheduler = ChunkScheduler(2, CONCURRENCY)
-    assert scheduler.room("fetch", 0) == 20
+    assert scheduler.count_free_slots("fetch", 0) == 20
     scheduler.add(1, "fetch", 12, 12, 0)
     first, second = scheduler.assign(0)
     assert {first.ranks, second.ranks} == {(0,), (1,)}
     assert first.size == second.size == 6
     scheduler.add(2, "fetch", 20, 20, 0)
     assert sum(each.size for each in scheduler.assign(0)) == 8
-    scheduler.ended(second.chunk, 1, 0.1)
+    scheduler.record_end(second.chunk, 1, 0.1)
     assert [(each.ranks, each.size) for each in scheduler.assign(0)] == [(second.ranks, 1)]
-    assert scheduler.room("fetch", 0) == 0
+    assert scheduler.count_free_slots("fetch", 0) == 0
 
 
 def test_concurrent_tasks_share_a_rank_and_ordinary_jobs_wait_until_it_is_free() -> None:
@@ -311,9 +311,9 @@ def test_concurrent_tasks_share_a_rank_and_ordinary_jobs_wait_until_it_is_free()
     for batch, task in enumerate(["fetch", "ask", "map", "fetch"]):
         scheduler.add(batch, task, 1, 1, 0)
     fetch, ask = scheduler.assign(0)
-    scheduler.ended(fetch.chunk, 1, 0.1)
+    scheduler.record_end(fetch.chunk, 1, 0.1)
     assert scheduler.assign(0) == [], "the last job does not overtake"
-    scheduler.ended(ask.chunk, 1, 0.1)
+    scheduler.record_end(ask.chunk, 1, 0.1)
     assert [each.batch for each in scheduler.assign(0)] == [2]
 
 
@@ -334,7 +334,7 @@ def test_suspects_run_again_in_halves_until_the_culprit_is_alone() -> None:
                 continue
             ended.update(places if chunks[0].batch == 1 else [])
             for each in chunks:
-                scheduler.ended(each.chunk, each.size, 0.1)
+                scheduler.record_end(each.chunk, each.size, 0.1)
     assert ended == dict.fromkeys(range(100), 1)
     assert rounds <= 7
 
@@ -359,7 +359,7 @@ def test_collective_jobs_run_one_after_the_other_as_long_as_some_of_them_are_sus
     for place in range(2):
         (alone,) = scheduler.assign(0)
         assert (alone.first, scheduler.assign(0)) == (place, [])
-        scheduler.ended(alone.chunk, 1, 0.1)
+        scheduler.record_end(alone.chunk, 1, 0.1)
     scheduler.add(2, "all", 1, 10, 0, ALL)
     assert [each.batch for each in scheduler.assign(0)] == [1, 2]
 
@@ -396,6 +396,6 @@ def test_every_job_is_given_out_once_and_ranks_are_never_overloaded(
         assert all(count <= CONCURRENCY.get(task, 0) for (_, task), count in concurrent.items())
         assert not load.keys() & {rank for (rank, task), count in concurrent.items() if count}
         ended = running.pop(choices.randrange(len(running)))  # type: ignore[attr-defined]
-        scheduler.ended(ended.chunk, ended.size, ended.size * 1e-3)
+        scheduler.record_end(ended.chunk, ended.size, ended.size * 1e-3)
         now_ms += 100
     assert given_out == {(number, place): 1 for number, (_, count) in enumerate(batches) for place in range(count)}

@@ -45,9 +45,9 @@ class Supervisor:
             assert frame is not None
             if frame.kind is Kind.ENDED:
                 jobs, results, faults, _ = unpack_ended(frame.payload)
-                errors = {fault.place: unpack(fault.error)["type"] for fault in faults}
+                errors = {fault.job_index: unpack(fault.error)["type"] for fault in faults}
                 for at, (job, result) in enumerate(zip(jobs, results, strict=True)):
-                    self.ended[job.place] = errors[at] if result is None else unpack(result)
+                    self.ended[job.job_index] = errors[at] if result is None else unpack(result)
 
 
 @contextmanager

@@ -31,7 +31,7 @@ def test_a_cut_has_the_metadata_of_its_jobs(spans: list[Span], data: st.DataObje
     first = data.draw(st.integers(0, size))
     end = data.draw(st.integers(first, size))
     metadata = BatchMetadata("work", spans, headers)
-    assert list(metadata.cut(first, end).each()) == list(metadata.each())[first:end]
+    assert list(metadata.cut(first, end).iter_jobs()) == list(metadata.iter_jobs())[first:end]
 
 
 def test_a_job_that_says_how_many_cores_it_needs_computes_with_as_many_threads() -> None:
@@ -53,7 +53,7 @@ def test_a_job_that_says_how_many_cores_it_needs_computes_with_as_many_threads()
 
 def test_metadata_is_in_the_order_of_the_jobs() -> None:
     metadata = BatchMetadata("work", [(7, 2, 1, 5, 9000, 0), (3, 1, 2, 6, 8000, 1)], [None, {"a": 1}, None])
-    assert list(metadata.each()) == [
+    assert list(metadata.iter_jobs()) == [
         JobMetadata("work", 7, 1, None, 5, 9.0),
         JobMetadata("work", 8, 1, {"a": 1}, 5, 9.0),
         JobMetadata("work", 3, 2, None, 6, 8.0, 1),

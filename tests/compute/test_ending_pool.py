@@ -48,16 +48,16 @@ WAIT_S = 30.0
 def test_a_job_begins_if_it_is_likely_to_end_in_time(
     longest_s: float | None, limit_s: float | None, last_s: float
 ) -> None:
-    left = TimeLeft(Ending(save_s=1000, kill_s=1045), began_s=0)
+    left = TimeLeft(Ending(save_s=1000, kill_s=1045), started_s=0)
     if longest_s is not None:
         for seconds in (longest_s / 2, longest_s, 1.0):
-            left.ran("simulate", seconds)
+            left.record_run("simulate", seconds)
     assert left.is_enough("simulate", limit_s, last_s)
     assert not left.is_enough("simulate", limit_s, last_s + 1)
 
 
 def test_a_pool_without_an_end_takes_all_jobs() -> None:
-    left = TimeLeft(NEVER, began_s=5)
+    left = TimeLeft(NEVER, started_s=5)
     assert left.is_enough("simulate", None, 1e9)
     assert left.is_enough("simulate", 1e9, 1e9)
 

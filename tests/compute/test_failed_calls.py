@@ -13,8 +13,8 @@ from penstock.compute.dispatch.in_flight import Group
 from penstock.compute.dispatch.leasing import QueueShares
 from penstock.compute.dispatch.placement import Shape
 from penstock.compute.dispatch.renewals import Renewals
-from penstock.compute.dispatch.search_turns import ANSWER_MS, TURN_MS, Standing
-from penstock.compute.dispatch.verdicts import How, Sizing, Verdict, decide
+from penstock.compute.dispatch.search_turns import REPLY_TIMEOUT_MS, TURN_MS, Standing
+from penstock.compute.dispatch.verdicts import EndKind, Sizing, Verdict, decide
 from penstock.compute.protocol.frames import Fault, Kind, pack
 from penstock.protocol.limits import REASON_KEPT_MAX
 from penstock.protocol.refusal_texts import SHARED_CALL
@@ -27,22 +27,22 @@ BASIC, GROWN, NEW = Sizing(), Sizing(is_grown=True), Sizing(is_grown=True, is_pr
 @pytest.mark.parametrize(
     ("how", "jobs", "faults", "sizing", "verdict"),
     [
-        (How.RETURNED, 8, [FAILED], NEW, Verdict.ACCEPT),
-        (How.RETURNED, 8, [FAILED] * 8, GROWN, Verdict.ACCEPT),
-        (How.RETURNED, 8, [FAILED] * 8, NEW, Verdict.SHRINK),
-        (How.RETURNED, 8, [LATER] * 8, NEW, Verdict.ACCEPT),
-        (How.RETURNED, 8, [FAILED._replace(is_cancelled=True)] * 8, NEW, Verdict.ACCEPT),
-        (How.RAISED, 8, [SHORT_LIST], BASIC, Verdict.FAIL),
-        (How.RAISED, 8, [SHORT_LIST], GROWN, Verdict.STOP_GROWING),
-        (How.RAISED, 8, [LATER], NEW, Verdict.FAIL),
-        (How.RAISED, 8, [FAILED], BASIC, Verdict.HALVE),
-        (How.RAISED, 1, [FAILED], BASIC, Verdict.FAIL),
-        (How.CRASHED, 1, [FAILED], BASIC, Verdict.FAIL),
-        (How.CRASHED, 8, [FAILED], Sizing(single_s=0.01), Verdict.RUN_SINGLY),
-        (How.CRASHED, 8, [FAILED], Sizing(single_s=1.0), Verdict.HALVE),
-        (How.CRASHED, 8, [FAILED], Sizing(is_on_mpi=True), Verdict.HALVE),
-        (How.SUSPECTED, 1, [], BASIC, Verdict.HALVE),
-        (How.STOPPED, 8, [], NEW, Verdict.REPEAT),
+        (EndKind.RETURNED, 8, [FAILED], NEW, Verdict.ACCEPT),
+        (EndKind.RETURNED, 8, [FAILED] * 8, GROWN, Verdict.ACCEPT),
+        (EndKind.RETURNED, 8, [FAILED] * 8, NEW, Verdict.SHRINK),
+        (EndKind.RETURNED, 8, [LATER] * 8, NEW, Verdict.ACCEPT),
+        (EndKind.RETURNED, 8, [FAILED._replace(is_cancelled=True)] * 8, NEW, Verdict.ACCEPT),
+        (EndKind.RAISED, 8, [SHORT_LIST], BASIC, Verdict.FAIL),
+        (EndKind.RAISED, 8, [SHORT_LIST], GROWN, Verdict.STOP_GROWING),
+        (EndKind.RAISED, 8, [LATER], NEW, Verdict.FAIL),
+        (EndKind.RAISED, 8, [FAILED], BASIC, Verdict.HALVE),
+        (EndKind.RAISED, 1, [FAILED], BASIC, Verdict.FAIL),
+        (EndKind.CRASHED, 1, [FAILED], BASIC, Verdict.FAIL),
+        (EndKind.CRASHED, 8, [FAILED], Sizing(single_s=0.01), Verdict.RUN_SINGLY),
+        (EndKind.CRASHED, 8, [FAILED], Sizing(single_s=1.0), Verdict.HALVE),
+        (EndKind.CRASHED, 8, [FAILED], Sizing(is_on_mpi=True), Verdict.HALVE),
+        (EndKind.SUSPECTED, 1, [], BASIC, Verdict.HALVE),
+        (EndKind.STOPPED, 8, [], NEW, Verdict.REPEAT),
     ],
 )
 def test_the_verdicts_follow_the_table_of_the_manual(how, jobs, faults, sizing, verdict):
@@ -95,8 +95,8 @@ def test_a_search_gives_way_only_to_jobs_that_outrank_it(order, is_fair, first, 
     scheduler.turns.pause(lambda jobs: Standing(order if jobs.batch == 2 else (1, 0), is_fair), TURN_MS)
     assert scheduler.turns.is_next == is_next
     assert not scheduler.turns.resume_if_due(TURN_MS)
-    assert scheduler.turns.resume_if_due(TURN_MS + ANSWER_MS)
-    assert [call.batch for call in scheduler.assign(TURN_MS + ANSWER_MS)] == [first]
+    assert scheduler.turns.resume_if_due(TURN_MS + REPLY_TIMEOUT_MS)
+    assert [call.batch for call in scheduler.assign(TURN_MS + REPLY_TIMEOUT_MS)] == [first]
 
 
 def test_a_closing_worker_hands_back_the_jobs_that_have_not_begun_and_gets_no_more():
@@ -105,8 +105,8 @@ def test_a_closing_worker_hands_back_the_jobs_that_have_not_begun_and_gets_no_mo
     scheduler.add(2, "fetch", 2, 2, 0)
     call, _ = scheduler.assign(0)
     scheduler.cut_rank(0, call.chunk, 1)
-    assert (scheduler.assign(0), scheduler.room("fetch", 0)) == ([], 0)
-    scheduler.ended(call.chunk, 1, 0.1)
+    assert (scheduler.assign(0), scheduler.count_free_slots("fetch", 0)) == ([], 0)
+    scheduler.record_end(call.chunk, 1, 0.1)
     assert [each[2:5] for each in scheduler.assign(0)] == [(1, 1, 3), (2, 0, 2)]
 
 
@@ -115,11 +115,11 @@ def test_after_ten_replacements_they_take_a_tenth_of_the_time(caplog):
     shares.add("mail", 1, 1.0, 0)
     renewals, group, began = Renewals(shares), Group("q", "model", []), []
     assert not renewals.allows(group, 0)
-    renewals.note_success(group)
+    renewals.record_success(group)
     for minute in range(1000):
         if renewals.allows(group, 60 * minute):
             renewals.begin(group, 0, 60 * minute)
-            renewals.note_call(0, 60 * minute, 0.0, 60 * minute + 60)
+            renewals.record_call(0, 60 * minute, 0.0, 60 * minute + 60)
             began.append(minute)
     assert began == [*range(10), *range(10, 1000, 10)]
     assert "good jobs can die" in caplog.text
@@ -129,7 +129,7 @@ def test_after_ten_replacements_they_take_a_tenth_of_the_time(caplog):
 @pytest.mark.parametrize("ranks", [1, 64])
 def test_replacements_count_before_their_processes_have_reported_a_call(ranks):
     renewals, group, began = Renewals(QueueShares({"q": 1.0})), Group("q", "model", []), 0
-    renewals.note_success(group)
+    renewals.record_success(group)
     for tick in range(40):
         if renewals.allows(group, tick / 10):
             renewals.begin(group, tick % ranks, tick / 10)

@@ -16,14 +16,14 @@ from penstock.compute.protocol.pool_settings import PoolSettings
 
 
 def test_the_launcher_gets_the_hosts_in_a_file_or_finds_those_of_the_allocation(tmp_path: Path) -> None:
-    variables = hosts.placement("n1:2, n2", tmp_path)
+    variables = hosts.write_host_files("n1:2, n2", tmp_path)
     assert Path(variables["HYDRA_HOST_FILE"]).read_text() == "n1:2\nn2\n"
-    assert hosts.placement("auto", tmp_path) == {}
+    assert hosts.write_host_files("auto", tmp_path) == {}
 
 
 def test_the_files_for_the_launcher_replace_no_file_that_the_pool_has_mapped(tmp_path: Path) -> None:
     settings = PoolSettings(str(tmp_path), (), "", [], (), 1)
-    hosts.placement("n1,n2", tmp_path)
+    hosts.write_host_files("n1,n2", tmp_path)
     assert not {settings.slots_file, settings.cancel_file, Path(settings.ranks_socket)} & {*tmp_path.iterdir()}
 
 
@@ -51,7 +51,7 @@ def test_a_launcher_that_reaches_no_other_hosts_is_refused(tmp_path: Path) -> No
 def test_a_pool_with_hosts_leaves_plain_tasks_to_others() -> None:
     plan = plan_of(PoolConfig("", "work", "sample_tasks", hosts="localhost"))
     assert all(task.collective for task in plan.all_tasks.values())
-    assert "only MPI tasks" in plan.reasons()["square"]
+    assert "only MPI tasks" in plan.explain_left_out()["square"]
     with pytest.raises(InvalidArgument, match="only MPI tasks"):
         plan_of(PoolConfig("", "commands", "", hosts="localhost", allow_commands=True))
 

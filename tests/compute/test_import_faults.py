@@ -107,7 +107,7 @@ def test_an_import_that_waits_for_a_job_says_where(
             said.append(record.getMessage())
             job.set_result(9)
 
-    monkeypatch.setattr(import_watch, "LOOK_S", 0.01)
+    monkeypatch.setattr(import_watch, "POLL_INTERVAL_S", 0.01)
     monkeypatch.setattr("penstock.client.connection.base_connection.has_connections", lambda: True)
     handler = EndOfTheJob()
     import_watch.log.addHandler(handler)
@@ -126,7 +126,7 @@ def test_an_import_that_takes_long_for_another_reason_is_left_alone(
     places: list[Any] = []
 
     def load_data() -> None:
-        places.append(import_watch._waits_at(sys._getframe(), load_tasks.__code__))
+        places.append(import_watch._find_waiting_line(sys._getframe(), load_tasks.__code__))
 
     load_tasks(module_that_waits(load_data))
     assert places == [None]

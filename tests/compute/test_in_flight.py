@@ -18,8 +18,8 @@ def test_it_knows_which_jobs_are_left() -> None:
     in_flight = InFlightJobs()
     batch = in_flight.add(Group("q", "t", [*"abcdef"]))
     in_flight.settle(batch, 2, 1)
-    assert in_flight.left(batch, 0, 5) == [(0, 2), (3, 2)]
-    assert in_flight.left(batch, 2, 1) == in_flight.left(7, 0, 1) == []
+    assert in_flight.find_unfinished(batch, 0, 5) == [(0, 2), (3, 2)]
+    assert in_flight.find_unfinished(batch, 2, 1) == in_flight.find_unfinished(7, 0, 1) == []
     assert in_flight.take_all() == [["a", "b"], ["d", "e", "f"]]
     assert in_flight.count == 0
 

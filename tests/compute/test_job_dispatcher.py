@@ -13,8 +13,8 @@ from dispatcher_stage import ERROR, JOBS, Stage, needing
 from penstock.compute.dispatch.intake import POSTPONED_S
 from penstock.compute.dispatch.job_dispatcher import LONG_S
 from penstock.compute.dispatch.job_times import FIRST_CHUNK
-from penstock.compute.dispatch.leasing import BRIEF_S, IN_HAND_MAX
-from penstock.compute.dispatch.plain_jobs import COMMAND_S
+from penstock.compute.dispatch.leasing import BRIEF_S, HELD_JOBS_MAX
+from penstock.compute.dispatch.plain_jobs import COMMAND_GRACE_S
 from penstock.compute.dispatch.processes import Death
 from penstock.compute.protocol.frames import Fault, Frame, Kind, pack_reports, pack_results
 from penstock.compute.tasks.ending import Ending
@@ -32,7 +32,7 @@ def test_at_first_each_rank_gets_one_job_and_more_when_they_prove_short(stage: S
     assert stage.prefetcher.limit == FIRST_CHUNK
     stage.end(0, FIRST_CHUNK, seconds=1e-6)
     stage.turn()
-    assert stage.prefetcher.limit == FIRST_CHUNK + IN_HAND_MAX
+    assert stage.prefetcher.limit == FIRST_CHUNK + HELD_JOBS_MAX
 
 
 def test_few_large_jobs_are_leased_ahead(stage: Stage) -> None:
@@ -67,10 +67,10 @@ def test_jobs_that_would_not_end_in_time_are_left_to_other_pools(tmp_path: Path)
 def test_a_pool_knows_when_none_of_its_tasks_has_time(tmp_path: Path) -> None:
     stage = Stage(tmp_path, ending=Ending(time.monotonic(), math.inf))
     for name in ("wide", "spread", "pairs", "fetch", COMMAND):
-        assert not stage.dispatcher.leaves_all
+        assert not stage.dispatcher.declines_all_tasks
         stage.prefetcher.give([50], name)
         stage.turn()
-    assert stage.dispatcher.leaves_all
+    assert stage.dispatcher.declines_all_tasks
 
 
 def test_only_jobs_that_had_begun_count_as_interrupted(stage: Stage) -> None:
@@ -98,7 +98,7 @@ def test_what_waits_behind_a_long_job_goes_to_a_free_rank_first(tmp_path: Path) 
     stage = Stage(tmp_path, ranks=2)
     (first,) = [frame for frame in stage.workers.sent if frame.rank == 0][:1]
     stage.slots.mark(0, first.batch, first.first, 1)
-    stage.dispatcher._jobs.look_s = 0.0
+    stage.dispatcher._jobs.next_check_s = 0.0
     taken = [frame for frame in stage.workers.sent if frame.rank == 1]
     for frame in taken:
         stage.dispatcher.handle(
@@ -116,7 +116,7 @@ def test_what_waits_behind_a_long_job_goes_to_a_free_rank_first(tmp_path: Path) 
 def test_a_chunk_that_takes_long_is_cut_although_none_of_its_jobs_is_long(stage: Stage) -> None:
     stage.end(0, 1, seconds=LONG_S)
     stage.run(1)
-    stage.dispatcher._jobs.look_s = 0.0
+    stage.dispatcher._jobs.next_check_s = 0.0
     stage.turn()
     assert stage.scheduler.chunks_of(0)[0].size == 2
     assert stage.source.released == [*range(3, JOBS)]
@@ -256,7 +256,7 @@ def test_reports_of_jobs_that_have_ended_are_dropped(stage: Stage) -> None:
     assert stage.source.reports == [(0, (0.5, "half"), ["a line"])]
 
 
-@pytest.mark.parametrize(("late_s", "killed"), [(0.0, []), (COMMAND_S, [(0, "Timeout")])])
+@pytest.mark.parametrize(("late_s", "killed"), [(0.0, []), (COMMAND_GRACE_S, [(0, "Timeout")])])
 def test_a_program_beyond_its_time_limit_is_left_to_its_worker_process_for_a_moment(
     stage: Stage, late_s: float, killed: list[tuple[int, str]]
 ) -> None:
@@ -273,9 +273,9 @@ def test_a_time_limit_holds_if_the_worker_still_shows_its_previous_job_at_the_fi
     stage.slots.mark(0, 1, 0, 1)
     stage.prefetcher.give([JOBS], time_limit_s=1)
     stage.turn()
-    stage.dispatcher._jobs.look_s = 0.0
+    stage.dispatcher._jobs.next_check_s = 0.0
     stage.turn()
-    assert stage.dispatcher._jobs.look_s - time.monotonic() <= 1
+    assert stage.dispatcher._jobs.next_check_s - time.monotonic() <= 1
 
 
 def test_a_cancelled_job_is_flagged_and_killed_when_its_grace_is_over(stage: Stage) -> None:
@@ -308,6 +308,6 @@ def test_a_job_that_is_cancelled_before_a_process_has_it_is_not_released(stage: 
 def test_it_has_nothing_to_do_by_itself_without_jobs(stage: Stage) -> None:
     stage.finish()
     assert sorted(stage.source.done) == [*range(JOBS)]
-    stage.dispatcher._jobs.look_s = 0.0
+    stage.dispatcher._jobs.next_check_s = 0.0
     stage.turn()
     assert stage.dispatcher.wait_s() == math.inf

@@ -88,7 +88,7 @@ def test_an_interruption_ends_one_long_wait_and_loses_no_job():
         client.create_queue("work")
         source = QueueSource(client, {"work": None}, "30s")
         waiting = threads.submit(source.take, 1, 120)
-        wait_until(lambda: source._opened and source._opened._prefetcher.pulling, "the pull is sent")
+        wait_until(lambda: source._open_consumer and source._open_consumer._prefetcher.pulling, "the pull is sent")
         source.interrupt()
         assert waiting.result(60) == []
         client.submit("work", {})

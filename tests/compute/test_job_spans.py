@@ -62,7 +62,7 @@ def test_a_collective_job_is_told_with_its_outcome(tmp_path: Path) -> None:
     member(stage, 0, 0)
     member(stage, 0, 1)
     assert told() == [("work/50", 0, None)]
-    assert stage.mpi.ranks_died(stage.ranks, 2, "it died", {})
+    assert stage.mpi.handle_world_exit(stage.ranks, 2, "it died", {})
     assert told() == [("work/51", 2, "WorkerDied")]
 
 

@@ -15,7 +15,7 @@ from kit.waiting import wait_until
 
 import penstock
 from penstock.compute.pool.config import PoolConfig, ending_of
-from penstock.compute.process.process_table import family
+from penstock.compute.process.process_table import find_family
 from penstock.compute.protocol.frames import Fault
 from penstock.compute.tasks.ending import NEVER, Ending
 from penstock.protocol.headers import COMMAND
@@ -196,7 +196,7 @@ with penstock.Executor.local("study", max_workers=1) as executor:
 
 @pytest.mark.long
 @slow
-@pytest.mark.parametrize("whom", [family, lambda pid: [pid]], ids=["all processes", "the program"])
+@pytest.mark.parametrize("whom", [find_family, lambda pid: [pid]], ids=["all processes", "the program"])
 def test_the_call_of_a_study_saves_and_cleans_up_after_sigterm(tmp_path, whom):
     (tmp_path / "script.py").write_text(STUDY)
     command = [sys.executable, "script.py"]

@@ -11,7 +11,7 @@ from dispatcher_stage import ERROR, Stage
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.compute.dispatch.job_times import CHUNK_MAX, mpi_batch_size
+from penstock.compute.dispatch.job_times import CHUNK_MAX, compute_mpi_batch_size
 from penstock.compute.protocol.frames import Fault, Frame, Kind, pack, pack_results, unpack, unpack_jobs
 from penstock.compute.protocol.leftovers import Leftovers
 from penstock.compute.protocol.shares import GatheredResults, share_of
@@ -22,7 +22,7 @@ def idle(folder: Path, ranks: int = 4) -> Stage:
     stage.finish()
     stage.source.done.clear()
     stage.workers.sent.clear()
-    stage.dispatcher._jobs.ahead.was_idle()
+    stage.dispatcher._jobs.ahead.forget_estimate()
     return stage
 
 
@@ -39,7 +39,7 @@ def batches(stage: Stage) -> list[Frame]:
 
 def shares(frame: Frame) -> list[list[int]]:
     every = map(unpack_jobs, unpack(frame.payload)[1])
-    return [[job.offset for job in share.metadata.each()][: len(share.bodies)] for share in every]
+    return [[job.offset for job in share.metadata.iter_jobs()][: len(share.bodies)] for share in every]
 
 
 def finish(stage: Stage, frame: Frame, seconds: float = 0.001, raises: bool = False, leftovers: int = 0) -> None:
@@ -55,7 +55,7 @@ def finish(stage: Stage, frame: Frame, seconds: float = 0.001, raises: bool = Fa
 def age(stage: Stage, seconds: float) -> None:
     for call in stage.mpi:
         call.since_s -= seconds
-    stage.dispatcher._jobs.look_s = 0.0
+    stage.dispatcher._jobs.next_check_s = 0.0
     stage.turn()
 
 
@@ -94,7 +94,7 @@ def test_gathered_results_may_be_cut_anywhere(step: int) -> None:
 def test_the_size_of_a_batch_on_8_ranks(
     available: int, seconds_each: float | None, bytes_each: int, limit_s: float, size: int
 ) -> None:
-    assert mpi_batch_size(available, 8, seconds_each, bytes_each, limit_s) == size
+    assert compute_mpi_batch_size(available, 8, seconds_each, bytes_each, limit_s) == size
 
 
 def test_only_the_first_rank_gets_jobs_and_a_single_job_starts_at_once(tmp_path: Path) -> None:
@@ -181,7 +181,7 @@ def test_the_batch_that_waited_behind_a_crash_is_not_a_suspect(tmp_path: Path) -
     give(stage, [4])
     give(stage, range(5, 9))
     assert [frame.size for frame in batches(stage)] == [4, 1, 4]
-    assert stage.mpi.ranks_died(stage.ranks, 1, "it died", {})
+    assert stage.mpi.handle_world_exit(stage.ranks, 1, "it died", {})
     stage.turn()
     assert (stage.source.failed, shares(batches(stage)[3])) == ([4], [[5], [6], [7], [8]])
 
@@ -190,7 +190,7 @@ def test_the_batch_that_waited_behind_a_crash_is_not_a_suspect(tmp_path: Path) -
 def test_a_job_is_not_charged_if_the_ranks_ended_for_another_reason(tmp_path: Path, why: dict[str, bool]) -> None:
     stage = idle(tmp_path)
     give(stage, [50])
-    stage.mpi.ranks_died(stage.ranks, None, "they were ended", {}, **why)
+    stage.mpi.handle_world_exit(stage.ranks, None, "they were ended", {}, **why)
     stage.turn()
     assert (stage.source.failed, len(batches(stage))) == ([], 2)
 
@@ -199,7 +199,7 @@ def test_batches_of_two_ranks_run_side_by_side_and_are_suspects_together(tmp_pat
     stage = idle(tmp_path)
     give(stage, range(4), "pairs")
     assert [(frame.rank, shares(frame)) for frame in batches(stage)] == [(0, [[0], [1]]), (2, [[2], [3]])]
-    stage.mpi.ranks_died(stage.ranks, 3, "it died", {})
+    stage.mpi.handle_world_exit(stage.ranks, 3, "it died", {})
     stage.turn()
     assert (stage.source.failed, [shares(frame) for frame in batches(stage)[2:]]) == ([], [[[0], []]])
 

@@ -19,10 +19,10 @@ from sample_tasks import nap
 
 from penstock.client import Client
 from penstock.compute.pool.config import PoolConfig, plan_of
-from penstock.compute.pool.pool import PoolProcess, first_state
+from penstock.compute.pool.pool import PoolProcess, make_initial_state
 from penstock.compute.pool.registry import StateFile, pool_status
 from penstock.compute.process import mpi_files
-from penstock.compute.process.process_table import family, freeze
+from penstock.compute.process.process_table import find_family, freeze
 
 Spawn = Callable[..., PoolProcess]
 Eventually = Callable[..., Any]
@@ -56,15 +56,15 @@ def holder(code: str, path: Path) -> Iterator[subprocess.Popen[bytes]]:
         assert process.stdout is not None
         assert process.stdout.readline() == b"mapped\n"
         yield process
-        for pid in family(process.pid):
+        for pid in find_family(process.pid):
             os.kill(pid, signal.SIGKILL)
 
 
 def test_the_files_of_a_family_are_found_where_it_has_mapped_them(segment: Path) -> None:
     with holder(TREE, segment) as process:
-        assert len(family(process.pid)) == 2
+        assert len(find_family(process.pid)) == 2
         assert mpi_files.files_of([process.pid]) == set()
-        assert mpi_files.files_of(family(process.pid)) == {str(segment)}
+        assert mpi_files.files_of(find_family(process.pid)) == {str(segment)}
 
 
 def test_a_frozen_family_stands_still(segment: Path) -> None:
@@ -105,7 +105,7 @@ def test_the_folder_of_a_launcher_of_open_mpi_goes_as_a_whole(tmp_path: Path, di
 def test_files_listed_by_a_dead_pool_are_removed_when_no_process_has_them_open(segment: Path, tmp_path: Path) -> None:
     others = tmp_path / "mine"
     others.touch()
-    state = first_state(plan_of(PoolConfig("ipc:///nobody", "work", "sample_tasks"))).to_dict()
+    state = make_initial_state(plan_of(PoolConfig("ipc:///nobody", "work", "sample_tasks"))).to_dict()
     state |= {"pid_started": 1, "processes": {"files": [str(segment), str(others)]}}
     noted = StateFile(tmp_path, 1).path
     noted.write_text(json.dumps(state))
@@ -131,7 +131,7 @@ def opened(pids: list[int]) -> dict[str, bool]:
 def test_a_pool_that_is_ready_has_nothing_that_could_be_left(spawn: Spawn) -> None:
     """So it does not matter how it ends: by SIGKILL of all its processes at once, too."""
     processes = spawn().wait_ready().processes
-    files = opened([*processes["ranks"], *family(processes["launcher"])])
+    files = opened([*processes["ranks"], *find_family(processes["launcher"])])
     if not files:
         pytest.skip("this MPI has no such files")
     assert len(files) == 2
@@ -151,7 +151,7 @@ def test_a_killed_world_leaves_no_segment(
     client.purge("work")
     pool = spawn(lease="1s")
     state = pool.wait_ready()
-    files = opened([*state.processes["ranks"], *family(state.processes["launcher"])])
+    files = opened([*state.processes["ranks"], *find_family(state.processes["launcher"])])
     files |= dict.fromkeys(state.processes["files"], True)
     job = nap.submit(client, seconds=0.01)
     pids = {"launcher": state.processes["launcher"], "rank": state.processes["ranks"][0], "supervisor": state.pid}
@@ -170,7 +170,7 @@ def test_a_pool_that_is_stopped_as_it_starts_ends_in_order(spawn: Spawn, eventua
     files: dict[str, bool] = {}
 
     def seen() -> bool:
-        for pid in family(pool.pid):
+        for pid in find_family(pool.pid):
             with suppress(FileNotFoundError, ProcessLookupError):
                 files.update(opened([pid]))
         return any("/dev/shm" in name for name in files) or pool.poll() is not None

@@ -35,7 +35,7 @@ def test_the_time_limit_of_a_job_does_not_include_the_start_of_its_world(pool):
 
 def test_idle_worlds_are_limited(pool, monkeypatch):
     monkeypatch.setattr(mpi_worlds, "IDLE_MIN", 0)
-    monkeypatch.setattr(mpi_worlds, "IDLE_EACH", 1)
+    monkeypatch.setattr(mpi_worlds, "IDLE_PER_RANK", 1)
     run = pool([("3", {}), ("2", {})])
     run.until(lambda: len(run.outcomes) == 2, "both jobs")
     older, newer = values(run, "pid")

@@ -15,7 +15,7 @@ def lines_for(seconds: str, caplog: pytest.LogCaptureFixture) -> list[str]:
     outage_log = OutageLog()
     with caplog.at_level(logging.INFO, "penstock"):
         for second, mark in enumerate(seconds):
-            outage_log.look("no broker at here" if mark == "x" else "", float(second))
+            outage_log.update("no broker at here" if mark == "x" else "", float(second))
     return [message.partition(":")[0] for message in caplog.messages]
 
 

@@ -21,9 +21,9 @@ HOST = Resources(cores=16, memory_bytes=64 << 30, gpus=("0", "1", "2", "3"))
     [
         (Needs(), Shape()),
         (Needs(cores=4, gpus=1, memory_bytes=16 << 30), Shape()),
-        (Needs(cores=5), Shape(each=2)),
-        (Needs(cores=5, gpus=3), Shape(each=3)),
-        (Needs(cores=5, memory_bytes=49 << 30), Shape(each=4)),
+        (Needs(cores=5), Shape(ranks_per_process=2)),
+        (Needs(cores=5, gpus=3), Shape(ranks_per_process=3)),
+        (Needs(cores=5, memory_bytes=49 << 30), Shape(ranks_per_process=4)),
     ],
 )
 def test_a_job_takes_as_many_ranks_as_the_largest_of_its_needs(needs: Needs, expected: Shape) -> None:
@@ -75,7 +75,7 @@ def test_the_ranks_share_what_all_of_their_hosts_have() -> None:
     for hosts, count in (("n1,n2:4", 2), ("auto", 3)):
         found = resources_of(PoolConfig("tcp://x", "q", "tasks", memory=100, hosts=hosts), environment)
         assert (found.cores, found.memory_bytes) == (count * here.cores, count * 100)
-        assert (here.gpus_each(2), found.gpus_each(2)) == (1, count)
+        assert (here.gpus_per_rank(2), found.gpus_per_rank(2)) == (1, count)
 
 
 def test_memory_is_limited_by_slurm_and_by_each_cgroup_around_the_pool(tmp_path: Path) -> None:

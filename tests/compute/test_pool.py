@@ -397,7 +397,7 @@ def test_a_pool_serves_the_queues_whose_tasks_it_can_run(tmp_path: Path, monkeyp
     assert [*plan(mpi=False).tasks] == ["one"]
     narrow = plan(ranks=2)
     assert [*narrow.tasks] == ["one", "all"]
-    assert narrow.reasons() == {"wide": "it needs 3 ranks, the pool has 2"}
-    assert replace(narrow, config=replace(narrow.config, ranks=3)).reasons() == {"wide": ""}
+    assert narrow.explain_left_out() == {"wide": "it needs 3 ranks, the pool has 2"}
+    assert replace(narrow, config=replace(narrow.config, ranks=3)).explain_left_out() == {"wide": ""}
     with pytest.raises(InvalidArgument, match="'together' of queue 'all': it needs MPI"):
         plan(mpi=False, queue=("one", "all"))

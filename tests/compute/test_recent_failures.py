@@ -20,9 +20,9 @@ def test_a_process_may_be_broken_until_a_later_call_of_the_same_task_succeeds():
         note(failures, BAD, FAILED)
     assert not failures.may_harm("model", "q", 1), "a job's own failures do not count"
     note(failures, FRESH, b"", "mail")
-    failures.note("model", [FRESH], [b""], 0)  # This call began before the failures.
+    failures.record_call("model", [FRESH], [b""], 0)  # This call began before the failures.
     assert failures.may_harm("model", "q", 2)
-    failures.note("model", [BAD, FRESH], [FAILED, b""], failures.count)
+    failures.record_call("model", [BAD, FRESH], [FAILED, b""], failures.count)
     assert not failures.may_harm("model", "q", 2)
 
 
@@ -49,9 +49,9 @@ def test_a_survived_failure_is_harmless_elsewhere_only_for_the_same_job_error_an
 
 def test_a_result_in_the_same_call_proves_nothing_and_an_exception_of_several_jobs_names_none():
     failures = RecentFailures()
-    failures.note("model", [FRESH, BAD], [b"", FAILED], 0)
+    failures.record_call("model", [FRESH, BAD], [b"", FAILED], 0)
     assert failures.take_harmless() == []
-    failures.note("model", [RETRY, FRESH], [FAILED], failures.count)
+    failures.record_call("model", [RETRY, FRESH], [FAILED], failures.count)
     assert failures.may_harm("model", "q", 2)
     note(failures, FRESH, b"")
     assert [offset for _, _, offset, _ in failures.take_harmless()] == [BAD.offset]
@@ -84,7 +84,7 @@ def test_a_doubt_ends_although_each_success_is_followed_by_a_newer_failure():
     for offset in range(10, 10 + ROUNDS_MAX):
         before = failures.count
         note(failures, BAD._replace(offset=offset), FAILED)
-        failures.note("model", [FRESH], [b""], before)
+        failures.record_call("model", [FRESH], [b""], before)
         ended.append(failures.end_doubts())
     assert ended == [False] * (ROUNDS_MAX - 1) + [True]
     assert not failures.refuse_concurrent("model", RETRY)

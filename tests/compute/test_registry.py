@@ -13,7 +13,14 @@ from pathlib import Path
 import pytest
 
 from penstock.common.errors import InvalidArgument, NotFound, PermissionDenied, Timeout
-from penstock.compute.pool.registry import FOLDER_PREFIX, PoolState, StateFile, own_folder, pool_status, stop_pool
+from penstock.compute.pool.registry import (
+    FOLDER_PREFIX,
+    PoolState,
+    StateFile,
+    ensure_state_directory,
+    pool_status,
+    stop_pool,
+)
 from penstock.compute.process.process_table import started_ticks
 
 
@@ -126,7 +133,7 @@ def test_a_folder_that_is_no_folder_of_ours_is_refused(tmp_path: Path) -> None:
     link = tmp_path / "link"
     link.symlink_to(tmp_path)
     with pytest.raises(PermissionDenied):
-        own_folder(link)
+        ensure_state_directory(link)
 
 
 def test_a_file_of_another_version_is_left_alone(tmp_path: Path) -> None:

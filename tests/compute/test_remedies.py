@@ -26,7 +26,7 @@ def start_beside_a_long_job(trouble, bad, **parts):
         run.add(job)
         run.events.run_for(0.1)
     run.events.run_for(0.4)
-    assert run.pools[0].scheduler.held
+    assert run.pools[0].scheduler.held_count
     return run
 
 

@@ -11,7 +11,7 @@ from penstock.client.connection.operations import report_pool
 from penstock.client.types.info import PoolInfo
 from penstock.common.errors import InvalidArgument
 from penstock.compute.pool.config import PoolConfig, plan_of
-from penstock.compute.pool.pool import first_state
+from penstock.compute.pool.pool import make_initial_state
 from penstock.compute.pool.reporter import PoolReporter, info_of
 from penstock.compute.process.usage import UsageMeter
 from penstock.protocol import wire
@@ -22,7 +22,7 @@ from penstock.testing import Broker
 def test_a_pool_is_listed_again_after_a_fail_over() -> None:
     with Broker(3) as broker:
         client = broker.connect()
-        state = first_state(plan_of(PoolConfig(endpoint="", queue="work", tasks="sample_tasks", mpi=False)))
+        state = make_initial_state(plan_of(PoolConfig(endpoint="", queue="work", tasks="sample_tasks", mpi=False)))
         # This pool reports only once, so it shows that the new primary has not inherited the list.
         silent = info_of(state, UsageMeter())._replace(pid=os.getpid() + 1)
         broker.connect()._run(report_pool(silent, client._connection.session.revision))

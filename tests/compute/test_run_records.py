@@ -23,7 +23,7 @@ from penstock.cli.local.private_daemon import wait_endpoint
 from penstock.cli.local.processes import PENSTOCK, spawn, stop
 from penstock.client.connection.operations import ask
 from penstock.client.stats.reading import read_periods
-from penstock.compute.process.process_table import family
+from penstock.compute.process.process_table import find_family
 
 pytestmark = pytest.mark.slow
 
@@ -205,13 +205,13 @@ def test_a_killed_pool_and_its_attempt_stay_on_record(site: Site) -> None:
     try:
         job = site.client.submit_command(["sleep", "600"], queue="doomed")
         wait_until(lambda: bool(job.describe().runs and site.client._run(read_periods(0, "doomed"))), "the start", 120)
-        processes = family(pool.pid)
+        processes = find_family(pool.pid)
     finally:
         pool.kill()
         pool.wait()
     wait_until(lambda: site.client._run(read_periods(0, "doomed"))[-1].how == "lost", "the loss", 120)
     wait_until(lambda: [(run.status, run.ranks) for run in job.describe().runs] == [("lost", (0,))], "the attempt", 120)
-    wait_until(lambda: not any(map(family, processes)), "the end of the pool's processes", 120)
+    wait_until(lambda: not any(map(find_family, processes)), "the end of the pool's processes", 120)
 
 
 @pytest.mark.long

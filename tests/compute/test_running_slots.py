@@ -34,7 +34,7 @@ def test_a_mark_that_is_only_half_written_says_nothing(path: Path) -> None:
 def test_only_the_jobs_behind_a_place_may_not_begin(path: Path) -> None:
     ours, theirs = RunningSlots.create(path, 2), RunningSlots(path)
     theirs.mark(1, 7, 40, 1)
-    assert ours.stop_before(1, chunk=5, place=41, last=6) == theirs.read(1)
+    assert ours.stop_before(1, chunk=5, index=41, last_chunk=6) == theirs.read(1)
     may_begin = {(chunk, place): theirs.may_begin(1, chunk, place) for chunk in (4, 5, 6, 7) for place in (40, 41)}
     assert [job for job, allowed in may_begin.items() if not allowed] == [(5, 41), (6, 40), (6, 41)]
     assert theirs.may_begin(0, 5, 41), "each rank has its own"

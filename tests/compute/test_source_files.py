@@ -39,14 +39,14 @@ def test_a_changed_module_is_named_once(tmp_path: Path, monkeypatch: pytest.Monk
     files = SourceFiles(code, tmp_path / "imported")
     change(tmp_path / "watched_module.py", "import re\nVERSION = 1\n")
     change(tmp_path / "beside_it.py", "VERSION = 2\n")
-    assert files.changed() == []
+    assert files.take_changed() == []
     (tmp_path / "watched_module.py").unlink()  # as some editors do before they write
-    assert files.changed() == []
+    assert files.take_changed() == []
     change(tmp_path / "watched_module.py", "VERSION = 2\n")
-    assert files.changed() == ["watched_module.py"]
+    assert files.take_changed() == ["watched_module.py"]
     (tmp_path / "imported" / "beside_it").touch()
-    assert files.changed() == ["beside_it.py"]
-    assert files.changed() == []
+    assert files.take_changed() == ["beside_it.py"]
+    assert files.take_changed() == []
 
 
 @pytest.mark.mpi

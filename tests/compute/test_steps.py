@@ -126,7 +126,7 @@ def test_a_step_waits_for_room_to_save_its_result(monkeypatch: pytest.MonkeyPatc
                 raise error
 
     monkeypatch.setattr("penstock.client.connect", lambda *_, **__: Daemon())
-    monkeypatch.setattr(saved_values, "FULL_PAUSE_S", 0)
+    monkeypatch.setattr(saved_values, "RETRY_DELAY_S", 0)
     with Running(JobOrigin(()), [JobMetadata("work", 0, 1, None)]):
         assert penstock.current_job().step("mail", int, 7) == 7
     assert answers == []

@@ -247,7 +247,7 @@ def test_a_collective_job_may_ask_for_some_ranks(start: Start) -> None:
 def test_an_exception_in_one_rank_fails_a_collective_job(
     start: Start, rank: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(collective_jobs, "MEMBERS_END_S", 30.0)  # the other rank may be late, but it is not stuck
+    monkeypatch.setattr(collective_jobs, "MEMBER_GRACE_S", 30.0)  # the other rank may be late, but it is not stuck
     run = start([("one_raises", {"rank": rank, "stuck": False}), ("together", {"n": 1})]).finish()
     assert run.outcomes[0][0] == "failed"
     assert (run.outcomes[0][1]["type"], run.outcomes[0][1]["rank"]) == ("ValueError", rank)

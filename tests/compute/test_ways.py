@@ -31,7 +31,7 @@ def test_concurrent_jobs_end_in_any_order_and_one_in_a_stuck_thread_costs_its_pr
     payload = pack_ended(ended, [b"\x01", None], [Fault(1, ERROR)])
     stage.dispatcher.handle(Frame(Kind.ENDED, batch=chunk.batch, payload=payload))
     assert (stage.source.done, stage.source.failed, stage.workers.killed) == ([103], [101], [])
-    payload = pack_ended([ended[0]._replace(place=0, stuck_s=60.0)], [None], [Fault(0, ERROR)])
+    payload = pack_ended([ended[0]._replace(job_index=0, stuck_s=60.0)], [None], [Fault(0, ERROR)])
     stage.dispatcher.handle(Frame(Kind.ENDED, batch=chunk.batch, payload=payload))
     assert (stage.source.failed, stage.workers.killed) == ([101], [(0, "restart")])  # The stuck job can still save.
     assert not stage.dispatcher.worker_died(Death(0, None, ERROR))
@@ -54,7 +54,7 @@ def test_long_concurrent_jobs_are_reported_once_as_running(stage: Stage) -> None
     fetching(stage, 3)
     time.sleep(LONG_S)
     for _ in range(2):
-        stage.dispatcher._jobs.look_s = 0.0
+        stage.dispatcher._jobs.next_check_s = 0.0
         stage.turn()
     assert [number for number, _, _ in stage.source.reports] == [100, 101, 102]
     assert [(call["offset"], call["jobs"]) for call in stage.dispatcher.calls()] == [(100, 3)]
@@ -73,14 +73,14 @@ def test_a_collective_job_ends_with_its_last_member(tmp_path: Path) -> None:
 
 def test_a_look_at_other_jobs_does_not_forget_a_collective_one(tmp_path: Path) -> None:
     stage = wide_jobs(tmp_path)
-    stage.dispatcher._jobs.look_s = 0.0
+    stage.dispatcher._jobs.next_check_s = 0.0
     stage.turn()
     assert 0 < stage.dispatcher.wait_s() <= LONG_S
 
 
 def test_collective_jobs_that_may_have_ended_the_ranks_run_one_after_the_other(tmp_path: Path) -> None:
     stage = wide_jobs(tmp_path)
-    assert stage.mpi.ranks_died(stage.ranks, 2, "it died", {})
+    assert stage.mpi.handle_world_exit(stage.ranks, 2, "it died", {})
     assert (stage.source.failed, stage.source.released) == ([], [])
     stage.ranks.is_available = False
     stage.turn()
@@ -92,14 +92,14 @@ def test_collective_jobs_that_may_have_ended_the_ranks_run_one_after_the_other(t
     member(stage, 0, 1)
     stage.turn()
     assert {frame.first for frame in stage.ranks.sent[6:]} == {1}
-    assert stage.mpi.ranks_died(stage.ranks, 2, "it died", {})
+    assert stage.mpi.handle_world_exit(stage.ranks, 2, "it died", {})
     assert (stage.source.done, stage.source.failed) == ([50], [51])
 
 
 def test_collective_jobs_run_beside_each_other_again_when_the_last_suspect_was_cancelled(tmp_path: Path) -> None:
     stage = wide_jobs(tmp_path)
     suspects = [stage.dispatcher._jobs.in_flight.message(stage.ranks.sent[0].batch, place) for place in (0, 1)]
-    stage.mpi.ranks_died(stage.ranks, 2, "it died", {})
+    stage.mpi.handle_world_exit(stage.ranks, 2, "it died", {})
     stage.source.to_cancel = suspects
     stage.turn()
     stage.prefetcher.give([60, 61], "wide")
@@ -109,7 +109,7 @@ def test_collective_jobs_run_beside_each_other_again_when_the_last_suspect_was_c
 
 def test_collective_jobs_begin_again_together_if_their_ranks_have_lost_a_host(tmp_path: Path) -> None:
     stage = wide_jobs(tmp_path)
-    assert not stage.mpi.ranks_died(stage.ranks, None, "a host is lost", {}, is_outside=True)
+    assert not stage.mpi.handle_world_exit(stage.ranks, None, "a host is lost", {}, is_outside=True)
     stage.turn()
     assert {frame.first for frame in stage.ranks.sent[4:]} == {0, 1}
     assert (stage.source.failed, stage.source.released) == ([], [])

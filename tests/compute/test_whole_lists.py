@@ -10,7 +10,7 @@ import pytest
 
 import penstock
 from penstock.broker.requests.payload import bounds_of
-from penstock.client.messages.in_order import parts
+from penstock.client.messages.in_order import split_bodies
 from penstock.compute.calls.task_loader import arguments_of, decode_all
 from penstock.protocol import arrays, values, wire
 from penstock.testing import Broker
@@ -90,7 +90,7 @@ def test_a_list_is_split_into_the_same_parts_as_an_iterator():
     for _ in range(200):
         bodies = [bytes(random.randrange(6)) for _ in range(random.randrange(20))]
         limits = random.randint(1, 6), random.randint(1, 30)
-        assert [*parts(bodies, *limits)] == [*parts(iter(bodies), *limits)]
+        assert [*split_bodies(bodies, *limits)] == [*split_bodies(iter(bodies), *limits)]
 
 
 @pytest.mark.slow

@@ -75,8 +75,8 @@ def late_answers():
 @pytest.fixture(autouse=True)
 def small_program(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make this file the whole program. Otherwise each executor would read and send all files of the tests."""
-    monkeypatch.setattr("penstock.client.code.program.loaded_modules", lambda: {__name__: sys.modules[__name__]})
-    monkeypatch.setattr("penstock.client.code.program.reachable", lambda sources, *_: sources)
+    monkeypatch.setattr("penstock.client.code.program.find_user_modules", lambda: {__name__: sys.modules[__name__]})
+    monkeypatch.setattr("penstock.client.code.program.collect_reachable", lambda sources, *_: sources)
 
 
 @pytest.fixture

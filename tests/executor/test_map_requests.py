@@ -19,7 +19,7 @@ def executor():
 def batches(monkeypatch):
     sizes, send = [], Producer._send
     monkeypatch.setattr(Producer, "_send", lambda self, batch: (sizes.append(len(batch.bodies)), send(self, batch)))
-    monkeypatch.setattr(reader, "TOGETHER_S", 3600)
+    monkeypatch.setattr(reader, "HOLD_BACK_S", 3600)
     return sizes
 
 

@@ -20,7 +20,7 @@ from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.cli.local.processes import stop
 from penstock.client.connection.operations import ask
 from penstock.client.large import parts
-from penstock.protocol.large_values import listed_in
+from penstock.protocol.large_values import read_header_ids
 
 pytestmark = pytest.mark.slow
 
@@ -62,7 +62,7 @@ def test_a_pool_for_named_modules_runs_its_own_files_gets_no_source_and_warns(de
     assert done.stderr.count("runs another version of model than this program") == 1
     assert done.stderr.count("Executor(env=['DATA_SET'])") == 1
     bundle = bytearray()
-    for id in listed_in(desk.client._run(ask("job_info", queue=desk.queue, offset=0))["headers"]):
+    for id in read_header_ids(desk.client._run(ask("job_info", queue=desk.queue, offset=0))["headers"]):
         desk.client._run(parts.read(desk.queue, 0, id, None, bundle.extend))
     assert b"model" in bundle
     assert b"private" not in bundle

@@ -8,7 +8,7 @@ from pathlib import Path
 import numpy
 import pytest
 
-from penstock.client.types.calls import called_in
+from penstock.client.types.calls import parse_called
 from penstock.client.types.pickle_literals import literal_of
 from penstock.executor.descriptions import describe
 
@@ -38,7 +38,7 @@ def test_a_call_is_described_without_running_the_code_of_its_objects():
         (Login, [Login("a", "b"), {"n": 1}], ("Login(user=Login(user='a'), password={'n': 1})", inner)),
         (abs, ["x" * 2_000], (f"abs('{'x' * 56}...)", {})),
     ]:
-        assert called_in({"called": [describe(function, args, {}, 0), None]}) == expected
+        assert parse_called({"called": [describe(function, args, {}, 0), None]}) == expected
 
 
 def test_an_argument_that_a_decorator_supplies_does_not_shift_the_names():
@@ -56,7 +56,10 @@ def test_an_argument_that_a_decorator_supplies_does_not_shift_the_names():
         return with_session(*args)
 
     for function in with_session, logged:
-        assert called_in({"called": [describe(function, [1, 2], {}, 0), None]}) == ("solve(x=1, y=2)", function(1, 2))
+        assert parse_called({"called": [describe(function, [1, 2], {}, 0), None]}) == (
+            "solve(x=1, y=2)",
+            function(1, 2),
+        )
 
 
 @pytest.mark.parametrize(
@@ -84,7 +87,7 @@ def test_arguments_get_no_wrong_names_from_a_decorator_that_moves_them(body, has
     exec(f"def wrapper(*args, **kwargs): {body}", names)
     function = wraps(solve)(names["wrapper"])
     assert (function(1, 2) == solve(1, 2)) == has_names
-    _, parameters = called_in({"called": [describe(function, [1, 2], {}, 0), None]})
+    _, parameters = parse_called({"called": [describe(function, [1, 2], {}, 0), None]})
     assert parameters == (function(1, 2) if has_names else {"args.0": 1, "args.1": 2})
 
 
@@ -128,12 +131,12 @@ def test_a_decorator_may_be_an_object():
         (Consumes(solve), {"seed": 1, "args.1": 2}),
         (Delegates(solve), {"args.0": 1, "args.1": 2}),
     ]:
-        assert called_in({"called": [describe(function, [1, 2], {}, 0), None]})[1] == expected
+        assert parse_called({"called": [describe(function, [1, 2], {}, 0), None]})[1] == expected
 
 
 @pytest.mark.parametrize("header", [b"", b"\x01", b"\x93\x01\x02\x03", b"\x93\xa1f\x81\x01\x90\xc0"])
 def test_an_invalid_description_is_ignored(header):
-    assert called_in({"called": [header, b"\xc1"]}) == (None, None)
+    assert parse_called({"called": [header, b"\xc1"]}) == (None, None)
 
 
 def test_the_literals_of_a_pickle_equal_what_pickle_loads():

@@ -11,7 +11,7 @@ import numpy
 import pytest
 
 from penstock.client.jobs.frames import to_pandas
-from penstock.client.jobs.result_cells import COLUMNS_MAX, ResultCells, plain_result
+from penstock.client.jobs.result_cells import COLUMNS_MAX, ResultCells, flatten_result
 from penstock.common.spreadsheets.csv_writer import LateName
 from penstock.protocol.headers import CALL
 
@@ -51,8 +51,8 @@ def test_only_saved_tables_have_the_fields_of_a_dataclass(frozen, slots, monkeyp
     (row,), cells = read_table(result)
     assert row == {f"result.{peak}": 0.5, f"result.{rest}.{peak}": "a", f"result.{rest}.{rest}.{peak}": 2}
     assert f"no column for result.{rest}.{rest}.{rest}." in cells.note
-    assert plain_result(JOB, pickle.dumps(result)) == {"value": ...}
-    assert plain_result(JOB, pickle.dumps({"fit": result})) == {"fit": ...}
+    assert flatten_result(JOB, pickle.dumps(result)) == {"value": ...}
+    assert flatten_result(JOB, pickle.dumps({"fit": result})) == {"fit": ...}
 
 
 def test_keys_with_the_same_name_get_separate_cells():

@@ -19,7 +19,7 @@ from kit.waiting import wait_until
 import penstock
 from penstock.executor.results import study, study_jobs
 from penstock.executor.reuse.run_record import scan_record
-from penstock.executor.study_reader import shown_study
+from penstock.executor.study_reader import serve_study_read_only
 
 pytestmark = pytest.mark.slow
 
@@ -324,7 +324,10 @@ def test_rows_show_what_tells_their_arguments_apart(desk):
     """)
     rows, warnings = read(desk)
     assert warnings == []
-    with shown_study(desk.directory / "study/penstock-study") as broker, penstock.connect(broker.endpoint) as client:
+    with (
+        serve_study_read_only(desk.directory / "study/penstock-study") as broker,
+        penstock.connect(broker.endpoint) as client,
+    ):
         record = repr([*scan_record(client._connection, "functions")])
     assert ("options.password" in record, "secret" in record) == (True, False)
 

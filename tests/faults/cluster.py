@@ -48,9 +48,9 @@ class Cluster(PrivateCluster):
     def address(self, node: int) -> Address:
         return f"ipc://{self.folder}/{node}l", f"ipc://{self.folder}/{node}p"
 
-    def _daemon(self, node: int, peers: dict[int, tuple[str, str, str]], join: bool = False) -> PrivateDaemon:
+    def _make_daemon(self, node: int, peers: dict[int, tuple[str, str, str]], join: bool = False) -> PrivateDaemon:
         found = {peer: (client, *self._roads.get((node, peer), own)) for peer, (client, *own) in peers.items()}
-        daemon = super()._daemon(node, found, join)
+        daemon = super()._make_daemon(node, found, join)
         daemon.program = self.program(node)
         return daemon
 

@@ -33,24 +33,28 @@ class SlowCluster(Cluster):
         super().__init__(folder)
 
     def program(self, node: int) -> Sequence[str]:
-        variables = f"LD_PRELOAD={self._library}", f"FLUSH_DELAY={self._delay}", f"FLUSH_CONTROL={self._folder(node)}"
+        variables = (
+            f"LD_PRELOAD={self._library}",
+            f"FLUSH_DELAY={self._delay}",
+            f"FLUSH_CONTROL={self._node_directory(node)}",
+        )
         return "env", *variables, *self._programs.get(node, PENSTOCK)
 
     def has_flushed_in_background(self, node: int) -> bool:
-        return (self._folder(node) / "seen").exists()
+        return (self._node_directory(node) / "seen").exists()
 
     def hold_flush(self, node: int) -> None:
         """Wait until this node is in a background flush, which then lasts until `release_flush`."""
-        (self._folder(node) / "held").unlink(missing_ok=True)
-        (self._folder(node) / "hold").touch()
-        wait_until((self._folder(node) / "held").exists, f"node {node} flushes in the background")
+        (self._node_directory(node) / "held").unlink(missing_ok=True)
+        (self._node_directory(node) / "hold").touch()
+        wait_until((self._node_directory(node) / "held").exists, f"node {node} flushes in the background")
 
     def release_flush(self, node: int) -> None:
-        (self._folder(node) / "hold").unlink()
+        (self._node_directory(node) / "hold").unlink()
 
     def fail_flushes(self, node: int) -> None:
         """Let this node's background flushes fail with EIO. Those of its main thread still succeed."""
-        (self._folder(node) / "fail").touch()
+        (self._node_directory(node) / "fail").touch()
 
 
 class Senders:

@@ -15,8 +15,8 @@ from kit.waiting import wait_until
 import penstock
 from faults.cluster import NODES, Cluster
 from faults.workers import daemon_at
-from penstock.broker.node.checkpoint_policy import KEPT_ENTRIES
-from penstock.broker.offline.check import check_folder
+from penstock.broker.node.checkpoint_policy import RETAIN_ENTRIES_ON_REQUEST
+from penstock.broker.offline.check import check_directory
 from penstock.cli.common.exit_codes import Refused
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.common.errors import PenstockError
@@ -132,7 +132,7 @@ def test_a_daemon_alone_goes_on_without_what_is_damaged_when_it_is_told_to(stopp
 def test_check_of_a_node_of_a_cluster_notes_what_its_next_start_is_to_fetch(stopped: Stopped) -> None:
     daemon, index = stopped("stop")
     flip(daemon.data)
-    assert [found.entry for found in check_folder(daemon.data, in_cluster=True).damaged] == [index]
+    assert [found.entry for found in check_directory(daemon.data, in_cluster=True).damaged] == [index]
     assert (daemon.data / "damaged").read_text() == f"{index}\n"
 
 
@@ -207,7 +207,7 @@ def trim(cluster: Cluster) -> None:
     with penstock.connect(cluster.endpoint) as client:
         client.create_queue("filler")
         with client.producer("filler", batch_max=1) as producer:
-            for _ in range(KEPT_ENTRIES + 10):
+            for _ in range(RETAIN_ENTRIES_ON_REQUEST + 10):
                 producer.send(b"x")
     cluster.alike()
     for node in NODES:

@@ -19,7 +19,7 @@ from kit.waiting import wait_until
 import penstock
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.cli.local.processes import PENSTOCK
-from penstock.client.jobs.idle import what_is_wrong
+from penstock.client.jobs.idle import describe_problem
 
 from .cluster import NODES, Cluster
 from .conftest import a_folder
@@ -170,7 +170,7 @@ def test_results_wait_for_room_in_their_result_queue(tmp_path):
         jobs = pool.client.submit_many("work", [{"name": name} for name in "abcd"])
         wait_until(lambda: "the pool holds its results" in pool.log, "a refusal")
         assert re.search(r"the result of job work/\d \(\d+ ?\w+\)", pool.log)
-        warnings = lambda: [pool.client._run(what_is_wrong("work", offset)) for offset in range(4)]  # noqa: E731
+        warnings = lambda: [pool.client._run(describe_problem("work", offset)) for offset in range(4)]  # noqa: E731
         wait_until(lambda: any(re.match("is held up: .*result_queue.*it has run", each) for each in warnings()), "why")
         with pool.client.consumer("results", prefetch=0) as consumer:
             for _ in jobs:

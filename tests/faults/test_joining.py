@@ -15,7 +15,7 @@ from kit.waiting import wait_until
 from faults.machines import OWN_LINES, Machine
 from faults.namespaces import Hosts
 from penstock.cli.local.processes import stop
-from penstock.compute.process.process_table import family
+from penstock.compute.process.process_table import find_family
 
 pytestmark = pytest.mark.slow
 
@@ -64,7 +64,7 @@ class Host(Machine):
         assert text in self.log.read_text()
 
     def kill(self):
-        for pid in [self.process.pid, *family(self.process.pid)]:
+        for pid in [self.process.pid, *find_family(self.process.pid)]:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
         self.process.wait()

@@ -20,7 +20,7 @@ from penstock.cli.local.private_cluster import PrivateCluster
 from penstock.cli.local.processes import PENSTOCK, spawn, stop
 from penstock.client.connection.operations import ask
 from penstock.client.stats.reading import read_periods
-from penstock.compute.process.process_table import family
+from penstock.compute.process.process_table import find_family
 
 pytestmark = pytest.mark.slow
 
@@ -77,7 +77,7 @@ def cluster(hook: Any) -> Iterator[PrivateCluster]:
 
 def sender_of(cluster: PrivateCluster, node: int) -> int:
     def children() -> list[int]:
-        return [pid for pid in family(cluster.nodes[node].pid) if pid != cluster.nodes[node].pid]
+        return [pid for pid in find_family(cluster.nodes[node].pid) if pid != cluster.nodes[node].pid]
 
     wait_until(children, "the sender", 120)
     return children()[0]

@@ -14,7 +14,7 @@ from hpc.site import Site
 from kit.waiting import wait_until
 
 from penstock.alloc.allocator import Allocator
-from penstock.alloc.reasons import reasons
+from penstock.alloc.reasons import list_reasons
 from penstock.alloc.records import Records
 
 pytestmark = pytest.mark.slow
@@ -113,8 +113,8 @@ def test_what_slurm_refuses_and_what_fails_at_its_start_is_explained(desk: Desk)
     with desk.running(desk.agent()):
         wait_until(lambda: all(records.get(name).learned.failures for name in [*cases][:3]), "three failures")
         for name, (_, code, text) in cases.items():
-            seen = records.seen(records.get(name), time.time_ns() // 1_000_000)
-            why = reasons(records.get(name), seen, *records.agent(seen.now_ms))[0]
+            seen = records.observe(records.get(name), time.time_ns() // 1_000_000)
+            why = list_reasons(records.get(name), seen, *records.agent(seen.now_ms))[0]
             assert (why.code, text in why.text) == (code, True), why
     assert records.get("fit").allocations == ()
     assert desk.type(f"penstock alloc log setup/{records.get('setup').learned.tag}") == "no such module"

@@ -9,7 +9,7 @@ import pytest
 
 from penstock.common.errors import InvalidArgument
 from penstock.compute.calls.commands import NOT_INHERITED
-from penstock.compute.pool.hosts import check_hosts, launcher_names, placement
+from penstock.compute.pool.hosts import check_hosts, launcher_names, write_host_files
 from penstock.compute.process.lone_mpi import ON_THIS_HOST
 from penstock.compute.process.places import Place
 from penstock.compute.process.resources import gpus_of_mpi_process, memory_of
@@ -86,8 +86,8 @@ def test_the_version_of_open_mpi_decides_whether_it_reaches_other_hosts(
 
 
 def test_open_mpi_gets_the_same_hosts_as_mpich(tmp_path: Path) -> None:
-    assert placement("auto", tmp_path) == {}
-    variables = placement("n1:4, n2", tmp_path)
+    assert write_host_files("auto", tmp_path) == {}
+    variables = write_host_files("n1:4, n2", tmp_path)
     assert Path(variables["OMPI_MCA_orte_default_hostfile"]).read_text() == "n1 slots=4\nn2 slots=1\n"
 
 

@@ -49,7 +49,7 @@ class Node:
                 self.received.append(message)
             else:
                 self.probed.add(message.sender)
-        self.lost += self.transport.lost()
+        self.lost += self.transport.take_lost()
         self.transport.send(self.transport.identities.take_messages())
 
     def close(self) -> None:
@@ -85,7 +85,7 @@ def join(*nodes: Node) -> None:
         for node in nodes:
             node.transport.publish([StaleTerm(0, node.node)])
         others = len(nodes) - 1
-        return all(len(node.probed) == others == len(node.transport.connected()) for node in nodes)
+        return all(len(node.probed) == others == len(node.transport.get_connected()) for node in nodes)
 
     until(all_connected, *nodes)
 

@@ -50,7 +50,7 @@ class Client:
         self.world = world
         self.route = name.encode()
         if key is not None:
-            world.node.around.keys[self.route] = key
+            world.node.surroundings.keys[self.route] = key
         self.sequence = 0
         self.other = 0
         args = {"version": 1, "client": name} | ({} if session is None else {"session": session})
@@ -117,11 +117,11 @@ class World:
 
     def start(self) -> Node:
         """As the broker does it: the checkpoint, the log behind it, a term of one's own."""
-        start = recover(self.disk, Members((1,)), self.limits.cache_bytes, folder=None)
+        start = recover(self.disk, Members((1,)), self.limits.cache_bytes, directory=None)
         raft = start.raft(1, Timing(), Random(2), self.now_ms)
         about = {"node": 1, "cluster": "test", "primary": "inproc://test", "started_ms": self.now_ms}
         node = Node(start.state_machine, raft, self.disk, self.random, self.limits, Surroundings(about), self.now_ms)
-        node.around.destinations = ("me",)
+        node.surroundings.destinations = ("me",)
         self._carry_out(node.begin(self.now_ms))
         return node
 

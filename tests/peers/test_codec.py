@@ -24,7 +24,7 @@ from penstock.peers.raft.messages import (
 from penstock.peers.transport.codec import (
     HEADER_MAX,
     MAGIC,
-    SMALL,
+    SMALL_BYTES,
     AnyMessage,
     BadFrames,
     ForeignFrames,
@@ -47,7 +47,7 @@ from penstock.peers.transport.messages import (
 
 numbers = st.integers(0, 2**63 - 1)
 nodes = st.integers(1, 2**31)
-payloads = st.binary(max_size=200) | st.integers(0, 3 * SMALL).map(bytes)
+payloads = st.binary(max_size=200) | st.integers(0, 3 * SMALL_BYTES).map(bytes)
 addresses = st.builds(Address, *[st.text(max_size=50)] * 4)
 commands: st.SearchStrategy[Command] = st.one_of(
     st.just(Noop()),
@@ -205,7 +205,7 @@ def test_a_header_with_other_fields_is_refused(changed: dict[str, Any]) -> None:
         read(with_header(frames, **changed))
 
 
-@pytest.mark.parametrize("sizes", [(), (1,), (-1, 4), (True,), ("a",), (SMALL,), (30, 30, 30)])
+@pytest.mark.parametrize("sizes", [(), (1,), (-1, 4), (True,), ("a",), (SMALL_BYTES,), (30, 30, 30)])
 def test_entries_of_other_sizes_than_the_header_says_are_refused(sizes: Any) -> None:
     frames = encode_message(append(entry(5), entry(6)), "c", report())
     with pytest.raises(BadFrames):
@@ -234,7 +234,7 @@ def test_an_entry_of_an_unknown_command_is_refused() -> None:
 
 
 def test_small_entries_share_a_frame_and_large_ones_are_not_copied() -> None:
-    large = entry(6, payload=bytes(SMALL))
+    large = entry(6, payload=bytes(SMALL_BYTES))
     raws = {5: encode(entry(5)), 6: encode(large), 7: encode(entry(7))}
     frames = encode_message(append(entry(5), large, entry(7)), "c", report(), lambda one: raws[one.index])
     assert frames[2] == raws[5] + raws[7]

@@ -106,7 +106,7 @@ def test_rule_19_messages_under_another_node_id_than_the_key_belongs_to_are_igno
         as_one.send_multipart(encode_message(StaleTerm(9, 1), "c", report(process=2, opened=1)), zmq.NOBLOCK)
         return two.transport.filter.dropped["foreign"] > 2
 
-    until(lambda: dropped() and three.transport.connected() == {1, 2}, one, two, three)
+    until(lambda: dropped() and three.transport.get_connected() == {1, 2}, one, two, three)
     three.transport.send([(2, StaleTerm(9, 3))])
     until(lambda: two.received == [StaleTerm(9, 3)], one, two, three)
     lines = [record.message for record in caplog.records if "claims to be" in record.message]
@@ -147,7 +147,7 @@ def test_rule_19_a_node_with_another_key_at_the_address_of_a_peer_is_ignored(mak
     end: list[int] = []
     until(lambda: has_published(false_two) and (end.append(1), len(end) > 300)[1], one, false_two)
     assert one.received == []
-    assert one.transport.connected() == set()
+    assert one.transport.get_connected() == set()
 
 
 def test_a_node_that_is_listed_later_connects_by_itself(make: Make) -> None:
@@ -170,8 +170,8 @@ def test_a_removed_node_is_cut_off_at_once_and_for_good(
     until(lambda: has_published(one, 9) and spy.poll(0), one, two, three)
     old = spy.recv_multipart()
     one.transport.cut_off(3)
-    assert one.transport.connected() == {2}
-    assert one.transport.lost() == [3]
+    assert one.transport.get_connected() == {2}
+    assert one.transport.take_lost() == [3]
     one.turn()
     for node in (two, three):
         node.received.clear()
@@ -181,7 +181,7 @@ def test_a_removed_node_is_cut_off_at_once_and_for_good(
     while spy.poll(0):
         assert spy.recv_multipart() == old, "only what was on its way before"
     assert StaleTerm(10, 1) not in three.received
-    assert one.transport.connected() == {2}
+    assert one.transport.get_connected() == {2}
     assert two.lost == [], "the others are not disturbed"
     assert three.transport.refusals.reasons == {1: "the cluster has removed the node with the key of node 3"}
     assert f"refused node 3 at 127.0.0.1 with the key {removed_keys.public}: node 3 was removed" in caplog.text
@@ -208,7 +208,7 @@ def test_a_node_that_ends_handshakes_has_time_to_start_before_its_key_is_blamed(
 
     def fail(times: int) -> None:
         for _ in range(times):
-            refusals.handshake_failed(2, "tcp://127.0.0.1:7471", CLOSED, errno.EPIPE)
+            refusals.on_handshake_failed(2, "tcp://127.0.0.1:7471", CLOSED, errno.EPIPE)
 
     fail(20)
     now_s += STARTING_S - 1
@@ -263,7 +263,7 @@ def test_a_peer_that_gets_its_keys_later_is_connected(make: Make) -> None:
     plain.close()
     two = make(2, endpoints=tuple(plain_address[:2]), keys=own)
     two.transport.add_peer(1, one.transport.address)
-    until(lambda: one.transport.connected() == {2} and has_published(two) and one.received, one, two)
+    until(lambda: one.transport.get_connected() == {2} and has_published(two) and one.received, one, two)
 
 
 # -- files ------------------------------------------------------------------------------------------------------------
@@ -310,7 +310,7 @@ def test_a_missing_key_file_is_refused(tmp_path: Path) -> None:
 def test_cluster_add_is_advised_only_where_nodes_are_added_by_hand(caplog, hosts_add_themselves):
     refusals = Refusals(3, has_keys=True)
     refusals.hosts_add_themselves = hosts_add_themselves
-    refusals.handshake_failed(2, "tcp://n2:7471", AUTH, 400)
-    refusals.objected(2, Objection.STRANGER)
-    refusals.key_refused("n4", "key", [], is_removed=False)
+    refusals.on_handshake_failed(2, "tcp://n2:7471", AUTH, 400)
+    refusals.on_objection(2, Objection.STRANGER)
+    refusals.on_key_refused("n4", "key", [], is_removed=False)
     assert ["cluster add" in line for line in caplog.messages] == [not hosts_add_themselves] * 3

@@ -11,10 +11,10 @@ def test_rule_7_the_first_disk_number_of_a_node_counts_and_must_be_written() -> 
     disks = NodeIdentities(1, report(100), {})
     assert disks.check(2, 200)
     assert disks.is_changed
-    assert disks.known == {2: 200}
+    assert disks.disk_ids == {2: 200}
     assert disks.check(2, 200)
     assert not disks.check(2, 201)
-    assert disks.known == {2: 200}
+    assert disks.disk_ids == {2: 200}
 
 
 def test_a_known_disk_number_need_not_be_written_again() -> None:
@@ -36,15 +36,17 @@ def test_a_node_learns_that_others_know_it_by_another_disk() -> None:
 
 def restarted(before: NodeIdentities, opened: int) -> NodeIdentities:
     """The next process of a node, which finds this write number on its disk."""
-    return NodeIdentities(before.node, report(before.own.number, before.own.process + 1, opened), before.known)
+    return NodeIdentities(
+        before.node, report(before.local_report.number, before.local_report.process + 1, opened), before.disk_ids
+    )
 
 
 def meet(one: NodeIdentities, other: NodeIdentities) -> None:
     """`one` receives a message of `other`, and tells it how it is known."""
-    assert one.check(other.node, other.own.number)
-    if not one.is_outdated(other.node, other.own):
-        one.note(other.node, other.own)
-    one.greet(other.node, answer=False)
+    assert one.check(other.node, other.local_report.number)
+    if not one.is_outdated(other.node, other.local_report):
+        one.record_report(other.node, other.local_report)
+    one.greet(other.node, needs_reply=False)
     ((_, message),) = one.take_messages()
     other.handle(message)
 
@@ -53,11 +55,11 @@ def test_rule_7_a_node_with_an_older_copy_of_its_disk_is_ignored_and_learns_why(
     witness = NodeIdentities(1, report(100), {})
     first = NodeIdentities(2, report(200, process=1, opened=10), {})
     meet(witness, first)
-    first.own = first.own._replace(written=50)
+    first.local_report = first.local_report._replace(written=50)
     meet(witness, first)
     copied = restarted(first, opened=49)
-    assert witness.is_outdated(2, copied.own)
-    copied.own = copied.own._replace(written=60)  # it has made other writes since
+    assert witness.is_outdated(2, copied.local_report)
+    copied.local_report = copied.local_report._replace(written=60)  # it has made other writes since
     meet(witness, copied)
     assert (copied.confirmed_by, copied.refusal) == (set(), IdentityConflict(1, 200))
 
@@ -93,7 +95,7 @@ def test_a_node_that_restarts_with_all_that_it_wrote_is_accepted() -> None:
         meet(witness, node)
         assert (node.confirmed_by, node.refusal) == ({1}, None)
         meet(witness, late)  # a late message of the process before brings an answer to the new one
-        witness.greet(2, answer=False)
+        witness.greet(2, needs_reply=False)
         node.handle(witness.take_messages()[0][1])
         assert node.refusal is None
 
@@ -101,16 +103,16 @@ def test_a_node_that_restarts_with_all_that_it_wrote_is_accepted() -> None:
 def test_reports_of_one_process_count_in_any_order() -> None:
     witness = NodeIdentities(1, report(100), {2: 200})
     for written in (7, 9, 8):
-        witness.note(2, report(200, written=written))
+        witness.record_report(2, report(200, written=written))
     assert witness.reports[2].written == 9
-    witness.note(3, report(300))
+    witness.record_report(3, report(300))
     assert 3 not in witness.reports, "any process that can connect could say so"
 
 
 def test_a_node_remembers_the_writes_of_others_through_its_own_restart() -> None:
     witness = NodeIdentities(1, report(100), {2: 200})
-    witness.note(2, report(200, process=1, written=50))
-    again = NodeIdentities(1, report(100, process=2), witness.known, witness.reports)
+    witness.record_report(2, report(200, process=1, written=50))
+    again = NodeIdentities(1, report(100, process=2), witness.disk_ids, witness.reports)
     assert again.is_outdated(2, report(200, process=2, opened=49))
     assert not again.is_outdated(2, report(200, process=2, opened=50))
     assert not again.is_outdated(2, report(200, process=1, opened=0, written=80))
@@ -118,7 +120,7 @@ def test_a_node_remembers_the_writes_of_others_through_its_own_restart() -> None
 
 def test_disk_numbers_in_the_log_replace_those_seen_first() -> None:
     disks = NodeIdentities(1, report(100), {2: 201})
-    disks.note(2, report(201, written=50))
+    disks.record_report(2, report(201, written=50))
     disks.set_from_log({1: 100, 2: 200})
     assert disks.is_changed
     assert disks.check(2, 200)
@@ -128,7 +130,7 @@ def test_disk_numbers_in_the_log_replace_those_seen_first() -> None:
 
 def test_the_disks_of_removed_nodes_are_forgotten() -> None:
     disks = NodeIdentities(1, report(100), {1: 100, 2: 200, 3: 300})
-    disks.note(3, report(300))
+    disks.record_report(3, report(300))
     disks.forget({4})
     assert not disks.is_changed
     disks.forget({3, 4})
@@ -141,8 +143,8 @@ def test_an_admitted_node_stays_admitted_after_a_restart() -> None:
     assert not disks.is_admitted
     disks.admit()
     assert disks.is_changed
-    assert NodeIdentities(1, report(100), disks.known).is_admitted
-    assert not NodeIdentities(1, report(101), disks.known).is_admitted
+    assert NodeIdentities(1, report(100), disks.disk_ids).is_admitted
+    assert not NodeIdentities(1, report(101), disks.disk_ids).is_admitted
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from penstock.peers.raft.messages import (
 )
 from penstock.peers.transport.codec import FRAME_BYTES, BadFrames, cut_frames, encode_message, join_frames
 from penstock.peers.transport.messages import make_chunk
-from penstock.peers.transport.transfers import LOOKS, Transfers, Way
+from penstock.peers.transport.transfers import CHECKS_PER_TIMEOUT, Direction, Transfers
 
 
 @pytest.mark.parametrize(
@@ -25,18 +25,18 @@ from penstock.peers.transport.transfers import LOOKS, Transfers, Way
 )  # fmt: skip
 def test_only_bulk_is_progress(counts, after_ms, moves):
     flow = Flow(0)
-    flow.look(counts, after_ms)
+    flow.update(counts, after_ms)
     assert (flow.is_arriving or flow.is_leaving) is moves
 
 
 @pytest.mark.parametrize(("received", "broadcast", "silent"), [(100, 0, [2]), (100, 50_000, []), (0, 0, [])])
 def test_a_peer_is_silent_if_no_byte_comes_and_the_kernel_counts(received, broadcast, silent):
     transfers = Transfers(1000)
-    transfers.watch(2, Way.FROM_PEER, lambda: ByteCounts(received), 0)
-    transfers.watch(2, Way.BROADCASTS, lambda: ByteCounts(look * broadcast), 0)
-    for look in range(1, LOOKS + 3):
+    transfers.watch(2, Direction.FROM_PEER, lambda: ByteCounts(received), 0)
+    transfers.watch(2, Direction.BROADCASTS, lambda: ByteCounts(look * broadcast), 0)
+    for look in range(1, CHECKS_PER_TIMEOUT + 3):
         assert transfers.take_silent() == []
-        transfers.look(100 * look)
+        transfers.check_progress(100 * look)
     assert transfers.take_silent() == silent
 
 

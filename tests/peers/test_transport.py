@@ -189,7 +189,7 @@ def test_rule_19_a_message_of_another_cluster_is_ignored(make: Make, caplog: pyt
     one, two = make(1), make(2, cluster="other")
     for node, other in ((one, two), (two, one)):
         node.transport.add_peer(other.node, other.transport.address)
-    until(lambda: one.transport.connected() and two.transport.connected(), one, two)
+    until(lambda: one.transport.get_connected() and two.transport.get_connected(), one, two)
     one.transport.send([(2, StaleTerm(9, 1))])
     until(lambda: has_published(one) and two.transport.filter.dropped["foreign"] > 3, two)
     assert two.received == []
@@ -237,8 +237,8 @@ def test_rule_7_a_node_with_another_disk_than_before_is_ignored_and_informed(mak
     two.transport.send([(1, RequestVoteResponse(9, 2, True, False))])
     until(lambda: has_published(two) and one.transport.filter.dropped["replaced"] > 3, one, two)
     assert one.received == []
-    assert one.transport.identities.known == {2: 8}
-    assert two.transport.identities.known == {1: 7}  # the refused node knows the others nevertheless
+    assert one.transport.identities.disk_ids == {2: 8}
+    assert two.transport.identities.disk_ids == {1: 7}  # the refused node knows the others nevertheless
 
 
 def test_rule_7_nodes_exchange_their_disk_numbers_when_they_connect(make: Make) -> None:
@@ -248,7 +248,7 @@ def test_rule_7_nodes_exchange_their_disk_numbers_when_they_connect(make: Make) 
     until(
         lambda: one.transport.identities.confirmed_by == {2} and two.transport.identities.confirmed_by == {1}, one, two
     )
-    assert (one.transport.identities.known, two.transport.identities.known) == ({2: 8}, {1: 7})
+    assert (one.transport.identities.disk_ids, two.transport.identities.disk_ids) == ({2: 8}, {1: 7})
     assert one.transport.identities.is_changed
 
 
@@ -256,7 +256,7 @@ def test_rule_7_the_disk_number_of_an_unknown_node_is_not_remembered(make: Make,
     node = make(2)
     raw_client(node, b"3", encode_message(StaleTerm(9, 3), "c", report(5)))
     until(lambda: node.received == [StaleTerm(9, 3)], node)
-    assert node.transport.identities.known == {}
+    assert node.transport.identities.disk_ids == {}
 
 
 def test_rule_6_a_message_of_an_unknown_node_under_its_own_id_is_accepted(make: Make, raw_client: Send) -> None:
@@ -346,7 +346,7 @@ def test_rule_7_nobody_can_choose_the_disk_number_of_a_node_that_has_not_been_me
     raw_client(one, b"2", encode_message(StaleTerm(9, 2), "c", report(99)))
     until(lambda: one.transport.filter.dropped["foreign"], one)
     two.transport.add_peer(1, one.transport.address)
-    until(lambda: one.transport.identities.known == {2: 8}, one, two)
+    until(lambda: one.transport.identities.disk_ids == {2: 8}, one, two)
     assert one.received == []
 
 
@@ -355,7 +355,7 @@ def test_without_keys_a_removed_node_is_told_and_ends_its_connections(make: Make
     one, two, three = make(1), make(2), make(3)
     join(one, two, three)
     one.transport.cut_off(3)
-    until(lambda: 1 in three.transport.refusals.reasons and three.transport.connected() == {2}, one, two, three)
+    until(lambda: 1 in three.transport.refusals.reasons and three.transport.get_connected() == {2}, one, two, three)
     assert three.transport.refusals.reasons == {1: "the cluster has removed node 3"}
     three.received.clear()
     three.transport.send([(1, StaleTerm(9, 3))])
@@ -456,7 +456,7 @@ def test_rule_20_a_message_to_a_disconnected_peer_is_dropped_at_once(make: Make,
     node.transport.add_peer(2, PeerAddress(f"ipc://{tmp_path}/nobody", f"ipc://{tmp_path}/none"))
     node.transport.send([(2, StaleTerm(9, 1)), (77, StaleTerm(9, 1))])
     assert node.transport.unsent == 2
-    assert node.transport.connected() == set()
+    assert node.transport.get_connected() == set()
 
 
 def test_rule_20_every_socket_has_its_limits(monkeypatch: pytest.MonkeyPatch, make: Make) -> None:
@@ -507,7 +507,7 @@ def meet(one: Node, process: "subprocess.Popen[str]") -> PeerAddress:
     address = endpoints_of(process)
     one.transport.add_peer(2, address)
     until(lambda: has_published(one, 6) and StaleTerm(7, 2) in one.received, one)
-    until(lambda: one.transport.connected() == {2}, one)
+    until(lambda: one.transport.get_connected() == {2}, one)
     return address
 
 
@@ -520,7 +520,7 @@ def test_a_peer_whose_process_is_killed_is_lost_and_comes_back(make: Make, spawn
     process.kill()
     process.wait()
     until(lambda: one.lost == [2], one)
-    assert one.transport.connected() == set()
+    assert one.transport.get_connected() == set()
 
     def is_dropped() -> bool:
         """The connection that the peer has made may end a moment later than the own one."""
@@ -535,7 +535,7 @@ def test_a_peer_whose_process_is_killed_is_lost_and_comes_back(make: Make, spawn
 
     until(is_dropped, one)
     endpoints_of(spawn(one, process=2, endpoints=address))
-    until(lambda: one.transport.connected() == {2}, one)
+    until(lambda: one.transport.get_connected() == {2}, one)
     until(is_answered, one)
     until(lambda: has_published(one, 40) and StaleTerm(41, 2) in one.received, one)
     assert StaleTerm(21, 2) not in one.received
@@ -551,14 +551,14 @@ def test_a_peer_whose_process_is_stopped_is_lost(make: Make, spawn: Spawn) -> No
     os.kill(process.pid, signal.SIGSTOP)
     until(lambda: one.lost == [2], one)
     os.kill(process.pid, signal.SIGCONT)
-    until(lambda: one.transport.connected() == {2}, one)
+    until(lambda: one.transport.get_connected() == {2}, one)
     until(lambda: has_published(one, 50) and StaleTerm(51, 2) in one.received, one)
 
 
 def test_a_peer_that_is_removed_is_not_lost(pair: tuple[Node, Node]) -> None:
     one, two = pair
     one.transport.remove_peer(2)
-    until(lambda: two.lost == [] and one.transport.connected() == set(), one)
+    until(lambda: two.lost == [] and one.transport.get_connected() == set(), one)
     assert one.lost == []
 
 

@@ -17,7 +17,7 @@ from kit.command_line import PROCESSES
 from kit.waiting import wait_for_log, wait_until
 
 import penstock
-from penstock.broker.node.checkpoint_policy import KEPT_ENTRIES
+from penstock.broker.node.checkpoint_policy import RETAIN_ENTRIES_ON_REQUEST
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.cli.local.processes import PENSTOCK
 from powercut import image
@@ -171,7 +171,7 @@ def record_three(folder: Path, seed: int, rounds: int) -> Recording:
         history.work(client, rounds // 2)
         late = cluster.replicas()[0]
         cluster.stop(late)
-        history.flood(client, KEPT_ENTRIES + 100)
+        history.flood(client, RETAIN_ENTRIES_ON_REQUEST + 100)
         client.snapshot_node()
         cluster.start(late)
         cluster.alike()

@@ -79,7 +79,7 @@ def documented() -> dict[str, tuple[bool, dict[str, str]]]:
 @pytest.mark.parametrize("op", OPERATIONS)
 def test_an_operation_with_its_arguments(op: str) -> None:
     operation, (counted, args) = OPERATIONS[op], documented()[op]
-    assert counted == operation.counted
+    assert counted == operation.is_counted
     assert args == {name: "" if name in operation.required else "?" for name in own_arguments(operation)}
 
 
@@ -89,10 +89,10 @@ def test_no_other_operation_is_documented() -> None:
 
 def test_the_limits_of_a_frame() -> None:
     assert limits.HEADER_BYTES == 1 << 20
-    assert f"has at most 1 MiB, and {limits.HEADER_BYTES_EACH} bytes more for each message" in PAGE
+    assert f"has at most 1 MiB, and {limits.HEADER_BYTES_PER_MESSAGE} bytes more for each message" in PAGE
     assert f"are at most {limits.NESTING_MAX} levels deep" in PAGE
     assert f"A map has at most {limits.NAMES_MAX:,} names" in PAGE
-    assert f"have at most {limits.PLACES_MAX:,} places together" in PAGE
+    assert f"have at most {limits.FRAME_ITEMS_MAX:,} places together" in PAGE
 
 
 def arguments() -> list[str]:

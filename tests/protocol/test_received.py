@@ -10,7 +10,7 @@ import pytest
 
 from penstock.common.errors import ProtocolError
 from penstock.protocol import received, wire
-from penstock.protocol.limits import HEADER_BYTES, HEADER_BYTES_EACH, NESTING_MAX, PARENTS_MAX, RANGES_MAX
+from penstock.protocol.limits import HEADER_BYTES, HEADER_BYTES_PER_MESSAGE, NESTING_MAX, PARENTS_MAX, RANGES_MAX
 
 pytestmark = pytest.mark.slow
 
@@ -20,7 +20,7 @@ PLACES = 30_000  # a hundredth of the limit, for tests of small bombs
 
 @pytest.fixture
 def _bounded_memory(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    monkeypatch.setattr(received, "PLACES_MAX", PLACES)
+    monkeypatch.setattr(received, "FRAME_ITEMS_MAX", PLACES)
     tracemalloc.start()
     yield
     peak = tracemalloc.get_traced_memory()[1]
@@ -66,8 +66,8 @@ def test_a_header_may_be_larger_by_the_messages_that_come_with_it() -> None:
     for most, payload in (
         (HEADER_BYTES, None),
         (HEADER_BYTES, wire.pack_payload([])),
-        (HEADER_BYTES + 1000 * HEADER_BYTES_EACH, batch),
-        (HEADER_BYTES + 3 * HEADER_BYTES_EACH, b"\x92\xdd\xff\xff\xff\xff"),
+        (HEADER_BYTES + 1000 * HEADER_BYTES_PER_MESSAGE, batch),
+        (HEADER_BYTES + 3 * HEADER_BYTES_PER_MESSAGE, b"\x92\xdd\xff\xff\xff\xff"),
     ):
         assert wire.parse_request(frames(most, payload)).op == "ping"
         with pytest.raises(ProtocolError, match=f"the limit is {most}"):

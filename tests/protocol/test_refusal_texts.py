@@ -10,7 +10,8 @@ def test_the_texts_are_those_that_released_clients_match():
     assert texts.describe_loss("its lease ended") == "its lease ended too often"
     assert (texts.FAILED_TOO_OFTEN, texts.CANCELLED) == ("it failed too often", "it was cancelled")
     assert (
-        f"{PARENT_FAILED}: {texts.cause_of('work', 3, 'dead')}" == "a job that it waited for has failed: work/3 is dead"
+        f"{PARENT_FAILED}: {texts.describe_cause('work', 3, 'dead')}"
+        == "a job that it waited for has failed: work/3 is dead"
     )
 
 
@@ -20,5 +21,5 @@ def test_each_text_is_recognised_and_no_other():
     assert not texts.is_queue_missing(texts.describe_missing("table", "work"))
     assert [*map(texts.is_loss, (texts.describe_loss("its lease ended"), texts.FAILED_TOO_OFTEN))] == [True, False]
     for status in ("dead", "expired", "cancelled"):
-        assert texts.parse_cause(f"{PARENT_FAILED}: {texts.cause_of('work', 3, status)}") == "work/3"
+        assert texts.parse_cause(f"{PARENT_FAILED}: {texts.describe_cause('work', 3, status)}") == "work/3"
     assert texts.parse_cause(f"{PARENT_FAILED}: the queue work was deleted") is None

@@ -33,7 +33,9 @@ def test_infos_have_the_options_as_attributes_of_the_same_types() -> None:
 
 def test_the_typed_options_of_messages_are_the_properties_of_the_table() -> None:
     assert {*message_options.SendOptions.__annotations__} == {*PROPERTIES}
-    assert {*message_options.BatchOptions.__annotations__} == {*PROPERTIES} - {"id"} | {*message_options.EACH}
+    assert {*message_options.BatchOptions.__annotations__} == {*PROPERTIES} - {"id"} | {
+        *message_options.SINGULAR_OPTIONS
+    }
     repeatable = {name for name, option in PROPERTIES.items() if option.repeats}
     assert {*message_options.RepeatableOptions.__annotations__} == repeatable
     assert {*ScheduleOptions.__annotations__} == repeatable | {

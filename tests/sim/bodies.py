@@ -3,13 +3,13 @@
 import msgpack
 
 from penstock.broker.storage.recovery import load_state_machine
-from penstock.peers.entry import decode, thinned_at
+from penstock.peers.entry import decode, get_thinning_index
 
 
 def lost_bodies(disk, committed, indexes):
     """Describe what these entries of the disk lack, compared with the `committed` log."""
     entries = [decode(index, disk.log[index]) for index in indexes if index in disk.log and disk.is_sound(index)]
-    thinned = {entry.index: _messages(entry) for entry in entries if thinned_at(entry)}
+    thinned = {entry.index: _messages(entry) for entry in entries if get_thinning_index(entry)}
     if not thinned:
         return
     if max(thinned) > disk.floor:

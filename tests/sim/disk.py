@@ -208,7 +208,7 @@ class Export:
     """The last checkpoint of a disk and the entries up to it, in pieces that are the same each time."""
 
     def __init__(self, disk: Disk) -> None:
-        saved = disk.saved_state()
+        saved = disk.read_saved_state()
         assert saved.meta is not None, "there is no checkpoint yet, so nothing is gone that anybody could lack"
         assert saved.consensus is not None
         self.index = int(msgpack.unpackb(saved.meta)["applied"])

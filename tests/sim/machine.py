@@ -25,7 +25,7 @@ from penstock.peers.raft.messages import Members
 from penstock.peers.transport.messages import DiskReport, IdentityMessage
 from penstock.peers.transport.node_identity import NodeIdentities
 from penstock.peers.transport.refusals import Refusals
-from penstock.peers.transport.transfers import Transfers, Way
+from penstock.peers.transport.transfers import Direction, Transfers
 from penstock.peers.transport.transport import PeerAddress
 
 from .disk import Disk
@@ -68,8 +68,8 @@ class Wires:
         self.drained = True
         self.received_bytes = 0
         self.transfers = Transfers(election_ms)
-        self.followed: set[tuple[int, Way]] = set()
-        self.moving: list[tuple[int, Way]] = []
+        self.followed: set[tuple[int, Direction]] = set()
+        self.moving: list[tuple[int, Direction]] = []
 
     @property
     def known(self) -> Set[int]:
@@ -77,7 +77,7 @@ class Wires:
         return self.addresses.keys()
 
     def receive(self, now_ms: int) -> list[Any]:
-        self.moving = self.transfers.look(now_ms)
+        self.moving = self.transfers.check_progress(now_ms)
         arrived, self.received = self.received, []
         received: list[Any] = []
         for message, report in arrived:
@@ -86,7 +86,7 @@ class Wires:
             self.callers.add(message.sender)
             if self.identities.reason_to_ignore(message.sender, report, message.sender in self.known):
                 continue
-            self.identities.note(message.sender, report)
+            self.identities.record_report(message.sender, report)
             if isinstance(message, IdentityMessage):
                 self.identities.handle(message)
             else:

@@ -225,7 +225,7 @@ def _left(world: World) -> str:
     state = host.machine.node.context.state
     for queue in state.queues.values():
         for group in queue.groups.values():
-            if count := group.unfinished_count(queue.next):
+            if count := group.count_unfinished(queue.next):
                 return f"{count} of {queue.name} {group.name}"
     for client in world.clients:
         if client.watched and next(state.queues[client.watched].outcomes.after(client.after), None) is not None:

@@ -91,7 +91,7 @@ def _(right, node, received, may_answer):
 @plant("a local read returns the state of an old checkpoint", 9, f"{NODE}.reset", feature="local reads")
 def _(right, node, *args):
     right(node, *args)
-    node._shown_index = 0
+    node._exposed_index = 0
 
 
 # -- a new primary, and a deposed one ----------------------------------------------------------------------------------
@@ -120,7 +120,9 @@ def _(right, node, received, may_answer):
 
 
 @plant(
-    "the time without a primary counts against leases", 10, "penstock.broker.node.housekeeping.Housekeeping._all_timers"
+    "the time without a primary counts against leases",
+    10,
+    "penstock.broker.node.housekeeping.Housekeeping._build_timers",
 )
 def _(right, housekeeping, late_ms):
     return right(housekeeping, 0)
@@ -140,7 +142,7 @@ def _(right, node, routes, now_ms):
 @plant(
     "due times without a primary are skipped",
     10,
-    "penstock.broker.requests.schedule_runner.ScheduleRunner._fire",
+    "penstock.broker.requests.schedule_runner.ScheduleRunner._build_fire_command",
     feature="schedules",
 )
 def _(right, runner, schedule, now_ms):
@@ -151,7 +153,7 @@ def _(right, runner, schedule, now_ms):
 AGAIN = "a new primary repeats the last due times"
 
 
-@plant(AGAIN, 10, "penstock.broker.requests.schedule_runner.ScheduleRunner.due", feature="schedules")
+@plant(AGAIN, 10, "penstock.broker.requests.schedule_runner.ScheduleRunner.iter_due_commands", feature="schedules")
 def _(right, runner, now_ms):
     if not hasattr(runner, "has_repeated"):
         runner.has_repeated = True
@@ -235,12 +237,12 @@ def _(right, journal):
     pass
 
 
-@plant("an old record of the journal is taken for a new one", 38, f"{JOURNAL}._is_of")
+@plant("an old record of the journal is taken for a new one", 38, f"{JOURNAL}._is_same_run")
 def _(right, run, its_run):
     return any(its_run)
 
 
-@plant("a torn record of the journal is believed", 38, f"{JOURNAL}._is_whole")
+@plant("a torn record of the journal is believed", 38, f"{JOURNAL}._is_intact")
 def _(right, body, check):
     return bool(body)
 
@@ -263,7 +265,7 @@ def _(right, node, index, thinned_at):
 # -- flushes in the background -----------------------------------------------------------------------------------------
 
 
-@plant("a primary counts a flush before it has ended", 1, f"{OVERLAP}.note_flushing")
+@plant("a primary counts a flush before it has ended", 1, f"{OVERLAP}.mark_flushing")
 def _(right, overlap):
     overlap.count_flush()
     right(overlap)

@@ -109,22 +109,27 @@ def _(right, state, entry, command):
 # -- jobs and their parents --------------------------------------------------------------------------------------------
 
 
-@plant("a cancelled job keeps its lease", 28, f"{COMMANDS}.cancel._leased", feature="jobs")
+@plant("a cancelled job keeps its lease", 28, f"{COMMANDS}.cancel._take_leased", feature="jobs")
 def _(right, *args):
     return []
 
 
-@plant("a job starts when the first of its parents ends", 28, f"{QUEUES}.dependents.Dependents.ended", feature="jobs")
+@plant(
+    "a job starts when the first of its parents ends",
+    28,
+    f"{QUEUES}.dependents.Dependents.record_ended",
+    feature="jobs",
+)
 def _(right, dependents, *args):
     return [end._replace(ended=1 << 30) for end in right(dependents, *args)]
 
 
-@plant("a failed parent counts as one that is done", 28, f"{QUEUES}.dependents.Dependents.ended", feature="jobs")
+@plant("a failed parent counts as one that is done", 28, f"{QUEUES}.dependents.Dependents.record_ended", feature="jobs")
 def _(right, dependents, *args):
     return [end._replace(failed=False) for end in right(dependents, *args)]
 
 
-@plant("parents that end together count as one", 28, f"{QUEUES}.dependents.Dependents.ended", feature="gathers")
+@plant("parents that end together count as one", 28, f"{QUEUES}.dependents.Dependents.record_ended", feature="gathers")
 def _(right, dependents, *args):
     return [end._replace(ended=1) for end in right(dependents, *args)]
 
@@ -272,7 +277,7 @@ def _(right, limiter, rate, now_ms, count):
 @plant(
     "max_leased holds for each pull instead of all together",
     28,
-    "penstock.broker.node.leasing.Leasing._room",
+    "penstock.broker.node.leasing.Leasing._allowance_of_group",
     feature="throttles",
 )
 def _(right, leasing, queue, group):
@@ -346,7 +351,9 @@ def _(right, leasing, session, queue):
     return False
 
 
-@plant("a retry waits for all hosts", 42, "penstock.broker.node.bad_hosts.BadHosts._awaited_hosts", feature="hosts")
+@plant(
+    "a retry waits for all hosts", 42, "penstock.broker.node.bad_hosts.BadHosts._find_awaited_hosts", feature="hosts"
+)
 def _(right, hosts, session, queue, item, offset):
     return ({"another host"}, 1) if item.failures > 2 else right(hosts, session, queue, item, offset)
 
@@ -356,6 +363,6 @@ def _(right, queue, span):
     return iter([span])
 
 
-@plant("a withheld retry holds up all keys", 42, "penstock.broker.node.job_choice._first_jobs", feature="hosts")
+@plant("a withheld retry holds up all keys", 42, "penstock.broker.node.job_choice._iterate_first_jobs", feature="hosts")
 def _(right, spans, judge):
     return right(spans[:1], judge)

@@ -57,7 +57,7 @@ def _(right, raft, message, now_ms):
 @plant("an append of an earlier term is accepted", 5, f"{RAFT}.step")
 def _(right, raft, message, now_ms):
     if type(message) is AppendEntries and message.term < raft.term and raft.role is Role.REPLICA:
-        raft.heard_round = -1
+        raft.received_round = -1
         follower.handle_append(raft, message, now_ms)
     right(raft, message, now_ms)
 
@@ -118,7 +118,7 @@ def _(right, raft, *args):
 def _(right, raft):
     right(raft)
     matches = {node: peer.match for node, peer in raft.peers.items()} | {raft.node: raft.log.stable}
-    raft.log.commit = max(raft.log.commit, quorum.reached(raft.members.voters, matches))
+    raft.log.commit = max(raft.log.commit, quorum.find_majority_value(raft.members.voters, matches))
 
 
 @plant("a primary begins its term without an empty entry", 4, f"{PRIMARY}.propose")
@@ -221,7 +221,11 @@ def _(right, raft):
     raft.transfer_is_ready = raft.transferee in raft.peers
 
 
-@plant("a message that is still arriving counts as silence", 41, "penstock.peers.transport.transfers.Transfers.look")
+@plant(
+    "a message that is still arriving counts as silence",
+    41,
+    "penstock.peers.transport.transfers.Transfers.check_progress",
+)
 def _(right, transfers, now_ms):
     transfers.due_ms = FOREVER_MS
     return []
@@ -232,7 +236,7 @@ def _(right, slow_commits, listeners, now_ms):
     return []
 
 
-@plant("arriving bytes confirm the primary's entries", 41, "penstock.peers.raft.follower.note_arriving")
+@plant("arriving bytes confirm the primary's entries", 41, "penstock.peers.raft.follower.on_data_arriving")
 def _(right, raft, is_fetched, now_ms):
     with patch.object(raft, "matched", raft.matched + 1):
         right(raft, is_fetched, now_ms)

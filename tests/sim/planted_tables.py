@@ -23,17 +23,17 @@ def _(right, state, entry, command):
     try:
         right(state, entry, command)
     except PenstockError:
-        for write in transact._writes(state, entry, command, unpack_payload(entry.payload)[0])[0]:
+        for write in transact._plan_writes(state, entry, command, unpack_payload(entry.payload)[0])[0]:
             state.replace_row(*write)
         raise
 
 
-@plant("a transaction does not settle its messages", 34, f"{COMMANDS}.transact._carry_out", FEATURE)
+@plant("a transaction does not settle its messages", 34, f"{COMMANDS}.transact._apply_transaction", FEATURE)
 def _(right, state, entry, command, writes):
     return right(state, entry, command._replace(acks=()), writes)
 
 
-@plant("a sum goes below its bound", 34, f"{COMMANDS}.transact._sum", FEATURE)
+@plant("a sum goes below its bound", 34, f"{COMMANDS}.transact._compute_sum", FEATURE)
 def _(right, change, before):
     return right(change._replace(low=None), before)
 
@@ -61,7 +61,7 @@ def _(right, state):
     pass
 
 
-@plant("each node counts the ttl of a row by its own clock", 35, f"{COMMANDS}.transact._writes", FEATURE)
+@plant("each node counts the ttl of a row by its own clock", 35, f"{COMMANDS}.transact._plan_writes", FEATURE)
 def _(right, state, entry, command, bodies):
     ahead_ms = id(state) >> 4 & 63
     return right(state, entry._replace(stamp_ms=entry.stamp_ms + ahead_ms), command, bodies)
@@ -72,7 +72,9 @@ def _(right, state, args, now_ms, payload, caller):
     return right(state, args, 0, payload, caller)
 
 
-@plant("what another client repeats is carried out again", 31, "penstock.broker.state.once.repeated_answer", FEATURE)
+@plant(
+    "what another client repeats is carried out again", 31, "penstock.broker.state.once.find_repeated_answer", FEATURE
+)
 def _(right, state, entry):
     if state.sessions[entry.session].last:  # as if only the first request of a session was looked for
         return None

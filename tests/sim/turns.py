@@ -83,7 +83,7 @@ class Turns:
             self._tear(host, turn)
             return
         if turn.may_flush_later and self._flush_later(host, turn.writes):
-            machine.node.overlap.note_flushing()
+            machine.node.overlap.mark_flushing()
             self.world.checks.written(host, turn)
             if not self._crashes(host, "with a flush running"):
                 self._end_turn(host, machine, turn)

@@ -16,7 +16,7 @@ from penstock.peers.entry import CorruptEntry
 from penstock.peers.raft.core import Timing
 from penstock.peers.raft.messages import RaftMessage, TimeoutNow
 from penstock.peers.transport.messages import DiskReport
-from penstock.peers.transport.transfers import Way
+from penstock.peers.transport.transfers import Direction
 
 from .checks import Broken, Checks
 from .clients import Channel, Client
@@ -227,13 +227,15 @@ class World(Timeline):
         if type(message) is TimeoutNow:
             self.transfer_arrival_ms = max([self.transfer_arrival_ms, *arrivals])
         for at_ms in arrivals:
-            self.at(at_ms, self._arrive, host.node, other, message, host.machine.wires.identities.own, broadcast)
+            self.at(
+                at_ms, self._arrive, host.node, other, message, host.machine.wires.identities.local_report, broadcast
+            )
         if self.network.rates and (pipe := self.network.pipes.get((host.node, other.node, broadcast))):
-            self._follow(other, host.node, Way.BROADCASTS if broadcast else Way.FROM_PEER, pipe)
+            self._follow(other, host.node, Direction.BROADCASTS if broadcast else Direction.FROM_PEER, pipe)
             if not broadcast:
-                self._follow(host, other.node, Way.TO_PEER, pipe)
+                self._follow(host, other.node, Direction.TO_PEER, pipe)
 
-    def _follow(self, host: Host, node: int, way: Way, pipe: Pipe) -> None:
+    def _follow(self, host: Host, node: int, way: Direction, pipe: Pipe) -> None:
         """Let a node read the counters of a connection with a limit."""
         if host.machine is not None and (node, way) not in (wires := host.machine.wires).followed:
             wires.followed.add((node, way))

@@ -36,14 +36,14 @@ class Caller(DirectCaller):
             assert frame.first == len(self.results) + len(self.errors), "results come in the order of the jobs"
             results, faults, _ = unpack_results(frame.payload)
             self.results |= {place: unpack(each) for place, each in enumerate(results, frame.first) if each is not None}
-            self.errors |= {fault.place: unpack(fault.error) for fault in faults}
+            self.errors |= {fault.job_index: unpack(fault.error) for fault in faults}
         assert sorted([*self.results, *self.errors]) == [*range(count)]
 
     def may_begin(self, frame: Frame, first: int, size: int) -> bool:
         self.marks.append(range(first, first + size))
         return True
 
-    def cancelled(self, batch: int, place: int) -> bool:
+    def is_cancelled(self, batch: int, place: int) -> bool:
         return place in self.flags
 
 

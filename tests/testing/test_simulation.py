@@ -175,7 +175,8 @@ def test_the_same_seed_gives_the_same_run() -> None:
     application = Application(next(file for file in MISTAKES if file.stem == "lock_has_ended"))
     with application.importable():
         first, again = (
-            [play(application, Seed(number), frozenset(Kind), is_told=True) for number in range(4)] for _ in range(2)
+            [play(application, Seed(number), frozenset(Kind), records_story=True) for number in range(4)]
+            for _ in range(2)
         )
     assert first == again
     assert len({outcome.story for outcome in first}) > 1

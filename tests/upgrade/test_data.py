@@ -11,11 +11,11 @@ import pytest
 from kit.dated_daemon import dated_program
 
 import penstock
-from penstock.broker.offline.check import check_folder
+from penstock.broker.offline.check import check_directory
 from penstock.broker.offline.export import Reader, read_all
 from penstock.broker.state.sessions import WINDOW
 from penstock.broker.storage.store import Store
-from penstock.cli.commands.transfer import as_json
+from penstock.cli.commands.transfer import to_json_record
 from penstock.cli.files.records import Importer
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.client.connection.operations import ask
@@ -59,7 +59,7 @@ def daemon(kept: Kept, tmp_path: Path) -> Iterator[PrivateDaemon]:
 def test_everything_is_there_and_work_goes_on(kept: Kept, daemon: PrivateDaemon) -> None:
     assert "\n".join(differences(kept, read(kept, daemon))) == ""
     daemon.stop()
-    assert check_folder(daemon.data, in_cluster=False).damaged == []
+    assert check_directory(daemon.data, in_cluster=False).damaged == []
     daemon.start()
     assert "\n".join(differences(kept, read(kept, daemon))) == ""
     daemon.kill()
@@ -80,8 +80,8 @@ def test_everything_is_there_and_work_goes_on(kept: Kept, daemon: PrivateDaemon)
     "preview-killed", "0.1.0-stopped", "0.2.0-killed", "0.3.0-logged", "0.4.0-killed", "0.5.0-stopped"
 )
 def test_everything_is_sound_and_can_be_exported(kept: Kept, tmp_path: Path) -> None:
-    assert check_folder(tmp_path / "data", in_cluster=False).damaged == []
-    lines = [json.dumps(as_json(record)) for record in read_all(tmp_path / "data", 1 << 30)]
+    assert check_directory(tmp_path / "data", in_cluster=False).damaged == []
+    lines = [json.dumps(to_json_record(record)) for record in read_all(tmp_path / "data", 1 << 30)]
     with PrivateDaemon() as daemon, penstock.connect(daemon.endpoint) as client:
         Importer(client, users=False).run(lines)
         there = reading.read_everything(client)

@@ -207,7 +207,7 @@ def last_entry(store: Store) -> int:
 
 def digest(store: Store, last: int) -> str:
     """Of the state of a killed node as of log entry `last`."""
-    state_machine = recover(store, Members(NODES), 1 << 20, store.folder).state_machine
+    state_machine = recover(store, Members(NODES), 1 << 20, store.directory).state_machine
     assert state_machine.state.applied <= last
     for entry in store.replay(state_machine.state.applied):
         if entry.index <= last:

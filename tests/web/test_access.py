@@ -15,7 +15,7 @@ from starlette.exceptions import HTTPException
 from starlette.testclient import TestClient
 from starlette.types import Message
 
-from penstock.cli.commands.web import key_of, name_in
+from penstock.cli.commands.web import load_console_key, parse_host_name
 from penstock.common.errors import InvalidArgument, LimitReached, Unauthenticated
 from penstock.common.sockets.curve import new_keys
 from penstock.protocol.users.addresses import Address, Token
@@ -87,7 +87,7 @@ def test_a_process_without_a_broker_is_healthy_but_not_ready(monkeypatch: pytest
 
 @pytest.mark.long
 def test_a_running_process_follows_the_cluster_to_new_nodes(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("penstock.client.connection.plain_socket.ANSWER_S", 60)  # a closed port refuses at once
+    monkeypatch.setattr("penstock.client.connection.plain_socket.TIMEOUT_S", 60)  # a closed port refuses at once
     gone = Address.parse(lab.address)._replace(nodes={"tcp://127.0.0.1:1": new_keys().public})
     with TestClient(new_app(Settings((), str(gone), hosts=HOSTS))) as web:
         assert web.get("/readyz").json()["problems"] == ["no node answers at tcp://127.0.0.1:1"]
@@ -111,12 +111,12 @@ def test_the_printed_link_gives_a_cookie_and_leaves_no_key_in_the_address(fresh:
 
 def test_the_link_stays_the_same_if_its_key_has_a_file(tmp_path: Path) -> None:
     file = tmp_path / "key"
-    key = key_of(str(file))
-    assert (key_of(str(file)), file.stat().st_mode & 0o777) == (key, 0o600)
-    assert key_of(None) != key_of(None)
+    key = load_console_key(str(file))
+    assert (load_console_key(str(file)), file.stat().st_mode & 0o777) == (key, 0o600)
+    assert load_console_key(None) != load_console_key(None)
     file.write_text("")
     with pytest.raises(InvalidArgument, match="does not contain a valid key"):
-        key_of(str(file))
+        load_console_key(str(file))
 
 
 def test_who_comes_without_a_key_is_asked_for_it_and_sees_no_error(fresh: TestClient) -> None:
@@ -140,7 +140,7 @@ def test_curl_may_send_the_key_as_a_password(fresh: TestClient) -> None:
 
 @pytest.mark.parametrize("written", ["Broker.example", "https://broker.example/", "broker.example:7475"])
 def test_the_name_of_a_host_may_be_copied_from_a_browser(written: str) -> None:
-    assert name_in(written) == "broker.example"
+    assert parse_host_name(written) == "broker.example"
 
 
 def test_a_name_that_points_here_by_the_will_of_a_stranger_is_refused(web: TestClient) -> None:
@@ -300,7 +300,7 @@ def test_a_wrong_password_is_an_error_on_the_page(browser: TestClient) -> None:
 
 
 async def try_password(tries: attempts.Attempts, user: str, host: str, is_right: bool) -> None:
-    async with tries.one(user, host):
+    async with tries.attempt(user, host):
         if not is_right:
             raise Unauthenticated("wrong")
 
@@ -343,7 +343,7 @@ def test_somebody_who_guesses_all_the_time_keeps_no_other_host_out() -> None:
         tries, order = attempts.Attempts(), []
 
         async def log_in(user: str, host: str) -> None:
-            async with tries.one(user, host):
+            async with tries.attempt(user, host):
                 await asyncio.sleep(0)
                 order.append(host)
 
@@ -352,7 +352,7 @@ def test_somebody_who_guesses_all_the_time_keeps_no_other_host_out() -> None:
         with pytest.raises(LimitReached, match="from bad"):
             await log_in("ana", "bad")
         await log_in("ana", "good")
-        assert order.index("good") <= attempts.AT_ONCE
+        assert order.index("good") <= attempts.CONCURRENT_CHECKS_MAX
         await asyncio.gather(*guesses)
         await log_in("ana", "bad")
 
@@ -372,19 +372,19 @@ def test_who_has_no_key_sends_little_and_at_once(fresh: TestClient, monkeypatch:
             await access._Body(nothing, is_open=True).receive()
         assert (caught.value.status_code, caught.value.headers) == (408, {"Connection": "close"})
 
-    monkeypatch.setattr(access, "LOGIN_S", 0.01)
+    monkeypatch.setattr(access, "LOGIN_TIMEOUT_S", 0.01)
     asyncio.run(late())
 
 
 def test_bodies_that_wait_in_memory_are_limited(web: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(callers, "HELD_MAX", 1000)
+    monkeypatch.setattr(callers, "BODY_BYTES_MAX", 1000)
     for _ in range(3):  # what was answered no longer counts
         assert web.post("/v1/queues/no/messages", content=b"x" * 900).status_code == 404
     answer = web.post("/v1/queues/no/messages", content=b"x" * 1001)
     assert (answer.status_code, answer.json()["code"]) == (429, "LimitReached")
 
 
-@pytest.mark.parametrize(("method", "at_once"), [("next", 0), ("start", callers.AT_ONCE)])
+@pytest.mark.parametrize(("method", "at_once"), [("next", 0), ("start", callers.STARTS_PER_ITERATION)])
 def test_what_many_requests_of_one_caller_do_leaves_room_for_others(method: str, at_once: int) -> None:
     async def work() -> None:
         turns, done = callers.Turns(), []
@@ -404,7 +404,7 @@ def test_what_many_requests_of_one_caller_do_leaves_room_for_others(method: str,
 
 
 def test_a_connection_without_a_request_is_closed(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connections, "HEADERS_S", 0.1)
+    monkeypatch.setattr(connections, "HEADERS_TIMEOUT_S", 0.1)
     port = urlsplit(url).port
     for beginning in (b"", b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n"):
         with socket.create_connection(("127.0.0.1", port), timeout=20) as slow:

@@ -19,7 +19,7 @@ def test_guesses_from_changing_addresses_are_slowed_and_the_user_still_logs_in(m
         await give_way(0)
 
     async def log_in(tries: attempts.Attempts, user: str, host: str, is_right: bool = True) -> None:
-        async with tries.one(user, host):
+        async with tries.attempt(user, host):
             await give_way(0)
             if not is_right:
                 raise Unauthenticated("wrong")

@@ -96,7 +96,7 @@ def test_a_body_that_cannot_be_unpacked_is_refused(
     web: TestClient, encoding: str, body: bytes, status: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(access, "BODY_MAX", access.LOGIN_MAX)
-    monkeypatch.setattr(unzipping, "PART", 1000)
+    monkeypatch.setattr(unzipping, "CHUNK_BYTES", 1000)
     answer = web.post("/v1/queues/lines/messages", content=body, headers={"Content-Encoding": encoding})
     assert (answer.status_code, answer.headers.get("accept-encoding")) == (status, "gzip" if status == 415 else None)
     assert web.get("/v1/queues/lines").json()["ready"] == 0

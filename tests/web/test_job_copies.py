@@ -13,11 +13,11 @@ from kit.command_line import run_command
 from starlette.testclient import TestClient
 
 import penstock
-from penstock.client.connection.operations import job_message
+from penstock.client.connection.operations import fetch_job_message
 from penstock.protocol import wire
 from penstock.protocol.headers import BUNDLE, CHECKED, ONLY_TASK, REUSE, TYPED
 from penstock.testing import Broker
-from penstock.web.api.jobs import OF_JOBS
+from penstock.web.api.jobs import JOB_OPTIONS
 
 from .test_pages import SAME_SITE, page
 
@@ -35,7 +35,7 @@ def queue(client: penstock.Client) -> str:
 
 def stored(client: penstock.Client, id: str) -> tuple[Any, ...]:
     job = client.job(id)
-    answer = client._run(job_message(job.queue, job.offset))
+    answer = client._run(fetch_job_message(job.queue, job.offset))
     return *wire.unpack_payload(answer.data), answer.body["properties"]
 
 
@@ -51,7 +51,7 @@ def edited(web: TestClient, id: str) -> str:
 
 def test_every_option_of_the_api_is_copied_or_named_on_the_page() -> None:
     others = {"after", "on_failure"} | {"delay", "due", "ttl", "id"}
-    assert {name.removesuffix("_ms") for name in OF_JOBS} == OPTIONS.keys() | others
+    assert {name.removesuffix("_ms") for name in JOB_OPTIONS} == OPTIONS.keys() | others
 
 
 @pytest.mark.parametrize("way", ["form", "Python", "curl", pytest.param("Shell", marks=pytest.mark.slow)])

@@ -23,7 +23,7 @@ from penstock.protocol import values, wire
 from penstock.protocol.operations import OPERATIONS
 from penstock.testing import Broker
 from penstock.web.app import new_app
-from penstock.web.console.templates import linked
+from penstock.web.console.templates import link_job_ids
 from penstock.web.console.works import Work
 from penstock.web.settings import Settings
 
@@ -36,7 +36,7 @@ SAME_SITE = {"Sec-Fetch-Site": "same-origin"}
 def fresh(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each page asks the broker again."""
     monkeypatch.setattr("penstock.web.console.sampler.FRESH_S", 0)
-    monkeypatch.setattr("penstock.web.console.sampler.FIRST_S", 0)
+    monkeypatch.setattr("penstock.web.console.sampler.FIRST_SAMPLE_WAIT_S", 0)
 
 
 @pytest.fixture(scope="module")
@@ -350,7 +350,9 @@ def test_a_square_stands_for_several_of_very_many_jobs(
 def test_the_dead_jobs_of_an_array_are_retried_and_others_cancelled(
     web: TestClient, client: penstock.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Work, "briefly", partialmethod(Work.briefly, 60))  # else it may go on after the answer
+    monkeypatch.setattr(
+        Work, "wait_briefly", partialmethod(Work.wait_briefly, 60)
+    )  # else it may go on after the answer
     client.create_queue("again", max_failures=1)
     client.submit_many("again", [{}] * 9)
     die(client, "again", 3, "dark")
@@ -377,12 +379,12 @@ def test_the_page_of_a_cancelled_job_shows_the_first_error_and_retries_the_pipel
 
 def test_ids_of_jobs_in_texts_are_links() -> None:
     def links(text: str, queues: list[str] | None = None) -> list[str]:
-        return re.findall(r'href="([^"]*)"', linked(text, "/lab", queues))
+        return re.findall(r'href="([^"]*)"', link_job_ids(text, "/lab", queues))
 
     assert links("waits for a.b/17, c/0-4,7.") == ["/lab/jobs/a.b/17", "/lab/jobs/c/0-4,7"]
     assert links("3/4 of /var/17/x, and c/17ms") == []
     assert links("HTTP/2 for c/2", ["c"]) == ["/lab/jobs/c/2"]
-    assert linked("<b> c/2", "") == '&lt;b&gt; <a href="/jobs/c/2">c/2</a>'
+    assert link_job_ids("<b> c/2", "") == '&lt;b&gt; <a href="/jobs/c/2">c/2</a>'
 
 
 # -- schedules ---------------------------------------------------------------------------------------------------------

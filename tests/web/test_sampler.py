@@ -30,11 +30,11 @@ def test_what_several_pages_want_to_know_is_asked_once(monkeypatch: pytest.Monke
 
     async def look() -> None:
         broker, pages = Broker(), Sampler(Any, Turns())
-        assert await asyncio.gather(*(pages.shared("pools", broker.ask) for _ in range(5))) == [1] * 5
-        assert await pages.shared("pools", broker.ask) == 1
-        assert await pages.shared("nodes", broker.ask) == 2
+        assert await asyncio.gather(*(pages.fetch_cached("pools", broker.ask) for _ in range(5))) == [1] * 5
+        assert await pages.fetch_cached("pools", broker.ask) == 1
+        assert await pages.fetch_cached("nodes", broker.ask) == 2
         pages.forget()  # somebody has changed something
-        assert await pages.shared("pools", broker.ask) == 3
+        assert await pages.fetch_cached("pools", broker.ask) == 3
 
     asyncio.run(look())
 
@@ -44,7 +44,7 @@ def test_old_answers_are_not_used(monkeypatch: pytest.MonkeyPatch) -> None:
 
     async def look() -> None:
         broker, pages = Broker(), Sampler(Any, Turns())
-        assert [await pages.shared("pools", broker.ask) for _ in range(3)] == [1, 2, 3]
+        assert [await pages.fetch_cached("pools", broker.ask) for _ in range(3)] == [1, 2, 3]
 
     asyncio.run(look())
 
@@ -52,7 +52,7 @@ def test_old_answers_are_not_used(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_page_that_was_closed_does_not_take_the_answer_from_others() -> None:
     async def look() -> None:
         broker, pages = Broker(), Sampler(Any, Turns())
-        first, second = (asyncio.create_task(pages.shared("pools", broker.ask)) for _ in range(2))
+        first, second = (asyncio.create_task(pages.fetch_cached("pools", broker.ask)) for _ in range(2))
         await asyncio.sleep(0)
         first.cancel()
         assert await second == 1

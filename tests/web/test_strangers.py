@@ -134,7 +134,7 @@ def test_who_has_sent_nothing_for_longest_makes_room_and_comes_again(monkeypatch
     tokens = [token_of(user) for user in ("ana", "ana", "bob", "eve")]
     broker = Broker(*tokens)
     monkeypatch.setattr(callers, "CALLERS_MAX", 3)
-    monkeypatch.setattr(callers, "OF_USER_MAX", 1)
+    monkeypatch.setattr(callers, "CALLERS_PER_USER_MAX", 1)
 
     async def work(some: Callers) -> None:
         for token in (*tokens, *tokens):
@@ -150,11 +150,11 @@ def test_who_has_sent_nothing_for_longest_makes_room_and_comes_again(monkeypatch
 def test_one_host_can_have_a_limited_number_of_keys_checked_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
     ana = token_of("ana")
     broker = Broker(ana)
-    monkeypatch.setattr(callers, "NEW_MAX", 3)
+    monkeypatch.setattr(callers, "PENDING_TOKENS_MAX", 3)
     monkeypatch.setattr(callers, "TURN_S", 60)  # nobody leaves the line meanwhile
 
     async def work(some: Callers) -> None:
-        some._line = attempts.Line(callers.NEW_MAX)
+        some._line = attempts.WaitingLine(callers.PENDING_TOKENS_MAX)
         broker.is_away = True
         guesses = [asyncio.create_task(visit(some, token_of("ana"), "bad")) for _ in range(3)]
         await asyncio.sleep(0.01)
@@ -211,10 +211,10 @@ def test_a_thousand_wrong_passwords_are_followed_by_the_same_pause(monkeypatch: 
         for _ in range(1100):
             now_s += attempts.PAUSE_MAX_S
             with pytest.raises(Unauthenticated):
-                async with tries.one("ana", "host"):
+                async with tries.attempt("ana", "host"):
                     raise Unauthenticated("wrong")
         with pytest.raises(LimitReached, match="try again in 60 s"):
-            async with tries.one("ana", "host"):
+            async with tries.attempt("ana", "host"):
                 pass
 
     asyncio.run(guess())
@@ -296,7 +296,7 @@ def test_a_used_connection_stays_open_until_there_are_too_many(url: str, monkeyp
     monkeypatch.setattr(connections, "IDLE_MAX", 2)
     some = [socket.create_connection(place, timeout=20) for _ in range(2)]
     for headers_s in (60, 0.05):  # the time for the first request runs from the moment of connecting
-        monkeypatch.setattr(connections, "HEADERS_S", headers_s)
+        monkeypatch.setattr(connections, "HEADERS_TIMEOUT_S", headers_s)
         for each in some:
             each.sendall(ask)
             assert answer_of(each).startswith(b"HTTP/1.1 200 ")
@@ -313,7 +313,7 @@ def test_a_used_connection_stays_open_until_there_are_too_many(url: str, monkeyp
 
 @pytest.mark.slow
 def test_a_connection_whose_answers_nobody_reads_ends(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connections, "UNREAD_S", 0.05)
+    monkeypatch.setattr(connections, "UNREAD_TIMEOUT_S", 0.05)
     ask = b"GET /static/console.css HTTP/1.1\r\nHost: localhost\r\n\r\n" * 100
     with (
         socket.create_connection(("127.0.0.1", urlsplit(url).port), timeout=20) as deaf,
@@ -346,7 +346,7 @@ def test_a_request_comes_from_where_a_known_proxy_says(
 ) -> None:
     headers = [(b"x-forwarded-for", each.encode()) for each in written] + [(b"x-forwarded-proto", b"https")]
     scope = {"type": "http", "scheme": "http", "client": (peer, 1), "headers": headers}
-    proxies.Proxies(Settings((), root_path=root_path, behind_proxy=behind_proxy)).look_behind(scope)
+    proxies.Proxies(Settings((), root_path=root_path, behind_proxy=behind_proxy)).apply_forwarded_headers(scope)
     assert proxies.host_of(scope) == host
     assert scope["scheme"] == ("http" if peer == "2.2.2.2" else "https")
 
@@ -354,7 +354,9 @@ def test_a_request_comes_from_where_a_known_proxy_says(
 def test_the_log_says_once_that_a_proxy_is_not_known(caplog: pytest.LogCaptureFixture) -> None:
     known = proxies.Proxies(Settings(()))
     for _ in range(3):
-        known.look_behind({"type": "http", "client": ("127.0.0.1", 1), "headers": [(b"x-forwarded-for", b"1.1.1.1")]})
+        known.apply_forwarded_headers(
+            {"type": "http", "client": ("127.0.0.1", 1), "headers": [(b"x-forwarded-for", b"1.1.1.1")]}
+        )
     assert caplog.text.count("--behind-proxy") == 1
 
 

@@ -19,7 +19,7 @@ from laws.values.source import Draw
 
 from penstock.cli.main import run
 from penstock.common.errors import InvalidArgument
-from penstock.common.spreadsheets.csv_writer import CELL_MAX, CUT
+from penstock.common.spreadsheets.csv_writer import CELL_MAX, CUT_SUFFIX
 from penstock.common.text.json_values import LABELS_DROPPED, jsonable
 from penstock.protocol import arrays, values
 
@@ -156,7 +156,7 @@ def records(text):
 def test_every_type_has_a_row():
     kinds = {*values._BY_TYPE, *dict(values._BASES)} - {values.ParentValue}  # A reference is never a result.
     words = {it for name, it in vars(arrays).items() if name.isupper() and type(it) is str}
-    words -= {arrays.LEVELS, arrays.MORE_DTYPES, arrays.NUMBERS}
+    words -= {arrays.LEVELS, arrays.ML_DTYPES_MODULE, arrays.NUMBER_KINDS}
     assert {kind.__name__ for kind in kinds} | words <= ROWS.keys()
 
 
@@ -177,7 +177,7 @@ def test_a_value_comes_out_whole(kind, shape, client, queue, command, web, tmp_p
     text = printed if isinstance(printed, str) else json.dumps(printed)
     for saved in out("job", "result", queue, "--csv", "-"), web.get(f"/jobs/{id}/table.csv").text:
         (cell,) = (it["result"].removeprefix("'").replace("TRUE", "true") for it in records(saved))
-        assert (cell[:CELL_MAX], bool(CUT.search(cell))) == (text[:CELL_MAX], len(text) > CELL_MAX)
+        assert (cell[:CELL_MAX], bool(CUT_SUFFIX.search(cell))) == (text[:CELL_MAX], len(text) > CELL_MAX)
     said = command("job", "result", queue, "--parquet", str(tmp_path / "saved")).err
     (stored,) = parquet.read_table(tmp_path / "saved")["result"].to_pylist()
     assert (json.loads(stored) if "hold JSON: result" in said else jsonable(stored)) == printed

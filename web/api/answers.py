@@ -33,11 +33,11 @@ class Page(Generic[T]):
 
 def page_of(items: Iterable[T], limit: int, after: str) -> Page[T]:
     """Return the first `limit` items, sorted by name, whose names come after `after`."""
-    remaining = sorted((item for item in items if _name(item) > after), key=_name)
-    return Page(remaining[:limit], _name(remaining[limit - 1]) if len(remaining) > limit else None)
+    remaining = sorted((item for item in items if _get_name(item) > after), key=_get_name)
+    return Page(remaining[:limit], _get_name(remaining[limit - 1]) if len(remaining) > limit else None)
 
 
-def _name(item: Any) -> str:
+def _get_name(item: Any) -> str:
     name: str = item.name
     return name
 
@@ -63,7 +63,7 @@ class Packed(BaseModel):
     base64: str
 
 
-def documented(kind: Any) -> Any:
+def to_schema_type(kind: Any) -> Any:
     """Return the pydantic type that documents `kind` in OpenAPI. Dataclasses and named tuples become objects."""
     if kind is bytes:
         return Packed
@@ -72,23 +72,23 @@ def documented(kind: Any) -> Any:
     args = get_args(kind)
     if origin is Page:
         (item,) = args
-        return _model(f"{item.__name__}Page", Page, item)
+        return _build_model(f"{item.__name__}Page", Page, item)
     if origin in (Union, UnionType):
-        return Union[tuple(map(documented, args))]  # noqa: UP007  # made here, not written
+        return Union[tuple(map(to_schema_type, args))]  # noqa: UP007  # made here, not written
     if origin in (list, tuple) and args:
-        return list[documented(args[0])]  # type: ignore[misc]  # the same
+        return list[to_schema_type(args[0])]  # type: ignore[misc]  # the same
     if origin is dict:
-        return dict[str, documented(args[1])]  # type: ignore[misc]  # the same
+        return dict[str, to_schema_type(args[1])]  # type: ignore[misc]  # the same
     if dataclasses.is_dataclass(kind) or hasattr(kind, "_fields"):
-        return _model(kind.__name__, kind, None)
+        return _build_model(kind.__name__, kind, None)
     return kind
 
 
 @cache
-def _model(name: str, kind: Any, item: Any) -> type[BaseModel]:
+def _build_model(name: str, kind: Any, item: Any) -> type[BaseModel]:
     hints = get_type_hints(kind, localns={"T": item})
     names = [field.name for field in dataclasses.fields(kind)] if dataclasses.is_dataclass(kind) else kind._fields
-    fields: dict[str, Any] = {field_name: (documented(hints[field_name]), ...) for field_name in names}
+    fields: dict[str, Any] = {field_name: (to_schema_type(hints[field_name]), ...) for field_name in names}
     model: type[BaseModel] = create_model(name, __doc__=cleandoc(kind.__doc__ or ""), **fields)
     return model
 
@@ -111,11 +111,11 @@ async def _check_names(request: Request) -> None:
                 )
 
 
-def _all(dependant: Dependant) -> Iterator[Dependant]:
+def _walk_dependants(dependant: Dependant) -> Iterator[Dependant]:
     """Yield a FastAPI `Dependant` and all its dependencies, recursively."""
     yield dependant
     for dependency in dependant.dependencies:
-        yield from _all(dependency)
+        yield from _walk_dependants(dependency)
 
 
 class Api(APIRouter):
@@ -129,17 +129,17 @@ class Api(APIRouter):
             options["response_model"] = get_type_hints(endpoint)["return"]
         kind = options["response_model"]
         is_response = isinstance(kind, type) and issubclass(kind, (Response, NoneType))
-        options["response_model"] = None if is_response else documented(kind)
+        options["response_model"] = None if is_response else to_schema_type(kind)
         for response in (options.get("responses") or {}).values():
             if "model" in response:
-                response["model"] = documented(response["model"])
+                response["model"] = to_schema_type(response["model"])
 
-        wrapper: Any = _answering(endpoint, options.get("status_code") or 200)
+        wrapper: Any = _wrap_endpoint(endpoint, options.get("status_code") or 200)
         super().add_api_route(path, wrapper, **options)
         route = self.routes[-1]
         assert isinstance(route, APIRoute)
 
-        dependants = [*_all(route.dependant)]
+        dependants = [*_walk_dependants(route.dependant)]
         extra_parameters = [
             parameter for dependant in dependants for parameter in getattr(dependant.call, "parameters", ())
         ]
@@ -151,7 +151,7 @@ class Api(APIRouter):
         wrapper.parameters = sorted(names)
 
 
-def _answering(endpoint: Callable[..., Any], status: int) -> Callable[..., Any]:
+def _wrap_endpoint(endpoint: Callable[..., Any], status: int) -> Callable[..., Any]:
     @wraps(endpoint)
     async def respond(*args: Any, **kwargs: Any) -> Response:
         value = await endpoint(*args, **kwargs)

@@ -21,7 +21,7 @@ from ..errors import Malformed
 
 JSON: Final = "application/json"
 LINES: Final = "application/x-ndjson"
-LIKE_LINES: Final = re.compile(
+LINES_PATTERN: Final = re.compile(
     r"(application|text)/(x-|vnd\.)?(ndjson|ldjson|jsonl|json-?lines)(\+json)?"
 )  # JSON Lines has no registered media type, so accept all common spellings.
 MSGPACK: Final = "application/msgpack"
@@ -32,7 +32,7 @@ VALUE_MAX: Final = 8 << 20
 PANDAS_MAX: Final = 128 << 20  # The limit for a result with a data frame or Series, whose columns are decoded quickly.
 MESSAGES_MAX: Final = 100_000  # The most messages in one request, which matches the broker's default limit.
 # Content types that count as unspecified. curl sends the form type by default, whatever the body is.
-NOT_GIVEN: Final = ("", "application/x-www-form-urlencoded")
+UNSPECIFIED_TYPES: Final = ("", "application/x-www-form-urlencoded")
 _VALUE: Final[dict[str, Any]] = {JSON: {"schema": {}}, MSGPACK: {"schema": {"type": "string", "format": "binary"}}}
 # The OpenAPI description of a request body that holds one value.
 VALUE_BODY: Final[dict[str, Any]] = {"requestBody": {"required": True, "content": _VALUE}}
@@ -41,7 +41,7 @@ VALUE_BODY: Final[dict[str, Any]] = {"requestBody": {"required": True, "content"
 def media_type(request: Request) -> str:
     """Return the media type of the request body, or "" if the sender did not specify one."""
     kind = request.headers.get("content-type", "").partition(";")[0].strip().lower()
-    return "" if kind in NOT_GIVEN else kind
+    return "" if kind in UNSPECIFIED_TYPES else kind
 
 
 def accepts(request: Request, kind: str) -> bool:
@@ -49,7 +49,7 @@ def accepts(request: Request, kind: str) -> bool:
     return kind in request.headers.get("accept", "")
 
 
-async def value_in(request: Request) -> Any:
+async def read_value(request: Request) -> Any:
     """Parse the request body as JSON or msgpack. Raise Malformed if it is invalid, and TooLarge if it is too large."""
     body = await request.body()
     is_packed = media_type(request) == MSGPACK
@@ -71,12 +71,12 @@ def check_result_size(data: bytes) -> None:
         raise TooLarge(f"the result has {size} bytes, too many for JSON", f"ask for it with Accept: {MSGPACK}")
 
 
-async def messages_in(request: Request) -> tuple[list[bytes], dict[str, Any] | None]:
+async def read_messages(request: Request) -> tuple[list[bytes], dict[str, Any] | None]:
     """Return the messages in the request body, and the headers to give each of them. Raise Malformed or TooLarge."""
     body = await request.body()
     kind = media_type(request)
 
-    if LIKE_LINES.fullmatch(kind):
+    if LINES_PATTERN.fullmatch(kind):
         if body.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
             raise Malformed("the body is UTF-16", "save the file as UTF-8")
         if body.count(b"\n") > MESSAGES_MAX:
@@ -98,7 +98,7 @@ async def messages_in(request: Request) -> tuple[list[bytes], dict[str, Any] | N
     return messages, None
 
 
-def trace_in(request: Request) -> dict[str, Any]:
+def get_trace_headers(request: Request) -> dict[str, Any]:
     """Return the request's OpenTelemetry headers, which make the messages that it publishes part of the same trace."""
     headers = request.headers
     return {name: headers[name] for name in (TRACE, TRACE_STATE) if name in headers} if trace_id(headers) else {}
@@ -144,7 +144,7 @@ class Received:
         )  # fmt: skip
 
 
-async def _once(
+async def _make_once_id(
     request: Request, idempotency_key: Annotated[str | None, Header(min_length=1, max_length=1000)] = None
 ) -> str | None:
     """Turn the Idempotency-Key header into a `once` id.
@@ -157,5 +157,5 @@ async def _once(
     return f"http:{sha256(text.encode()).hexdigest()}"
 
 
-Once = Annotated[str | None, Depends(_once)]
-REPEATED: Final = {"Idempotent-Replayed": "true"}
+Once = Annotated[str | None, Depends(_make_once_id)]
+REPLAY_HEADERS: Final = {"Idempotent-Replayed": "true"}

@@ -17,16 +17,16 @@ from ...protocol.kinds import Integer
 from ..access import Caller, caller_of
 from ..call_job import CallJob
 from ..errors import Malformed
-from ..plain import apart, json_text
+from ..plain import json_text, run_conversion
 from .answers import ERRORS, Api
-from .bodies import JSON, MSGPACK, VALUE_BODY, accepts, check_result_size, trace_in, value_in
-from .jobs import OF_JOBS
-from .kinds import WAIT_MAX_MS, InAddress, QueueName
+from .bodies import JSON, MSGPACK, VALUE_BODY, accepts, check_result_size, get_trace_headers, read_value
+from .jobs import JOB_OPTIONS
+from .kinds import WAIT_MAX_MS, QueryOptions, QueueName
 
 api = Api("jobs")
 
 PARAMETERS: Final = {
-    **{name: OF_JOBS[name] for name in ("task", "priority", "max_failures")},
+    **{name: JOB_OPTIONS[name] for name in ("task", "priority", "max_failures")},
     "wait_ms": Integer(1, WAIT_MAX_MS),
 }
 RESPONSES: Final[dict[int | str, dict[str, Any]]] = {
@@ -42,7 +42,7 @@ async def call(
     name: QueueName,
     request: Request,
     client: Caller,
-    options: Annotated[dict[str, Any], Depends(InAddress(PARAMETERS))],
+    options: Annotated[dict[str, Any], Depends(QueryOptions(PARAMETERS))],
 ) -> Response:
     """Run a job, and return only its result, with arrays as lists. The request body holds the job's arguments.
 
@@ -52,7 +52,7 @@ async def call(
     arguments = await _read_arguments(request, name)
     wait_s = options.pop("wait", WAIT_MAX_MS / 1000)
     options.setdefault("max_failures", 1)
-    headers = {**trace_in(request), HTTP_CALL: True}
+    headers = {**get_trace_headers(request), HTTP_CALL: True}
     caller = caller_of(request)
 
     with caller.waiting():
@@ -82,7 +82,7 @@ async def _read_arguments(request: Request, queue: str) -> dict[str, Any]:
     if "idempotency-key" in request.headers:
         hint = f"post to /v1/queues/{queue}/jobs instead"
         raise Malformed("a call keeps no result, so it cannot have an Idempotency-Key", hint)
-    arguments = await value_in(request)
+    arguments = await read_value(request)
     if not isinstance(arguments, dict):
         raise InvalidArgument("the arguments are not named", 'send an object, such as {"text": "hello"}')
     return arguments
@@ -127,7 +127,7 @@ async def _build_response(outcome: JobOutcome, request: Request) -> Response:
     data = outcome.data or b""
     try:
         check_result_size(data)
-        text = await apart(len(data), lambda: json_text(outcome.value, as_lists=True))
+        text = await run_conversion(len(data), lambda: json_text(outcome.value, as_lists=True))
     except PenstockError as error:  # The task has run, so a status that blames the request would be wrong.
         hint = f"get /v1/jobs/{outcome.id}/result with Accept: {MSGPACK}"
         raise JobFailed(f"the result of job {outcome.id} cannot be sent as JSON: {error.message}", hint) from error

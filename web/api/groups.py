@@ -12,18 +12,18 @@ from ...protocol.queue_options import TOPIC
 from ..access import Caller
 from .answers import Answer, Api, Page, page_of
 from .bodies import Once
-from .kinds import After, Fields, Limit, Most, Name, QueueName
-from .queues import Count, described
+from .kinds import After, Fields, Limit, Name, OptionalLimit, QueueName
+from .queues import Count, describe_as
 
 api = Api("topics")
 
-PLACES: Final = {"start": OneOf(EARLIEST, LATEST), "offset": POSITION, "at_ms": Moment()}
+START_FIELDS: Final = {"start": OneOf(EARLIEST, LATEST), "offset": POSITION, "at_ms": Moment()}
 
 
 @api.get("/topics/{name}/groups")
 async def list_groups(name: QueueName, client: Caller, limit: Limit = 100, after: After = "") -> Page[GroupInfo]:
     """List a topic's consumer groups and their lag."""
-    return page_of((await described(client, name, TOPIC)).groups, limit, after)
+    return page_of((await describe_as(client, name, TOPIC)).groups, limit, after)
 
 
 @api.get("/topics/{name}/groups/{group}")
@@ -37,7 +37,7 @@ async def put_group(
     name: QueueName,
     group: Name,
     client: Caller,
-    place: Annotated[dict[str, Any], Fields(PLACES, at_most=1)] = {},  # noqa: B006  # it is only read
+    place: Annotated[dict[str, Any], Fields(START_FIELDS, at_most=1)] = {},  # noqa: B006  # it is only read
 ) -> Any:
     """Create a consumer group, or move an existing group to another position.
 
@@ -52,7 +52,7 @@ async def put_group(
 
 
 @api.post("/topics/{name}/groups/{group}/retry-dead")
-async def retry_group(name: QueueName, group: Name, client: Caller, once: Once, limit: Most = None) -> Count:
+async def retry_group(name: QueueName, group: Name, client: Caller, once: Once, limit: OptionalLimit = None) -> Count:
     """Redeliver a group's dead letters to that group, oldest first."""
     return Count(await client.retry_group(name, group, limit, once=once))
 

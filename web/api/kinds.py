@@ -24,7 +24,7 @@ from ..errors import Malformed
 
 Schema = dict[str, Any]
 INTEGER = re.compile(r"-?\d{1,19}", re.ASCII)
-HALF = re.compile(r"[\ud800-\udfff]")  # Matches a lone surrogate, which JSON can express but UTF-8 cannot.
+SURROGATE = re.compile(r"[\ud800-\udfff]")  # Matches a lone surrogate, which JSON can express but UTF-8 cannot.
 WAIT_MAX_MS = 30_000  # The longest wait for one request. Most proxies time out a request after 60 s.
 
 
@@ -38,11 +38,11 @@ class _Json(Kind):
 JSON_VALUE = _Json()
 
 
-class Given:
-    """The base class of annotations that validate a value with `checked` and document it with `schema`."""
+class Validator:
+    """The base class of annotations that validate a value with `validate` and document it with `schema`."""
 
     def __get_pydantic_core_schema__(self, source: Any, handler: GetCoreSchemaHandler) -> CoreSchema:
-        return core_schema.no_info_plain_validator_function(self.checked)
+        return core_schema.no_info_plain_validator_function(self.validate)
 
     def __get_pydantic_json_schema__(self, schema: CoreSchema, handler: GetJsonSchemaHandler) -> Schema:
         return self.schema
@@ -51,11 +51,11 @@ class Given:
     def schema(self) -> Schema:
         raise NotImplementedError
 
-    def checked(self, value: Any) -> Any:
+    def validate(self, value: Any) -> Any:
         raise NotImplementedError
 
 
-class Validated(Given):
+class Validated(Validator):
     """An annotation that validates a value against `kind`, as in `Annotated[str, Validated(NAME)]`.
 
     Set `in_address` for values in the URL, where numbers and booleans arrive as strings.
@@ -69,18 +69,18 @@ class Validated(Given):
     def schema(self) -> Schema:
         return schema_of(self.kind)
 
-    def checked(self, value: Any) -> Any:
+    def validate(self, value: Any) -> Any:
         if self.kind is JSON_VALUE:
             return value
         converted = _from_text(value, self.kind) if self._in_address else _from_json(value)
         if not self.kind.fits(converted):
-            raise _wrong(f"give {self.kind.words}")
+            raise _make_error(f"give {self.kind.words}")
         if isinstance(self.kind, kinds.Moment) and not self.kind.is_meant(converted):
-            raise _wrong("give milliseconds since 1970, such as 1900000000000")
+            raise _make_error("give milliseconds since 1970, such as 1900000000000")
         return converted
 
 
-class Fields(Given):
+class Fields(Validator):
     """An annotation for a JSON object with only these `fields`, as in `Annotated[dict[str, Any], Fields(...)]`."""
 
     def __init__(self, fields: Mapping[str, Kind], required: Collection[str] = (), at_most: int | None = None) -> None:
@@ -94,28 +94,28 @@ class Fields(Given):
         schema |= {"additionalProperties": False} | ({"required": [*self._required]} if self._required else {})
         return schema if self._at_most is None else schema | {"maxProperties": self._at_most}
 
-    def checked(self, value: Any) -> dict[str, Any]:
+    def validate(self, value: Any) -> dict[str, Any]:
         if type(value) is not dict:
-            raise _wrong("give a JSON object")
+            raise _make_error("give a JSON object")
         for name in value:
             if name not in self._fields:
-                raise _wrong(f"there is no field {shown(name)}; the fields are {', '.join(self._fields)}")
+                raise _make_error(f"there is no field {shown(name)}; the fields are {', '.join(self._fields)}")
         if self._at_most is not None and len(value) > self._at_most:
-            raise _wrong(f"give at most {self._at_most} of {', '.join(self._fields)}")
+            raise _make_error(f"give at most {self._at_most} of {', '.join(self._fields)}")
         for name in self._required:
             if name not in value:
-                raise _wrong(f"{name} is missing")
+                raise _make_error(f"{name} is missing")
 
         validated = {}
         for name, field_value in value.items():
             try:
-                validated[name] = self._fields[name].checked(field_value)
+                validated[name] = self._fields[name].validate(field_value)
             except PydanticCustomError as error:
-                raise _wrong(f"{name} is {shown(field_value)}: {error.message()}") from None
+                raise _make_error(f"{name} is {shown(field_value)}: {error.message()}") from None
         return validated
 
 
-def _wrong(message: str) -> PydanticCustomError:
+def _make_error(message: str) -> PydanticCustomError:
     return PydanticCustomError("wrong", "{what}", {"what": message})
 
 
@@ -136,8 +136,8 @@ def _from_json(value: Any) -> Any:
     """Convert a JSON value to the protocol's form: lists become tuples, and floats such as 1.0 become integers."""
     if type(value) is list:
         return tuple([_from_json(item) for item in value])
-    if type(value) is str and not value.isascii() and HALF.search(value):
-        raise _wrong("use valid Unicode")
+    if type(value) is str and not value.isascii() and SURROGATE.search(value):
+        raise _make_error("use valid Unicode")
     return int(value) if type(value) is float and value.is_integer() else value
 
 
@@ -182,7 +182,7 @@ def for_client(values: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-class InAddress:
+class QueryOptions:
     """A FastAPI dependency that returns the given query parameters as arguments for the Python client.
 
     It is faster than declaring each parameter, because FastAPI would look up every one of them in every request.
@@ -210,7 +210,7 @@ class InAddress:
         for name, text in request.query_params.multi_items():
             if name in self._fields:
                 try:
-                    value = self._fields[name].checked(text)
+                    value = self._fields[name].validate(text)
                 except PydanticCustomError as error:
                     raise Malformed(f"{name} is {shown(text)}", error.message()) from None
                 options[name] = [*options.get(name, ()), value] if name == "after" else value
@@ -220,7 +220,7 @@ class InAddress:
 # -- parameters that many routes share ---------------------------------------------------------------------------------
 
 
-async def _wait(
+async def _read_wait(
     request: Request, wait_ms: Annotated[int, Validated(Integer(0, WAIT_MAX_MS), True)] = 0
 ) -> AsyncIterator[float]:
     """Yield the `wait_ms` query parameter in seconds.
@@ -241,8 +241,8 @@ RowKey = Annotated[str, Validated(kinds.Text(limits.ROW_KEY_BYTES, 1))]
 Offset = Annotated[int, Validated(POSITION, True)]
 Id = Annotated[int, Validated(NUMBER, True)]
 Limit = Annotated[int, Validated(Integer(1, limits.ITEMS_MAX), True)]
-Most = Annotated[int | None, Validated(Integer(1), True)]  # An optional maximum count. None means no limit.
+OptionalLimit = Annotated[int | None, Validated(Integer(1), True)]  # An optional maximum count. None means no limit.
 After = Annotated[str, Validated(kinds.Text())]
 Flag = Annotated[bool, Validated(kinds.FLAG, True)]
 Ttl = Annotated[int | None, Validated(OPERATIONS["hold"].kinds["lease_ms"], True)]
-Wait = Annotated[float, Depends(_wait)]  # The `wait_ms` query parameter, converted to seconds.
+Wait = Annotated[float, Depends(_read_wait)]  # The `wait_ms` query parameter, converted to seconds.

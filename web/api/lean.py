@@ -25,7 +25,7 @@ from . import jobs, messages
 ROUTES: Final = (jobs.submit, messages.publish, messages.publish_to_topic)
 
 
-class _Unusual(Exception):
+class _InvalidParameter(Exception):
     """A parameter is missing or invalid, so FastAPI has to describe the error."""
 
 
@@ -56,11 +56,11 @@ class _Call:
         if not is_coroutine or not supplied.issuperset(signature(self.function).parameters):
             raise TypeError(f"only FastAPI can call {self.function!r}: remove its route from ROUTES in {__name__}")
 
-    async def arguments(self, request: Request) -> dict[str, Any]:
+    async def build_arguments(self, request: Request) -> dict[str, Any]:
         """Return the function's arguments. For a bad request, raise `_InvalidParameter` or a dependency's error."""
         arguments: dict[str, Any] = {self._request: request} if self._request else {}
         for name, dependency in self._dependencies:
-            value = await dependency.function(**await dependency.arguments(request))
+            value = await dependency.function(**await dependency.build_arguments(request))
             if name is not None:
                 arguments[name] = value
 
@@ -69,9 +69,9 @@ class _Call:
             if text is not None:
                 arguments[field.name], errors = field.validate(text)
                 if errors:
-                    raise _Unusual
+                    raise _InvalidParameter
             elif is_required:
-                raise _Unusual
+                raise _InvalidParameter
             else:
                 arguments[field.name] = default
         return arguments
@@ -91,7 +91,7 @@ class Lean:
         handlers: dict[Any, Any] = {
             kind: handler for kind, handler in owner.exception_handlers.items() if kind is not Exception
         }
-        self._answer = ExceptionMiddleware(self._call, handlers)
+        self._respond = ExceptionMiddleware(self._call_endpoint, handlers)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         # If FastAPI's telemetry is on, its router has to name the route in the traces.
@@ -101,17 +101,19 @@ class Lean:
                 if match := pattern.match(path):
                     route_scope = {**scope, "endpoint": call.function, "path_params": match.groupdict()}
                     try:
-                        route_scope["penstock.arguments"] = await call.arguments(Request(route_scope, receive, send))
-                    except (_Unusual, PenstockError):
+                        route_scope["penstock.arguments"] = await call.build_arguments(
+                            Request(route_scope, receive, send)
+                        )
+                    except (_InvalidParameter, PenstockError):
                         break  # FastAPI finds the same error, and decides which of several errors to report.
                     try:
-                        await self._answer(route_scope, receive, send)
+                        await self._respond(route_scope, receive, send)
                     finally:
                         route_scope.clear()  # Break the cycle through the request, so that its body is freed now.
                     return
         await self._app(scope, receive, send)
 
     @staticmethod
-    async def _call(scope: Scope, receive: Receive, send: Send) -> None:
+    async def _call_endpoint(scope: Scope, receive: Receive, send: Send) -> None:
         response: Response = await scope["endpoint"](**scope["penstock.arguments"])
         await response(scope, receive, send)

@@ -23,30 +23,32 @@ from ...protocol.operations import OPERATIONS
 from ...protocol.queue_options import QUEUE, TOPIC
 from ..access import Caller
 from ..errors import Problem
-from ..plain import apart
+from ..plain import run_conversion
 from .answers import Answer, Api, Page
-from .bodies import BYTES, LINES, MSGPACK, REPEATED, Once, Received, accepts, messages_in, trace_in
-from .kinds import Fields, InAddress, Limit, Name, Offset, QueueName, Validated, Wait, for_client
-from .queues import described
+from .bodies import BYTES, LINES, MSGPACK, REPLAY_HEADERS, Once, Received, accepts, get_trace_headers, read_messages
+from .kinds import Fields, Limit, Name, Offset, QueryOptions, QueueName, Validated, Wait, for_client
+from .queues import describe_as
 
 api = Api("messages")
 
 OPTIONS: Final = {
-    **{prop.name: prop.of_one for prop in PROPERTIES.values() if prop.name not in ("ids", "after")},
-    "id": PROPERTIES["id"].of_one,
+    **{prop.name: prop.item_kind for prop in PROPERTIES.values() if prop.name not in ("ids", "after")},
+    "id": PROPERTIES["id"].item_kind,
     "after": Text(),  # A job id or range, such as "forecast/17" or "forecast/0-499".
     "key": SET_BY_CLIENTS[KEY],
 }
-Options = Annotated[dict[str, Any], Depends(InAddress(OPTIONS))]
+Options = Annotated[dict[str, Any], Depends(QueryOptions(OPTIONS))]
 LeaseMs = Annotated[int, Validated(OPERATIONS["pull"].kinds["lease_ms"], True)]
 Flag = Annotated[bool, Validated(FLAG, True)]
 Tasks = Annotated[list[str] | None, Query()]
 TOKENS: Final = ListOf(Text(), LEASES_MAX, 0)
-SLICE: Final = 1_000  # When publishing, yield to the event loop after this many messages.
+YIELD_EVERY: Final = 1_000  # When publishing, yield to the event loop after this many messages.
 # The response headers that carry a message's id, lease token and attempt when its raw body is the response.
-OF_MESSAGE: Final = ("Penstock-Id", "Penstock-Lease-Token", "Penstock-Attempt")
+MESSAGE_HEADERS: Final = ("Penstock-Id", "Penstock-Lease-Token", "Penstock-Attempt")
 MEDIA_TYPE: Final = re.compile(r"[\w.+-]+/[\w.+-]+(; ?[\w-]+=[\w.-]+)*", re.ASCII)
-_MANY: Final = {kind: {"schema": {"type": "string", "format": "binary"}} for kind in (BYTES, "*/*", LINES, MSGPACK)}
+_MESSAGES_CONTENT: Final = {
+    kind: {"schema": {"type": "string", "format": "binary"}} for kind in (BYTES, "*/*", LINES, MSGPACK)
+}
 
 
 # -- publishing --------------------------------------------------------------------------------------------------------
@@ -71,7 +73,9 @@ async def send(
     """Publish `items` atomically, and return the response with their ids."""
     transaction = await commit_items(client, request, queue, items, once, headers, **options)
     return (
-        Answer(Sent(transaction.sent), 200, REPEATED) if transaction.repeated else Answer(Sent(transaction.sent), 201)
+        Answer(Sent(transaction.sent), 200, REPLAY_HEADERS)
+        if transaction.repeated
+        else Answer(Sent(transaction.sent), 201)
     )
 
 
@@ -87,26 +91,26 @@ async def commit_items(
     """Publish `items` in one transaction. Bytes are sent as messages, and other values as the arguments of jobs."""
     # Do not attach tracing headers to idempotent requests. A retry has a different trace but must produce the same
     # message.
-    trace = trace_in(request) if once is None else {}
+    trace = get_trace_headers(request) if once is None else {}
     options["headers"] = {**(headers or {}), **trace} or None
     async with client.transaction(once) as transaction:
         for number, item in enumerate(items, 1):
             transaction.send(queue, item, **options)
-            if number % SLICE == 0:
+            if number % YIELD_EVERY == 0:
                 await asyncio.sleep(0)  # Let other requests run.
     if transaction.differs:
         raise InvalidArgument("this Idempotency-Key was used for another request", "give each request its own key")
     return transaction
 
 
-SENDS: Final[dict[str, Any]] = {
+PUBLISH_ROUTE_OPTIONS: Final[dict[str, Any]] = {
     "response_model": Sent,
     "responses": {201: {"model": Sent}},
-    "openapi_extra": {"requestBody": {"content": _MANY}},
+    "openapi_extra": {"requestBody": {"content": _MESSAGES_CONTENT}},
 }
 
 
-@api.post("/queues/{name}/messages", **SENDS)
+@api.post("/queues/{name}/messages", **PUBLISH_ROUTE_OPTIONS)
 async def publish(name: QueueName, request: Request, client: Caller, once: Once, options: Options) -> Response:
     """Publish messages to a queue.
 
@@ -114,11 +118,11 @@ async def publish(name: QueueName, request: Request, client: Caller, once: Once,
     application/x-ndjson`, or a list of bin values with `application/msgpack`. The queue accepts all of the messages or
     none.
     """
-    bodies, headers = await messages_in(request)
+    bodies, headers = await read_messages(request)
     return await send(client, request, name, bodies, once, headers, **options)
 
 
-@api.post("/topics/{name}/messages", **SENDS)
+@api.post("/topics/{name}/messages", **PUBLISH_ROUTE_OPTIONS)
 async def publish_to_topic(
     name: QueueName,
     request: Request,
@@ -127,23 +131,23 @@ async def publish_to_topic(
     key: Annotated[str | None, Validated(SET_BY_CLIENTS[KEY])] = None,
 ) -> Response:
     """Publish messages to a topic. The request body has the same formats as for a queue."""
-    bodies, headers = await messages_in(request)
+    bodies, headers = await read_messages(request)
     return await send(client, request, name, bodies, once, headers, key=key)
 
 
 # -- looking -----------------------------------------------------------------------------------------------------------
 
 
-async def _page(messages: Sequence[BaseMessage], jobs: bool) -> Response:
+async def _respond_with_page(messages: Sequence[BaseMessage], jobs: bool) -> Response:
     size = sum(len(message.body) for message in messages)
-    return await apart(size, lambda: Answer(Page([Received.of(message, jobs) for message in messages])))
+    return await run_conversion(size, lambda: Answer(Page([Received.of(message, jobs) for message in messages])))
 
 
 @api.get("/queues/{name}/messages", response_model=Page[Received])
 async def peek(name: QueueName, client: Caller, limit: Limit = 10, jobs: Flag = False) -> Response:
     """Return the next messages of a queue without leasing or removing them."""
-    await described(client, name, QUEUE)
-    return await _page(await client.peek(name, limit, max_bytes=ANSWER_BYTES), jobs)
+    await describe_as(client, name, QUEUE)
+    return await _respond_with_page(await client.peek(name, limit, max_bytes=ANSWER_BYTES), jobs)
 
 
 @api.get("/topics/{name}/messages")
@@ -154,7 +158,7 @@ async def read(
 
     If there are none yet, waits up to `wait_ms` for the next message. Pass `next` as `after` to continue.
     """
-    topic = await described(client, name, TOPIC)
+    topic = await describe_as(client, name, TOPIC)
     start = max(topic.first, 0 if after is None else after + 1)
     if start >= topic.next and wait:
         async for _ in client.replay(name, start, wait=wait):
@@ -173,7 +177,9 @@ async def read(
 # -- leasing and settling ----------------------------------------------------------------------------------------------
 
 
-async def _leased(request: Request, client: AsyncClient, queue: str, limit: int, **options: Any) -> list[LeasedMessage]:
+async def _lease_messages(
+    request: Request, client: AsyncClient, queue: str, limit: int, **options: Any
+) -> list[LeasedMessage]:
     """Lease messages. If the caller disconnects while waiting, release them immediately and return an empty list."""
     await request.body()  # Consume the body, so that the next ASGI message can only be a disconnect.
     pull = asyncio.ensure_future(client.lease_messages(queue, limit, **options))
@@ -191,9 +197,9 @@ async def _leased(request: Request, client: AsyncClient, queue: str, limit: int,
 
 
 async def _pull(request: Request, client: AsyncClient, queue: str, limit: int, jobs: bool, **options: Any) -> Response:
-    messages = await _leased(request, client, queue, limit, **options)
+    messages = await _lease_messages(request, client, queue, limit, **options)
     if not (limit == 1 and accepts(request, BYTES)):
-        return await _page(messages, jobs)
+        return await _respond_with_page(messages, jobs)
     if not messages:
         return Response(status_code=204)
 
@@ -201,11 +207,11 @@ async def _pull(request: Request, client: AsyncClient, queue: str, limit: int, j
     kind = message.headers.get("content-type")
     # The publisher chose the message's content type, so validate it before putting it into a response header.
     is_safe = isinstance(kind, str) and MEDIA_TYPE.fullmatch(kind)
-    headers = dict(zip(OF_MESSAGE, (message.id, message.lease_token, str(message.attempt)), strict=True))
+    headers = dict(zip(MESSAGE_HEADERS, (message.id, message.lease_token, str(message.attempt)), strict=True))
     return Response(message.body, 200, headers, kind if is_safe else BYTES)
 
 
-PULLS: Final[dict[str, Any]] = {
+PULL_ROUTE_OPTIONS: Final[dict[str, Any]] = {
     "response_model": Page[Received],
     "responses": {
         200: {"content": {BYTES: {"schema": {"type": "string", "format": "binary"}}}},
@@ -214,7 +220,7 @@ PULLS: Final[dict[str, Any]] = {
 }
 
 
-@api.post("/queues/{name}/pull", **PULLS)
+@api.post("/queues/{name}/pull", **PULL_ROUTE_OPTIONS)
 async def pull(
     name: QueueName,
     request: Request,
@@ -234,7 +240,7 @@ async def pull(
     return await _pull(request, client, name, limit, jobs, wait=wait, lease=lease_ms / 1000, tasks=task)
 
 
-@api.post("/topics/{name}/groups/{group}/pull", **PULLS)
+@api.post("/topics/{name}/groups/{group}/pull", **PULL_ROUTE_OPTIONS)
 async def pull_for_group(
     name: QueueName,
     group: Name,

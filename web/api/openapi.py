@@ -12,7 +12,7 @@ from ..errors import Problem
 from . import calls, cluster, events, groups, jobs, messages, queues, schedules, tables, users
 
 PREFIX: Final = "/v1"
-KEYS: Final = {
+SECURITY_SCHEMES: Final = {
     "token": {
         "type": "http",
         "scheme": "bearer",
@@ -22,11 +22,11 @@ KEYS: Final = {
 }
 
 api = APIRouter(prefix=PREFIX)
-for each in (
+for resource_router in (
     queues.queues, messages.api, jobs.api, calls.api, queues.topics, groups.api, queues.tables, tables.api,
     schedules.api, events.api, cluster.api, users.api,
 ):  # fmt: skip
-    api.include_router(each)
+    api.include_router(resource_router)
 
 
 def describe(app: FastAPI) -> None:
@@ -38,8 +38,8 @@ def describe(app: FastAPI) -> None:
             spec.update(get_openapi(title=app.title, version=app.version, description=__doc__, routes=app.routes))
             components = spec["components"]
             components["schemas"]["Problem"] = TypeAdapter(Problem).json_schema()
-            components["securitySchemes"] = KEYS
-            spec["security"] = [{name: []} for name in KEYS]
+            components["securitySchemes"] = SECURITY_SCHEMES
+            spec["security"] = [{name: []} for name in SECURITY_SCHEMES]
         return spec
 
     app.openapi = build_spec  # type: ignore[method-assign]  # FastAPI documents this way

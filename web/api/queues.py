@@ -16,17 +16,17 @@ from ...client.types.demand import KindDemand
 from ...client.types.queues import QueueInfo, TableInfo, TopicInfo
 from ...common.errors import AlreadyExists, NotFound
 from ...protocol.kinds import ListOf, OneOf, Text
-from ...protocol.queue_options import OPTIONS, QUEUE, TABLE, TOPIC, changeable
+from ...protocol.queue_options import OPTIONS, QUEUE, TABLE, TOPIC, get_changeable_options
 from ..access import Caller, caller_of
 from .answers import Answer, Api, Page, page_of
 from .bodies import Once
-from .kinds import After, Fields, Flag, Limit, Most, Offset, QueueName, Validated, for_client
+from .kinds import After, Fields, Flag, Limit, Offset, OptionalLimit, QueueName, Validated, for_client
 
 INFOS: Final = {QUEUE: QueueInfo, TOPIC: TopicInfo, TABLE: TableInfo}
 SORT_KEYS: Final = OneOf("name", *(name for name in QueueCounts._fields if name not in ("name", "kind", "paused")))
 
 
-async def described(client: AsyncClient, name: str, kind: str) -> Any:
+async def describe_as(client: AsyncClient, name: str, kind: str) -> Any:
     """Describe the queue, topic or table `name`. Raise NotFound if its type is not `kind`."""
     info = await client.describe(name)
     if info.kind != kind:
@@ -34,16 +34,16 @@ async def described(client: AsyncClient, name: str, kind: str) -> Any:
     return info
 
 
-def _routes(kind: str) -> Api:
+def _build_routes(kind: str) -> Api:
     api = Api(f"{kind}s")
     path = f"/{kind}s/{{name}}"
     kind_options = {name: option for name, option in OPTIONS.items() if kind in option.of}
-    names = ListOf(OneOf(*changeable(kind)), len(OPTIONS), 0)
+    names = ListOf(OneOf(*get_changeable_options(kind)), len(OPTIONS), 0)
 
     @api.get(path, response_model=INFOS[kind])
     async def describe(name: QueueName, client: Caller) -> Any:
         """Return the options and statistics of the queue, topic or table."""
-        return await described(client, name, kind)
+        return await describe_as(client, name, kind)
 
     @api.put(path, response_model=INFOS[kind], responses={201: {"model": INFOS[kind]}})
     async def put(
@@ -55,10 +55,10 @@ def _routes(kind: str) -> Api:
         try:
             await getattr(client, f"create_{kind}")(name, **for_client(options))
         except AlreadyExists:
-            await described(client, name, kind)
-            unset = [option.user_name for option in changeable(kind).values() if option.name not in options]
+            await describe_as(client, name, kind)
+            unset = [option.user_name for option in get_changeable_options(kind).values() if option.name not in options]
             return await client.configure(name, unset=unset, **for_client(options))
-        return Answer(await described(client, name, kind), 201)
+        return Answer(await describe_as(client, name, kind), 201)
 
     @api.patch(path, response_model=INFOS[kind])
     async def configure(
@@ -69,26 +69,26 @@ def _routes(kind: str) -> Api:
         ],
     ) -> Any:
         """Change the given options, return the options in `unset` to their defaults, and keep all other options."""
-        await described(client, name, kind)
+        await describe_as(client, name, kind)
         unset = [OPTIONS[option_name].user_name for option_name in options.pop("unset", ())]
         return await client.configure(name, unset=unset, **for_client(options))
 
     @api.delete(path, status_code=204)
     async def delete(name: QueueName, client: Caller) -> None:
         """Delete the queue, topic or table and all its contents."""
-        await described(client, name, kind)
+        await describe_as(client, name, kind)
         await client.delete(name)
 
     return api
 
 
-queues, topics, tables = map(_routes, (QUEUE, TOPIC, TABLE))
+queues, topics, tables = map(_build_routes, (QUEUE, TOPIC, TABLE))
 
 
 # -- lists -------------------------------------------------------------------------------------------------------------
 
 
-async def _listed(request: Request, kind: str, match: str, sort: str, limit: int, after: str) -> Page[QueueCounts]:
+async def _list_page(request: Request, kind: str, match: str, sort: str, limit: int, after: str) -> Page[QueueCounts]:
     rows = [
         row for row in (await caller_of(request).queues()).values() if row.kind == kind and fnmatchcase(row.name, match)
     ]
@@ -110,7 +110,7 @@ async def list_queues(
     `match` filters by a name pattern, such as `tenant-*`. If `sort` names a statistic, such as `oldest_s`, only the
     `limit` queues with the largest values are returned.
     """
-    return await _listed(request, QUEUE, match, sort, limit, after)
+    return await _list_page(request, QUEUE, match, sort, limit, after)
 
 
 @topics.get("/topics")
@@ -118,7 +118,7 @@ async def list_topics(
     request: Request, match: Match = "*", sort: Sort = "name", limit: Limit = 100, after: After = ""
 ) -> Page[QueueCounts]:
     """List topics with their statistics. `match` and `sort` work as they do for queues."""
-    return await _listed(request, TOPIC, match, sort, limit, after)
+    return await _list_page(request, TOPIC, match, sort, limit, after)
 
 
 @tables.get("/tables")
@@ -140,14 +140,14 @@ class Count:
 @queues.post("/queues/{name}/pause")
 async def pause(name: QueueName, client: Caller) -> QueueInfo:
     """Pause delivery from a queue. The queue still accepts new messages."""
-    await described(client, name, QUEUE)
+    await describe_as(client, name, QUEUE)
     return cast(QueueInfo, await client.pause(name))
 
 
 @queues.post("/queues/{name}/resume")
 async def resume(name: QueueName, client: Caller) -> QueueInfo:
     """Resume delivery from a paused queue."""
-    await described(client, name, QUEUE)
+    await describe_as(client, name, QUEUE)
     return cast(QueueInfo, await client.resume(name))
 
 
@@ -160,18 +160,20 @@ async def demand(name: QueueName, client: Caller) -> list[KindDemand]:
 @queues.post("/queues/{name}/purge")
 async def purge(name: QueueName, client: Caller) -> Count:
     """Delete all messages that are not leased."""
-    await described(client, name, QUEUE)
+    await describe_as(client, name, QUEUE)
     return Count(await client.purge(name))
 
 
 @queues.post("/queues/{name}/move")
-async def move(name: QueueName, target: QueueName, client: Caller, once: Once, limit: Most = None) -> Count:
+async def move(name: QueueName, target: QueueName, client: Caller, once: Once, limit: OptionalLimit = None) -> Count:
     """Move the oldest ready messages to the end of another queue."""
     return Count(await client.move(name, target, limit, once=once))
 
 
 @queues.post("/queues/{name}/retry-dead")
-async def retry_dead(name: QueueName, client: Caller, once: Once, limit: Most = None, fresh: Flag = False) -> Count:
+async def retry_dead(
+    name: QueueName, client: Caller, once: Once, limit: OptionalLimit = None, fresh: Flag = False
+) -> Count:
     """Resubmit dead jobs, oldest first. The new jobs keep their saved steps and state, unless `fresh` is true."""
     return Count((await client.retry_dead(name, limit, fresh=fresh, once=once)).count)
 
@@ -179,12 +181,12 @@ async def retry_dead(name: QueueName, client: Caller, once: Once, limit: Most = 
 @topics.post("/topics/{name}/trim")
 async def trim(name: QueueName, before: Offset, client: Caller) -> Count:
     """Delete the messages before this offset, for all groups."""
-    await described(client, name, TOPIC)
+    await describe_as(client, name, TOPIC)
     return Count(await client.trim(name, before=before))
 
 
 @tables.post("/tables/{name}/purge")
 async def clear(name: QueueName, client: Caller) -> Count:
     """Delete all rows."""
-    await described(client, name, TABLE)
+    await describe_as(client, name, TABLE)
     return Count(await client.purge(name))

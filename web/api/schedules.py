@@ -10,18 +10,18 @@ from ...protocol.operations import OPERATIONS
 from ..access import Caller
 from .answers import Api, Page, page_of
 from .bodies import Once
-from .jobs import OF_JOBS
+from .jobs import JOB_OPTIONS
 from .kinds import JSON_VALUE, After, Fields, Limit, Name, for_client
 from .messages import Sent
 
 api = Api("schedules")
 
-_ADDS: Final = OPERATIONS["schedule_add"].kinds
+_ADD_KINDS: Final = OPERATIONS["schedule_add"].kinds
 FIELDS: Final = {
-    **{name: _ADDS[name] for name in ("queue", "cron", "every_ms", "tz", "missed", "overlap")},
-    **{name: kind for name, kind in OF_JOBS.items() if name.removesuffix("_ms") in ScheduleOptions.__annotations__},
+    **{name: _ADD_KINDS[name] for name in ("queue", "cron", "every_ms", "tz", "missed", "overlap")},
+    **{name: kind for name, kind in JOB_OPTIONS.items() if name.removesuffix("_ms") in ScheduleOptions.__annotations__},
     "args": JSON_VALUE,
-    "task": OF_JOBS["task"],
+    "task": JOB_OPTIONS["task"],
 }
 
 

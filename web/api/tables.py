@@ -13,9 +13,9 @@ from ...protocol.kinds import Text
 from ...protocol.limits import ROW_KEY_BYTES
 from ...protocol.operations import VERSION
 from ..access import Caller
-from ..plain import APART_MIN, apart
+from ..plain import THREAD_MIN_BYTES, run_conversion
 from .answers import Answer, Api, Page
-from .bodies import VALUE_BODY, value_in
+from .bodies import VALUE_BODY, read_value
 from .kinds import Flag, Limit, QueueName, RowKey, Ttl, Validated
 
 api = Api("tables")
@@ -39,7 +39,7 @@ async def scan(
     rows = [row async for row in client.table(name).scan(prefix, after, reverse=reverse, limit=limit)]
     page = Page(rows, rows[-1].key if len(rows) == limit else None)
     # Always convert in a thread, because the size of the values is unknown.
-    return await apart(APART_MIN, lambda: Answer(page))
+    return await run_conversion(THREAD_MIN_BYTES, lambda: Answer(page))
 
 
 @api.get("/tables/{name}/rows/{key:path}")
@@ -65,7 +65,7 @@ async def put(
     With `version`, the write succeeds only if the row has that version. Version 0 requires that the row does not exist.
     """
     ttl = None if ttl_ms is None else ttl_ms / 1000
-    return Written(await client.table(name).put(key, await value_in(request), version, ttl=ttl))
+    return Written(await client.table(name).put(key, await read_value(request), version, ttl=ttl))
 
 
 @api.delete("/tables/{name}/rows/{key:path}", status_code=204)

@@ -12,7 +12,7 @@ from ...protocol import values
 from .templates import cut
 
 ITEMS_MAX: Final = 200  # The most items to show from one list or dictionary.
-DEEP_MAX: Final = 12
+DEPTH_MAX: Final = 12
 STRING_MAX: Final = 2_000
 # Message bodies larger than this are not decoded for display, because that would block other pages.
 BYTES_MAX: Final = 256 << 10
@@ -40,7 +40,7 @@ def body_text(body: bytes, size: int = LINE_MAX) -> str:
 
 def value_text(value: Any, indent: int | None = 2) -> str:
     """Format a value as JSON with long parts truncated. NumPy arrays are summarized by shape and first values."""
-    return json.dumps(_plain(value, 0), ensure_ascii=False, indent=indent)
+    return json.dumps(_to_displayable(value, 0), ensure_ascii=False, indent=indent)
 
 
 def json_text(value: Any) -> str | None:
@@ -52,7 +52,7 @@ def json_text(value: Any) -> str | None:
         return None
 
 
-def _plain(value: Any, depth: int) -> Any:
+def _to_displayable(value: Any, depth: int) -> Any:
     if isinstance(value, str):
         return cut(value, STRING_MAX)
     if isinstance(value, (int, float, bool, type(None))):
@@ -60,13 +60,13 @@ def _plain(value: Any, depth: int) -> Any:
     if isinstance(value, (bytes, bytearray, memoryview)):
         return f"{len(value):,} bytes"
 
-    if depth == DEEP_MAX:
+    if depth == DEPTH_MAX:
         return "…"
 
     if isinstance(value, Mapping):
-        return dict(_pairs(value, depth))
+        return dict(_to_displayable_pairs(value, depth))
     if isinstance(value, (list, tuple, set, frozenset)):
-        items = [_plain(item, depth + 1) for item, _ in zip(value, range(ITEMS_MAX), strict=False)]
+        items = [_to_displayable(item, depth + 1) for item, _ in zip(value, range(ITEMS_MAX), strict=False)]
         return items + ([f"… {len(value) - ITEMS_MAX:,} more"] if len(value) > ITEMS_MAX else [])
     if hasattr(value, "dtype") and hasattr(value, "tobytes"):  # A NumPy array.
         first_items = ", ".join(f"{item}" for item in value.ravel()[:5].tolist())
@@ -74,9 +74,9 @@ def _plain(value: Any, depth: int) -> Any:
     return cut(str(value), STRING_MAX)
 
 
-def _pairs(value: Mapping[Any, Any], depth: int) -> Iterator[tuple[str, Any]]:
+def _to_displayable_pairs(value: Mapping[Any, Any], depth: int) -> Iterator[tuple[str, Any]]:
     for number, (key, item) in enumerate(with_string_keys(value).items()):
         if number == ITEMS_MAX:
             yield "…", f"{len(value) - ITEMS_MAX:,} more"
             return
-        yield cut(key, STRING_MAX), _plain(item, depth + 1)
+        yield cut(key, STRING_MAX), _to_displayable(item, depth + 1)

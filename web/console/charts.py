@@ -46,11 +46,11 @@ def chart_of(samples: Sequence[Sample], queue: str | None = None) -> Chart:
     now = samples[-1].at
     width_s = next(span for span in WIDTHS_S if span >= min(now - samples[0].at, CHART_S))
     points = [
-        [(WIDTH * (1 - (now - sample.at) / width_s), *_rates(sample, queue)) for sample in stretch]
-        for stretch in _stretches(samples)
+        [(WIDTH * (1 - (now - sample.at) / width_s), *_rates_of(sample, queue)) for sample in stretch]
+        for stretch in _split_at_gaps(samples)
     ]
     unit, size = ("s", 1) if width_s < CHART_S else ("min", 60)
-    return _chart(points, width_s / size, unit)
+    return _draw_chart(points, width_s / size, unit)
 
 
 def day_chart_of(rates: Mapping[str, Any]) -> Chart:
@@ -75,14 +75,14 @@ def day_chart_of(rates: Mapping[str, Any]) -> Chart:
         for *times, published, settled in steps
         for at_ms in times
     ]
-    return _chart([points], *((width_min, "min") if width_min < 240 else (width_min / 60, "h")))
+    return _draw_chart([points], *((width_min, "min") if width_min < 240 else (width_min / 60, "h")))
 
 
-def _rates(sample: Sample, queue: str | None) -> tuple[float, float]:
+def _rates_of(sample: Sample, queue: str | None) -> tuple[float, float]:
     return (sample.published, sample.settled) if queue is None else sample.queues.get(queue, (0.0, 0.0))
 
 
-def _stretches(samples: Sequence[Sample]) -> Iterator[list[Sample]]:
+def _split_at_gaps(samples: Sequence[Sample]) -> Iterator[list[Sample]]:
     """Split the samples at each gap, because nothing is known about the time in between."""
     stretch = [samples[0]]
     for previous, sample in pairwise(samples):
@@ -93,13 +93,13 @@ def _stretches(samples: Sequence[Sample]) -> Iterator[list[Sample]]:
     yield stretch
 
 
-def _chart(stretches: Sequence[Sequence[tuple[float, float, float]]], width: float, unit: str) -> Chart:
+def _draw_chart(stretches: Sequence[Sequence[tuple[float, float, float]]], width: float, unit: str) -> Chart:
     """Draw lines through the points (x, published, settled) of each stretch. The chart covers `width` units of time."""
     highest = max(max(point[1:]) for points in stretches for point in points)
     top = _round_up(highest)
     visible = [points for points in stretches if len(points) > 1]
     published_paths, settled_paths = (
-        [_path([(point[0], point[column]) for point in points], top, HEIGHT - 1) for points in visible]
+        [_draw_path([(point[0], point[column]) for point in points], top, HEIGHT - 1) for points in visible]
         for column in (1, 2)
     )
     area = "".join(
@@ -119,24 +119,24 @@ def spark_of(samples: Sequence[Sample], queue: str) -> str:
     """Return the SVG path of a sparkline of the messages that a queue finished per second in the last minute."""
     now = samples[-1].at
     stretches = [
-        [(SPARK_WIDTH * (1 - (now - sample.at) / SPARK_S), _rates(sample, queue)[1]) for sample in stretch]
-        for stretch in _stretches([sample for sample in samples if now - sample.at <= SPARK_S])
+        [(SPARK_WIDTH * (1 - (now - sample.at) / SPARK_S), _rates_of(sample, queue)[1]) for sample in stretch]
+        for stretch in _split_at_gaps([sample for sample in samples if now - sample.at <= SPARK_S])
     ]
     highest = max(rate for points in stretches for _, rate in points)
-    return "".join(_path(points, highest, SPARK_HEIGHT - 2) for points in stretches if highest and len(points) > 1)
+    return "".join(_draw_path(points, highest, SPARK_HEIGHT - 2) for points in stretches if highest and len(points) > 1)
 
 
 async def day_chart(view: View, name: str) -> Chart | None:
     """Return the chart of a queue's or topic's last 24 hours, or None if the broker is older than 0.4.0."""
     try:
         return day_chart_of(
-            await view.sampler.shared(("rates", name), lambda: view.client._run(ask("rates", name=name)))
+            await view.sampler.fetch_cached(("rates", name), lambda: view.client._run(ask("rates", name=name)))
         )
     except ProtocolError:
         return None
 
 
-def _path(points: Iterable[tuple[float, float]], top: float, height: int) -> str:
+def _draw_path(points: Iterable[tuple[float, float]], top: float, height: int) -> str:
     return "M" + "L".join(f"{round(max(0, x))} {height + 0.5 - height * rate / top:.1f}" for x, rate in points)
 
 

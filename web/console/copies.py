@@ -33,7 +33,7 @@ from ...protocol.incarnations import INCARNATIONS
 from ...protocol.job_needs import NEED_OPTIONS
 
 # These headers describe one submission and its arguments, so they would be wrong on a copy.
-OF_ORIGINAL: Final = frozenset((CHECKED, ONLY_TASK, RECORDED, REUSE, STUDY, TRACE, TRACE_STATE))
+UNCOPIED_HEADERS: Final = frozenset((CHECKED, ONLY_TASK, RECORDED, REUSE, STUDY, TRACE, TRACE_STATE))
 
 
 def options_of(headers: Mapping[str, Any], properties: Mapping[str, Any]) -> dict[str, Any]:
@@ -47,7 +47,7 @@ def options_of(headers: Mapping[str, Any], properties: Mapping[str, Any]) -> dic
     return {name: value for name, value in options.items() if value is not None} | copied_properties
 
 
-def in_python(options: Mapping[str, Any]) -> dict[str, Any]:
+def to_client_options(options: Mapping[str, Any]) -> dict[str, Any]:
     """Return the options as the client and the command line take them, with durations such as "1500ms"."""
     return {
         name.removesuffix("_ms"): f"{value}ms" if name.endswith("_ms") else value for name, value in options.items()
@@ -60,7 +60,7 @@ async def copy_of(client: AsyncClient, id: str) -> tuple[dict[str, Any], list[st
     The copy waits for the latest retries of the job's parents. Raises NotFound if the options or parents are gone.
     """
     job = client.job(id)
-    reply = await client._run(operations.job_message(job.queue, job.offset))
+    reply = await client._run(operations.fetch_job_message(job.queue, job.offset))
     if not reply.data:
         raise NotFound(f"the options of job {id} are no longer kept")
 
@@ -69,8 +69,8 @@ async def copy_of(client: AsyncClient, id: str) -> tuple[dict[str, Any], list[st
     if FROM_PARENTS in headers:
         raise InvalidArgument("its arguments are the results of other jobs")
 
-    copied_headers = {name: value for name, value in headers.items() if name not in OF_ORIGINAL}
-    offers = await client._run(operations.pool_offers(job.queue)) if ONLY_TASK in headers else []
+    copied_headers = {name: value for name, value in headers.items() if name not in UNCOPIED_HEADERS}
+    offers = await client._run(operations.list_pool_offers(job.queue)) if ONLY_TASK in headers else []
     if offers and not any((job.queue, info["task"]) in offer.runs for offer in offers):
         copied_headers[ONLY_TASK] = (
             True  # The pools know the task by another name, and need this header to run the copy.
@@ -96,7 +96,7 @@ def commands_for(queue: str, arguments: Any, options: Mapping[str, Any]) -> dict
     """
     text = json.dumps(arguments, ensure_ascii=False)
     headers = options.get("headers", {})
-    client_options = in_python(options)
+    client_options = to_client_options(options)
 
     argv = ["penstock", "job", "submit", queue, text]
     for name, value in (

@@ -16,7 +16,7 @@ from ...common.units import duration_text, moment_text
 from ...protocol.access import DEAD_SUFFIX
 from ...protocol.limits import ITEMS_MAX
 
-KEPT: Final = 200
+LINES_MAX: Final = 200
 MOMENT_MIN_MS: Final = 10**12  # A smaller number of milliseconds in an event is a duration.
 
 
@@ -41,9 +41,9 @@ class Feed:
     def __init__(self, client: AsyncClient, patterns: Sequence[str], queue: str = "") -> None:
         self._client = client
         self._patterns = [*patterns]
-        self._about = queue or None
+        self._queue = queue or None
         self._cursor: str | None = None  # None means the oldest event that the broker still has.
-        self._lines: deque[Line] = deque(maxlen=KEPT)
+        self._lines: deque[Line] = deque(maxlen=LINES_MAX)
         self._numbers = count()
 
     async def lines(self) -> list[Line]:
@@ -51,8 +51,8 @@ class Feed:
 
         Raise InvalidArgument if a pattern matches no event type.
         """
-        args = {"patterns": self._patterns, "after": self._cursor, "limit": KEPT}
-        args |= {} if self._about is None else subject_of(self._about)
+        args = {"patterns": self._patterns, "after": self._cursor, "limit": LINES_MAX}
+        args |= {} if self._queue is None else subject_of(self._queue)
         try:
             body = await self._client._run(ask("watch", **args, newest=True))
         except InvalidArgument:  # A broker older than 0.4.0 returns only the oldest events, and none of pools.
@@ -63,7 +63,7 @@ class Feed:
         if body["dropped"] and self._lines:
             events.insert(0, Event(DROPPED, events[0].at if events else time.time(), ""))
         self._cursor = body["next"]
-        self._lines.extendleft(_line(event, next(self._numbers)) for event in events if not _is_hidden(event))
+        self._lines.extendleft(_format_event(event, next(self._numbers)) for event in events if not _is_hidden(event))
         return [*self._lines]
 
 
@@ -72,7 +72,7 @@ def _is_hidden(event: Event) -> bool:
     return event.type.startswith("queue.") and (event.queue or "").endswith(DEAD_SUFFIX)
 
 
-def _line(event: Event, number: int) -> Line:
+def _format_event(event: Event, number: int) -> Line:
     at_ms = round(event.at * 1000)
     if event.type == DROPPED:
         return Line(
@@ -96,7 +96,7 @@ def _line(event: Event, number: int) -> Line:
 
     details.pop("failures", None)  # The job's own page shows its failures.
     texts = [str(details.pop("reason", "") or details.pop("text", ""))]
-    texts += [_detail(key, value) for key, value in details.items() if value not in (None, "", [], {}, ())]
+    texts += [_format_detail(key, value) for key, value in details.items() if value not in (None, "", [], {}, ())]
 
     if kind == "pool":
         name = str(event.more.get("pool", ""))
@@ -108,10 +108,10 @@ def _line(event: Event, number: int) -> Line:
     return Line(f"e{number}", at_ms, event.type, name, link if name else "", ", ".join(filter(None, texts)))
 
 
-def _detail(key: str, value: Any) -> str:
+def _format_detail(key: str, value: Any) -> str:
     """Format a field of an event for people, so that `due_ms` becomes a time, for example."""
     if isinstance(value, dict):
-        return ", ".join(_detail(str(name), item) for name, item in value.items())
+        return ", ".join(_format_detail(str(name), item) for name, item in value.items())
     if key.endswith("_ms") and isinstance(value, int):
         key = key.removesuffix("_ms")
         value = moment_text(value) if value >= MOMENT_MIN_MS else duration_text(value)

@@ -19,7 +19,7 @@ router = APIRouter(default_response_class=HTMLResponse)
 
 @router.api_route("/login", methods=["GET", "HEAD"])
 async def login_page(request: Request) -> Response:
-    return _form(request, "", None)
+    return _render_form(request, "", None)
 
 
 @router.post("/login")
@@ -44,7 +44,7 @@ async def log_in(
         async with callers.using(Credential(secret), host):
             pass
     except PenstockError as error:
-        return _form(request, then, Problem.of(error), user)
+        return _render_form(request, then, Problem.of(error), user)
 
     root: str = request.scope.get("root_path", "")
     is_local = then.startswith(f"{root}/") and then[1:2] not in ("/", "\\")  # Prevent a redirect to another site.
@@ -63,7 +63,7 @@ async def log_out(request: Request, client: Caller) -> Response:
     return response
 
 
-def refused(request: Request, problem: Problem) -> Response:
+def render_refusal(request: Request, problem: Problem) -> Response:
     """Return the error page for `problem`, or the login form if the user is not logged in."""
     if problem.status != 401:
         return templates.TemplateResponse(request, "error.html", {"problem": problem}, problem.status)
@@ -73,10 +73,10 @@ def refused(request: Request, problem: Problem) -> Response:
         return HTMLResponse('<!doctype html><meta http-equiv="refresh" content="0"><title>Penstock</title>')
     path = request.url.path
     query = request.url.query
-    return _form(request, f"{path}?{query}" if query and request.method == "GET" else path, problem)
+    return _render_form(request, f"{path}?{query}" if query and request.method == "GET" else path, problem)
 
 
-def _form(request: Request, then: str, problem: Problem | None, user: str = "") -> Response:
+def _render_form(request: Request, then: str, problem: Problem | None, user: str = "") -> Response:
     callers: Callers = request.app.state.callers
     values = {"has_users": callers.has_users, "then": then, "problem": problem, "user": user}
     has_credential = (

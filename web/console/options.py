@@ -36,7 +36,7 @@ def fields_of(options: Mapping[str, Any], overrides: Collection[str] | None = No
     fields = []
     for name, value in options.items():
         if (option := OPTIONS.get(name)) is not None:  # Skip unknown options, which a newer broker may have.
-            kind = _plain(option.kind)
+            kind = _unwrap_nullable(option.kind)
             choices = kind.choices if isinstance(kind, OneOf) else ()
             if choices and option.kind.fits(None):  # Otherwise the browser would select and submit the first choice.
                 choices = ("", *choices)
@@ -44,12 +44,12 @@ def fields_of(options: Mapping[str, Any], overrides: Collection[str] | None = No
             is_set = name in overrides if overrides is not None and option.on_messages else None
             is_default = value == option.default and not is_set
             fields.append(
-                Field(name, label, _text(kind, value), option.help, choices, option.fixed, is_default, is_set)
+                Field(name, label, _format_value(kind, value), option.help, choices, option.fixed, is_default, is_set)
             )
     return fields
 
 
-def changes_in(form: FormData, options: Mapping[str, Any]) -> dict[str, Any]:
+def parse_changes(form: FormData, options: Mapping[str, Any]) -> dict[str, Any]:
     """Return the changed options as arguments for `configure`.
 
     Raise InvalidArgument if none changed or one is invalid.
@@ -61,17 +61,17 @@ def changes_in(form: FormData, options: Mapping[str, Any]) -> dict[str, Any]:
         if field.name in form.getlist("unset"):
             changes.setdefault("unset", []).append(option.user_name)
         if text != field.value or field.name in form.getlist("set"):
-            changes[option.user_name] = _value(_plain(option.kind), text, field.label) if text else None
+            changes[option.user_name] = _parse_value(_unwrap_nullable(option.kind), text, field.label) if text else None
     if not changes:
         raise InvalidArgument("no option was changed", "change a value first")
     return changes
 
 
-def _plain(kind: Kind) -> Kind:
+def _unwrap_nullable(kind: Kind) -> Kind:
     return kind.kind if isinstance(kind, Nullable) else kind
 
 
-def _text(kind: Kind, value: Any) -> str:
+def _format_value(kind: Kind, value: Any) -> str:
     if value is None:
         return ""
     match kind:
@@ -88,7 +88,7 @@ def _text(kind: Kind, value: Any) -> str:
     return str(value)
 
 
-def _value(kind: Kind, text: str, name: str) -> Any:
+def _parse_value(kind: Kind, text: str, name: str) -> Any:
     if isinstance(kind, Integer) and not isinstance(kind, (Bytes, Milliseconds)):
         if not (text.isascii() and text.isdecimal()):
             raise kind.wrong(text, name)

@@ -29,8 +29,10 @@ from .works import Work
 
 STREAM: Final = "text/event-stream"
 # The cookie that carries the result of a button press, such as "queue paused", to the next page.
-NOTE: Final = "penstock-note"
-NOTE_MAX: Final = 300  # The most characters of each message or link in the cookie that carries an action's result.
+RESULT_COOKIE: Final = "penstock-note"
+RESULT_TEXT_MAX: Final = (
+    300  # The most characters of each message or link in the cookie that carries an action's result.
+)
 
 router = APIRouter(default_response_class=HTMLResponse)
 _samplers: WeakKeyDictionary[Caller, Sampler] = WeakKeyDictionary()
@@ -74,8 +76,8 @@ def page(path: str, template: str) -> Callable[[Page], Page]:
 
             async def render(layout: str) -> str:
                 values = await function(view, **request.path_params)
-                common = {"view": view, "root": view.root, "layout": layout, "works": _works(view)}
-                common["note"] = note_of(request)
+                common = {"view": view, "root": view.root, "layout": layout, "works": _prune_works(view)}
+                common["note"] = read_last_result(request)
                 await request.state.caller.turns.next()
                 return templates.env.get_template(template).render(common | values)
 
@@ -87,8 +89,8 @@ def page(path: str, template: str) -> Callable[[Page], Page]:
 
             # Delete the cookie with the last action's result only on a real page load. The script of the previous page
             # may still send a request too.
-            if NOTE in request.cookies and request.headers.get("sec-fetch-dest", "document") == "document":
-                response.delete_cookie(NOTE, path=view.root or "/")
+            if RESULT_COOKIE in request.cookies and request.headers.get("sec-fetch-dest", "document") == "document":
+                response.delete_cookie(RESULT_COOKIE, path=view.root or "/")
             return response
 
         router.add_route(path, show, methods=["GET"])
@@ -105,19 +107,19 @@ async def _follow(request: Request, render: Callable[[str], Awaitable[str]]) -> 
             content = await render("live.html")
         except PenstockError as error:
             if isinstance(error, (Closed, Unauthenticated)):
-                request.state.caller.is_over = True
+                request.state.caller.is_closed = True
                 return  # The browser reconnects, and then gets a new broker connection or the login page.
             if not error.retryable:
-                yield _event("reload")  # The object on the page is gone. Reloading shows the error page.
+                yield _format_event("reload")  # The object on the page is gone. Reloading shows the error page.
                 return
-            yield _event("trouble", str(error))
+            yield _format_event("trouble", str(error))
         else:
-            yield _event("same") if content == last_content else _event("message", content)
+            yield _format_event("same") if content == last_content else _format_event("message", content)
             last_content = content
         await next_interval()
 
 
-def _event(name: str, data: str = "") -> str:
+def _format_event(name: str, data: str = "") -> str:
     return f"event: {name}\ndata: {json.dumps(data)}\n\n"
 
 
@@ -130,7 +132,7 @@ def action(path: str) -> Callable[[Action], Action]:
     def register(function: Action) -> Action:
         async def act(request: Request) -> Response:
             view = await view_of(request)
-            next_path = _page_before(request, view)
+            next_path = _get_referer_path(request, view)
             try:
                 async with request.form() as form:
                     result = await function(view, form, **request.path_params)
@@ -143,9 +145,9 @@ def action(path: str) -> Callable[[Action], Action]:
 
             view.sampler.forget()
             response = RedirectResponse(f"{view.root}{next_path}", 303)
-            texts = {name: cut(text, NOTE_MAX) for name, text in message.items()}
+            texts = {name: cut(text, RESULT_TEXT_MAX) for name, text in message.items()}
             cookie = quote(json.dumps(texts))
-            response.set_cookie(NOTE, cookie, path=view.root or "/", httponly=True, samesite="strict")
+            response.set_cookie(RESULT_COOKIE, cookie, path=view.root or "/", httponly=True, samesite="strict")
             return response
 
         router.add_route(path, act, methods=["POST"])
@@ -154,12 +156,12 @@ def action(path: str) -> Callable[[Action], Action]:
     return register
 
 
-async def in_background(view: View, work: Work) -> Done:
+async def run_bulk_action(view: View, work: Work) -> Done:
     """Return the result of a bulk action if it finishes quickly.
 
     Otherwise leave it running in the background, where the user's pages show its progress.
     """
-    if not await work.briefly():
+    if not await work.wait_briefly():
         view.sampler.works.append(work)
         return Done(f"{work.title}: this continues in the background.")
     if work.error:
@@ -173,10 +175,10 @@ def confirm(form: FormData, name: str) -> None:
         raise InvalidArgument("nothing was done", f"type {name} to confirm")
 
 
-def note_of(request: Request) -> Mapping[str, str]:
+def read_last_result(request: Request) -> Mapping[str, str]:
     """Return the result of the last action from its cookie, or {} if there is none."""
     try:
-        result = json.loads(unquote(request.cookies.get(NOTE, "{}")))
+        result = json.loads(unquote(request.cookies.get(RESULT_COOKIE, "{}")))
     except (ValueError, RecursionError):
         return {}
     # Other servers on this host can set cookies too, so refuse a link that would lead to another site.
@@ -190,15 +192,15 @@ async def view_of(request: Request) -> View:
     sampler = _samplers.get(caller)
     if sampler is None:
         sampler = _samplers[caller] = Sampler(caller.client, caller.turns)
-    return View(request, sampler, await sampler.shared("whoami", caller.client.whoami))
+    return View(request, sampler, await sampler.fetch_cached("whoami", caller.client.whoami))
 
 
-def _works(view: View) -> Any:
+def _prune_works(view: View) -> Any:
     view.sampler.works = [work for work in view.sampler.works if not work.is_old]
     return view.sampler.works
 
 
-def _page_before(request: Request, view: View) -> str:
+def _get_referer_path(request: Request, view: View) -> str:
     """Return the path of the page from which a form was submitted.
 
     The host in the Referer header is ignored, so the result never leads to another site.

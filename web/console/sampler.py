@@ -24,7 +24,9 @@ INTERVAL_S: Final = 2.0  # Seconds between refreshes of an open page.
 # Seconds for which an answer from the broker is reused. Message rates over shorter periods would be noisy.
 FRESH_S: Final = 1.0
 CHART_S: Final = 240.0  # The seconds of history that charts show.
-FIRST_S: Final = 0.25  # Rates need two samples. The very first page waits this many seconds for the second sample.
+FIRST_SAMPLE_WAIT_S: Final = (
+    0.25  # Rates need two samples. The very first page waits this many seconds for the second sample.
+)
 GAP_S: Final = 5 * INTERVAL_S  # Samples that are further apart have a gap between them, during which no page was open.
 BUSIEST_MAX: Final = 500  # The most queues whose rates are kept for the charts.
 
@@ -38,17 +40,17 @@ class Sample(NamedTuple):
     queues: dict[str, tuple[float, float]]
 
 
-class _Answer(NamedTuple):
+class _Query(NamedTuple):
     """A cached query. `asked_at` is when the query started, and `future` gets its answer, and may still be pending."""
 
     asked_at: float
-    found: asyncio.Future[Any]
+    future: asyncio.Future[Any]
 
 
 class Sampler:
     """One user's cached answers from the broker, and recent message rates.
 
-    `works` holds the user's bulk actions that run in the background. `changes` counts the user's actions.
+    `works` holds the user's bulk actions that run in the background. `change_count` counts the user's actions.
     """
 
     def __init__(self, client: AsyncClient, turns: Turns) -> None:
@@ -56,64 +58,64 @@ class Sampler:
         self._turns = turns
         self.samples: deque[Sample] = deque()
         self.works: list[Work] = []
-        self.changes = 0
-        self._kept: dict[str, Any] = {}
+        self.change_count = 0
+        self._state: dict[str, Any] = {}
         self._overview: AsyncOverview | None = None
-        self._opened_at = self._looked_at = 0.0
-        self._answers: dict[Hashable, _Answer] = {}
+        self._opened_at = self._refreshed_at = 0.0
+        self._queries: dict[Hashable, _Query] = {}
 
-    async def shared(self, key: Hashable, fetch: Callable[[], Awaitable[T]]) -> T:
+    async def fetch_cached(self, key: Hashable, fetch: Callable[[], Awaitable[T]]) -> T:
         """Return the cached answer for the key `key`, or call `fetch` if there is no fresh answer."""
-        self._forget(time.monotonic() - FRESH_S)
-        query = self._answers.get(key)
+        self._discard_queries(time.monotonic() - FRESH_S)
+        query = self._queries.get(key)
         if query is None:
-            query = self._answers[key] = _Answer(time.monotonic(), asyncio.ensure_future(fetch()))
+            query = self._queries[key] = _Query(time.monotonic(), asyncio.ensure_future(fetch()))
             # Retrieve the exception, to avoid an asyncio warning if every waiting page has been closed.
-            query.found.add_done_callback(lambda done: done.cancelled() or done.exception())
+            query.future.add_done_callback(lambda done: done.cancelled() or done.exception())
 
-        value: T = await asyncio.shield(query.found)
+        value: T = await asyncio.shield(query.future)
         # All pages that waited for this answer wake up together, so let other users' requests run in between.
         await self._turns.next()
         return value
 
     def forget(self) -> None:
         """Discard the cached answers from the broker, because the user has just changed something."""
-        self.changes += 1
-        self._forget(time.monotonic())
+        self.change_count += 1
+        self._discard_queries(time.monotonic())
 
-    def _forget(self, until: float) -> None:
+    def _discard_queries(self, until: float) -> None:
         """Discard answers requested up to `until`. Keep pending queries, so that no query runs twice at once."""
-        self._answers = {
-            key: query for key, query in self._answers.items() if query.asked_at > until or not query.found.done()
+        self._queries = {
+            key: query for key, query in self._queries.items() if query.asked_at > until or not query.future.done()
         }
 
-    def kept(self, name: str, make: Callable[[], T]) -> T:
+    def get_or_create(self, name: str, make: Callable[[], T]) -> T:
         """Return the value stored under `name`, calling `make` to create it the first time."""
-        if name not in self._kept:
-            self._kept[name] = make()
-        value: T = self._kept[name]
+        if name not in self._state:
+            self._state[name] = make()
+        value: T = self._state[name]
         return value
 
     async def overview(self) -> AsyncOverview:
         """Return the counts of all queues and topics."""
-        return await self.shared("overview", self._look)
+        return await self.fetch_cached("overview", self._refresh_overview)
 
-    async def _look(self) -> AsyncOverview:
+    async def _refresh_overview(self) -> AsyncOverview:
         if self._overview is None:
             overview = await self.client.overview()
-            await asyncio.sleep(FIRST_S)
+            await asyncio.sleep(FIRST_SAMPLE_WAIT_S)
             self._overview = overview
             self._opened_at = overview.at
-        elif time.monotonic() - self._looked_at > GAP_S:  # The rates would be the mean of the whole pause.
+        elif time.monotonic() - self._refreshed_at > GAP_S:  # The rates would be the mean of the whole pause.
             await self._overview.refresh()
-            await asyncio.sleep(FIRST_S)
+            await asyncio.sleep(FIRST_SAMPLE_WAIT_S)
 
-        self._looked_at = time.monotonic()
+        self._refreshed_at = time.monotonic()
         await self._overview.refresh()
-        self._keep(self._overview)
+        self._add_sample(self._overview)
         return self._overview
 
-    def _keep(self, overview: AsyncOverview) -> None:
+    def _add_sample(self, overview: AsyncOverview) -> None:
         if self.samples and self.samples[0].at < self._opened_at + FRESH_S:
             self.samples.popleft()  # Drop the very first sample, whose rates cover too short a period.
 

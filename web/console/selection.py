@@ -10,12 +10,12 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from ...client.alerts import is_late
-from ...client.overview import QueueCounts, summed
+from ...client.overview import QueueCounts, sum_counts
 from .view import View
 
 T = TypeVar("T")
 
-PAGE: Final = 50  # The number of rows per page.
+PAGE_SIZE: Final = 50  # The number of rows per page.
 STATES: Final[Mapping[str, tuple[str, Callable[[QueueCounts], bool]]]] = {
     "": ("all", lambda row: True),
     "dead": ("with dead jobs", lambda row: row.dead > 0),
@@ -32,7 +32,7 @@ class Part(NamedTuple, Generic[T]):
     rows: Sequence[T]
     start: int
     found: int
-    size: int = PAGE
+    size: int = PAGE_SIZE
 
     @property
     def end(self) -> int:
@@ -45,10 +45,10 @@ class Part(NamedTuple, Generic[T]):
 
 def part_of(rows: Sequence[T], start: int) -> Part[T]:
     start = start if start < len(rows) else 0
-    return Part(rows[start : start + PAGE], start, len(rows))
+    return Part(rows[start : start + PAGE_SIZE], start, len(rows))
 
 
-def sorting(view: View, default: str, columns: Iterable[str]) -> tuple[str, bool]:
+def parse_order(view: View, default: str, columns: Iterable[str]) -> tuple[str, bool]:
     """Return the sort column and whether the order is descending.
 
     Names sort ascending and numbers descending by default. A leading "-" reverses the order.
@@ -60,7 +60,7 @@ def sorting(view: View, default: str, columns: Iterable[str]) -> tuple[str, bool
     return column, (column != "name") != text.startswith("-")
 
 
-def sorted_by(rows: Iterable[QueueCounts], column: str, is_descending: bool) -> list[QueueCounts]:
+def sort_rows(rows: Iterable[QueueCounts], column: str, is_descending: bool) -> list[QueueCounts]:
     """Sort the rows by `column`, breaking ties by name."""
     ordered = sorted(rows, key=lambda row: row.name)
     if column != "name" or is_descending:
@@ -72,7 +72,7 @@ def _sort_key(value: Any) -> Any:
     return -1.0 if value is None else value
 
 
-def grouped(rows: Iterable[QueueCounts], common_prefix: str) -> dict[str, list[QueueCounts]]:
+def group_by_prefix(rows: Iterable[QueueCounts], common_prefix: str) -> dict[str, list[QueueCounts]]:
     """Group rows by name prefix, such as "tenant-*". A prefix ends at the first "-", "." or "_" after `common_prefix`.
 
     A group with only one row is keyed by that row's name.
@@ -86,4 +86,4 @@ def grouped(rows: Iterable[QueueCounts], common_prefix: str) -> dict[str, list[Q
 
 def total_of(name: str, rows: Sequence[QueueCounts]) -> QueueCounts:
     """Return a row named `name` with the summed counts of `rows`."""
-    return summed(rows)._replace(name=name, kind=rows[0].kind, paused=all(row.paused for row in rows))
+    return sum_counts(rows)._replace(name=name, kind=rows[0].kind, paused=all(row.paused for row in rows))

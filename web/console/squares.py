@@ -51,12 +51,12 @@ class Squares(NamedTuple):
     marks: Sequence[Marks]
 
 
-def by_status(jobs: Iterable[Neighbours]) -> Squares:
+def draw_by_status(jobs: Iterable[Neighbours]) -> Squares:
     runs = [(run.status, run.count) for run in jobs]
-    return _drawn(runs, {status: status for status in STATUSES}, _sizes(runs))
+    return _draw_squares(runs, {status: status for status in STATUSES}, _count_shapes(runs))
 
 
-def by_duration(jobs: Sequence[Neighbours]) -> Squares:
+def draw_by_duration(jobs: Sequence[Neighbours]) -> Squares:
     """Draw the jobs by run time, in levels relative to the median, so that unusually slow jobs stand out."""
     durations = sorted((run.ms, run.count) for run in jobs if run.ms is not None)
     running_totals = [*accumulate(count for _, count in durations)]
@@ -65,27 +65,29 @@ def by_duration(jobs: Sequence[Neighbours]) -> Squares:
     bounds = [factor * median_ms for factor in LEVELS]
     runs = [("none" if run.ms is None else f"level{1 + bisect_left(bounds, run.ms)}", run.count) for run in jobs]
     labels = {f"level{level}": f"up to {age_text(bound / 1000)}" for level, bound in enumerate(bounds, 1)}
-    return _drawn(runs, {**labels, f"level{1 + len(bounds)}": "longer", "none": "no duration"}, _sizes(runs))
+    return _draw_squares(
+        runs, {**labels, f"level{1 + len(bounds)}": "longer", "none": "no duration"}, _count_shapes(runs)
+    )
 
 
-def by_worst(parts: Iterable[Part]) -> Squares:
+def draw_by_worst(parts: Iterable[Part]) -> Squares:
     """Draw one square for each block of jobs, showing the worst status in the block."""
     counts: Counter[str] = Counter()
     runs = []
     for part in parts:
         counts.update(part.counts)
         runs.append((next(status for status in STATUSES if part.counts.get(status)), 1))
-    return _drawn(runs, {status: status for status in STATUSES}, counts)
+    return _draw_squares(runs, {status: status for status in STATUSES}, counts)
 
 
-def _sizes(runs: Iterable[Run]) -> Counter[str]:
+def _count_shapes(runs: Iterable[Run]) -> Counter[str]:
     sizes: Counter[str] = Counter()
     for shape, count in runs:
         sizes[shape] += count
     return sizes
 
 
-def _drawn(runs: Sequence[Run], labels: Mapping[str, str], counts: Mapping[str, int]) -> Squares:
+def _draw_squares(runs: Sequence[Run], labels: Mapping[str, str], counts: Mapping[str, int]) -> Squares:
     """Lay out runs of identical squares in a grid, line by line.
 
     `labels` names the shapes in legend order, and `counts` gives the number of jobs for each shape.

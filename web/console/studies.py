@@ -27,9 +27,9 @@ from .view import View
 
 STUDIES_MAX: Final = 8  # The most studies that are cached for one user.
 # A study is read again only after this many times as long as the reading took, so that a page cannot load the broker.
-REST: Final = 10
-REST_FINISHED: Final = 100
-PATIENCE_S: Final = 2.0  # A page waits this long for the statistics. If they take longer, a refresh shows them.
+PAUSE_FACTOR: Final = 10
+FINISHED_PAUSE_FACTOR: Final = 100
+READ_TIMEOUT_S: Final = 2.0  # A page waits this long for the statistics. If they take longer, a refresh shows them.
 QUEUES_MAX: Final = 20  # The most queues in which the overview looks for studies.
 DAY_MS: Final = 86_400_000
 
@@ -53,31 +53,31 @@ async def study_of(view: View, queue: str, spans: Sequence[Span], version: Any) 
 
     They are read again at once when `version` changes.
     """
-    cache: dict[Any, _Cached] = view.sampler.kept("studies", dict)
-    key = queue, tuple(spans), version, view.root, view.sampler.changes
+    cache: dict[Any, _Cached] = view.sampler.get_or_create("studies", dict)
+    key = queue, tuple(spans), version, view.root, view.sampler.change_count
     cache[key] = cached = cache.pop(key, None) or _Cached()
     if len(cache) > STUDIES_MAX and (oldest := cache.pop(next(iter(cache)))).reading is not None:
         oldest.reading.cancel()
 
     if cached.reading is None and (cached.study is None or time.monotonic() >= cached.study.fresh_until):
-        cached.reading = asyncio.ensure_future(_read(view, queue, spans))
+        cached.reading = asyncio.ensure_future(_read_study(view, queue, spans))
         cached.reading.add_done_callback(lambda done: done.cancelled() or done.exception())
 
     if (reading := cached.reading) is not None:
-        await asyncio.wait([reading], timeout=PATIENCE_S)
+        await asyncio.wait([reading], timeout=READ_TIMEOUT_S)
         if reading.done() and not reading.cancelled():
             cached.reading = None
             cached.study = reading.result()
     return cached.study
 
 
-async def _read(view: View, queue: str, spans: Sequence[Span]) -> Study:
+async def _read_study(view: View, queue: str, spans: Sequence[Span]) -> Study:
     started_s = time.monotonic()
     timeline = Timeline()
     summary = await view.client._run(Summary(queue, spans).read(spans, timeline.add))
     html = Markup(study_panels(summary, timeline.data(summary), view.root))  # `study_panels` escapes
     now_s = time.monotonic()
-    pause_s = (REST if summary.unfinished else REST_FINISHED) * (now_s - started_s)
+    pause_s = (PAUSE_FACTOR if summary.unfinished else FINISHED_PAUSE_FACTOR) * (now_s - started_s)
     return Study(summary, html, now_s + max(FRESH_S, pause_s))
 
 
@@ -114,14 +114,14 @@ async def recent_studies(view: View, queues: Sequence[QueueCounts], limit: int) 
     """Return the newest studies of the queues that have the most unfinished jobs, or were used most."""
     used_queues = (row for row in queues if row.kind == QUEUE and row.published and not row.name.endswith(DEAD_SUFFIX))
     chosen = nlargest(QUEUES_MAX, used_queues, key=lambda row: (row.ready + row.leased, row.published))
-    per_queue = await asyncio.gather(*(_arrays_in(view, row.name, limit) for row in chosen))
+    per_queue = await asyncio.gather(*(_fetch_arrays(view, row.name, limit) for row in chosen))
     newest = nlargest(limit, (array for arrays in per_queue for array in arrays), key=lambda array: array.submitted_ms)
     return await asyncio.gather(*(_with_failures(view, array) for array in newest))
 
 
 async def studies_in(view: View, queue: str, limit: int) -> list[Recent]:
     """Return the newest studies of one queue, as far as the user may see them."""
-    return await asyncio.gather(*(_with_failures(view, array) for array in await _arrays_in(view, queue, limit)))
+    return await asyncio.gather(*(_with_failures(view, array) for array in await _fetch_arrays(view, queue, limit)))
 
 
 async def _with_failures(view: View, array: Recent) -> Recent:
@@ -129,7 +129,7 @@ async def _with_failures(view: View, array: Recent) -> Recent:
     queue, ((first, count),) = parse_array_id(array.id)
     with suppress(NotFound, PermissionDenied):
         make_request = partial(ask, "job_ranges", queue=queue, offset=first, count=count)
-        body = await view.sampler.shared(("failures", array.id), lambda: view.client._run(make_request()))
+        body = await view.sampler.fetch_cached(("failures", array.id), lambda: view.client._run(make_request()))
         counts = {
             status: sum(job_range[1] for job_range in body["ranges"] if job_range[2] == status)
             for status in ("dead", "cancelled")
@@ -141,12 +141,12 @@ async def _with_failures(view: View, array: Recent) -> Recent:
     return array
 
 
-async def _arrays_in(view: View, queue: str, limit: int) -> list[Recent]:
+async def _fetch_arrays(view: View, queue: str, limit: int) -> list[Recent]:
     # The queue may just have been deleted, and a broker older than 0.4.0 does not know the request.
     with suppress(NotFound, PermissionDenied, ProtocolError):
         if view.may("job_arrays", queue):
             make_request = partial(ask, "job_arrays", queue=queue, limit=limit)
-            body = await view.sampler.shared(("studies", queue, limit), lambda: view.client._run(make_request()))
+            body = await view.sampler.fetch_cached(("studies", queue, limit), lambda: view.client._run(make_request()))
             names = Recent._fields[1:-1]
             return [
                 Recent(array_id(queue, [(array["first"], array["count"])]), *map(array.get, names))
@@ -155,11 +155,11 @@ async def _arrays_in(view: View, queue: str, limit: int) -> list[Recent]:
     return []
 
 
-async def ended_pools(view: View) -> list[Period]:
+async def fetch_ended_pools(view: View) -> list[Period]:
     """Return the pools that have stopped or were lost during the last day and have not returned, newest first."""
     try:
         since_ms = int(1000 * time.time()) - DAY_MS
-        periods = await view.sampler.shared("periods", lambda: view.client._run(read_periods(since_ms)))
+        periods = await view.sampler.fetch_cached("periods", lambda: view.client._run(read_periods(since_ms)))
     except InvalidArgument:  # The broker is older than 0.4.0.
         return []
     latest = {period.owner: period for period in periods}

@@ -23,7 +23,7 @@ JOB_IDS: Final = re.compile(r"(?<![\w/.-])(?!\d+/)([\w.][\w.-]*)/\d+(?:-\d+)?(?:
 TEXT_MAX: Final = 20_000
 
 
-def _fit(value: Any) -> Any:
+def _sanitize(value: Any) -> Any:
     """Escape control characters in a template value and limit its length. Jinja2 escapes the HTML."""
     if isinstance(value, str) and not isinstance(value, Markup):
         return visible(value) if len(value) <= TEXT_MAX else cut(value, TEXT_MAX)
@@ -35,7 +35,7 @@ def cut(text: str, size: int) -> str:
     return visible(text) if len(text) <= size else f"{visible(text[:size])} … ({len(text):,} characters)"
 
 
-def linked(text: str, root: str, queues: Collection[str] | None = None) -> Markup:
+def link_job_ids(text: str, root: str, queues: Collection[str] | None = None) -> Markup:
     """Return `text` as HTML with job ids turned into links. If `queues` is given, link only the ids in those queues."""
     parts = []
     position = 0
@@ -67,11 +67,11 @@ def query_text(args: Mapping[str, Any]) -> str:
     return f"?{text}" if text else ""
 
 
-def _environment() -> Environment:
+def _build_environment() -> Environment:
     environment = Environment(
         loader=FileSystemLoader(Path(__file__).parent.parent / "templates"),
         autoescape=True,
-        finalize=_fit,
+        finalize=_sanitize,
         undefined=StrictUndefined,
         trim_blocks=True,
         lstrip_blocks=True,
@@ -84,7 +84,7 @@ def _environment() -> Environment:
         "age": age_text,
         "duration": duration_text,
         "cut": cut,
-        "linked": linked,
+        "linked": link_job_ids,
         "when": time_tag,
         "path": lambda name: quote(str(name), safe=""),
     }
@@ -98,8 +98,8 @@ def load_all() -> None:
         templates.env.get_template(name)
 
 
-def _common(request: Request) -> dict[str, Any]:
+def _get_common_context(request: Request) -> dict[str, Any]:
     return {"root": request.scope.get("root_path", "")}
 
 
-templates = Jinja2Templates(env=_environment(), context_processors=[_common])
+templates = Jinja2Templates(env=_build_environment(), context_processors=[_get_common_context])

@@ -11,24 +11,24 @@ from ...common.errors import InvalidArgument, shown
 from ...common.text.moments import past_moment
 
 # Two distant time zones. A time that means the same in both is either relative or includes its own zone.
-FAR_APART: Final = (timezone(timedelta(hours=-12)), timezone(timedelta(hours=14)))
+DISTANT_ZONES: Final = (timezone(timedelta(hours=-12)), timezone(timedelta(hours=14)))
 
 
-def time_in(form: Mapping[str, Any], field: str) -> datetime:
+def parse_time_field(form: Mapping[str, Any], field: str) -> datetime:
     """Parse a form field as a time in the zone given by the `zone` field. Raise InvalidArgument if that fails."""
     text = str(form.get(field, ""))
     name = str(form.get("zone", "")).strip()
     now = datetime.now(UTC)
     if name:
-        return past_moment(text, now.astimezone(_zone(name)), field)
+        return past_moment(text, now.astimezone(_load_zone(name)), field)
 
-    moments = [_read(text, now.astimezone(zone), field) for zone in FAR_APART]
+    moments = [_try_parse(text, now.astimezone(zone), field) for zone in DISTANT_ZONES]
     if moments[0] == moments[1]:
         return past_moment(text, now, field)
     raise InvalidArgument(f"{field} is {shown(text)}, which has no time zone", "give a time such as 2026-01-31T12:00Z")
 
 
-def _read(text: str, now: datetime, field: str) -> datetime | str:
+def _try_parse(text: str, now: datetime, field: str) -> datetime | str:
     """Return the parsed time, or the error message if `text` is not a time."""
     try:
         return past_moment(text, now, field)
@@ -36,7 +36,7 @@ def _read(text: str, now: datetime, field: str) -> datetime | str:
         return str(error)
 
 
-def _zone(name: str) -> tzinfo:
+def _load_zone(name: str) -> tzinfo:
     try:
         return ZoneInfo(name)
     # The name may be an invalid path, an unknown zone or a directory.

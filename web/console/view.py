@@ -55,7 +55,7 @@ class View:
     def _without(self, names: Iterable[str]) -> dict[str, str]:
         return {name: value for name, value in self.args.items() if name not in names}
 
-    def kept(self, name: str, make: Callable[[], T]) -> T:
+    def get_or_create(self, name: str, make: Callable[[], T]) -> T:
         """Call `make` the first time, and reuse its result for as long as this page stays open.
 
         Pages use this, for example, to keep their rows in the same order from one refresh to the next.
@@ -65,16 +65,16 @@ class View:
         value: T = self.state[name]
         return value
 
-    async def asked(self, name: str, fetch: Callable[[], Awaitable[T]]) -> T:
+    async def fetch_once(self, name: str, fetch: Callable[[], Awaitable[T]]) -> T:
         """Await `fetch` the first time, and reuse its answer for as long as this page stays open."""
         if name not in self.state:
             self.state[name] = await fetch()
         value: T = self.state[name]
         return value
 
-    async def described(self, name: str, kind: str) -> Any:
+    async def describe_as(self, name: str, kind: str) -> Any:
         """Describe the queue, topic or table `name`. Raise NotFound if it does not exist or its type is not `kind`."""
-        info = await self.sampler.shared(("describe", name), lambda: self.client.describe(name))
+        info = await self.sampler.fetch_cached(("describe", name), lambda: self.client.describe(name))
         if info.kind != kind:
             raise NotFound(f"{name} is a {info.kind}, not a {kind}", f"it is at /{info.kind}s/{name}")
         return info

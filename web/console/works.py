@@ -54,7 +54,7 @@ class Work:
     def is_old(self) -> bool:
         return self.ended_at is not None and time.monotonic() - self.ended_at > SHOWN_S
 
-    async def briefly(self, seconds: float = 1.0) -> bool:
+    async def wait_briefly(self, seconds: float = 1.0) -> bool:
         """Wait up to `seconds`, and return whether the action has finished."""
         await asyncio.wait([self._task], timeout=seconds)
         return self._task.done()

@@ -11,7 +11,7 @@ from typing import Any, Final
 from ....common.errors import InvalidArgument, shown
 from ....common.warnings import warn_once
 from ..plain_values import NEWER_FORMS, PLAIN_FORM, UNRESTORABLE, Reading
-from ..type_checks import check_of, words_of
+from ..type_checks import check_of, format_annotation
 
 ITEMS_MAX: Final = 20  # A warning depends only on the first items of a collection, so that long lists stay cheap.
 NODES_MAX: Final = 10_000  # A recursive generic type can have endlessly many parts.
@@ -137,7 +137,7 @@ class Converter:
         elif cause is not None and not isinstance(cause, ArithmeticError):  # the errors of `Decimal` explain nothing
             reason = str(cause)
         explanation = f" ({reason})" if reason else ""
-        return InvalidArgument(f"{label} is {shown(plain)}{explanation}", f"give {words_of(self.annotation)}")
+        return InvalidArgument(f"{label} is {shown(plain)}{explanation}", f"give {format_annotation(self.annotation)}")
 
     def restore(self, plain: Any, classes: Container[str]) -> Any:
         """Give the parts of a value these lost classes back. Nothing else is converted, and nothing is checked."""

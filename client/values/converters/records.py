@@ -19,7 +19,7 @@ from ..annotations import (
     replace_self,
 )
 from ..plain_values import Reading
-from ..type_checks import words_of
+from ..type_checks import format_annotation
 from .base import Analyse, Converter, NewerForm, Part
 
 
@@ -87,7 +87,9 @@ class TypedDictConverter(RecordConverter):
     def _rebuild(self, plain: Any, label: str, reading: Reading) -> Any:
         values = self._rebuild_fields(plain, label, reading)
         if missing := self._required_keys - values.keys():
-            raise InvalidArgument(f"{label} needs the key {min(missing)!r}", f"give {words_of(self.annotation)}")
+            raise InvalidArgument(
+                f"{label} needs the key {min(missing)!r}", f"give {format_annotation(self.annotation)}"
+            )
         return self.cls(**values)
 
     def list_parts(self, value: Any) -> Iterable[Part]:

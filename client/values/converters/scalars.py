@@ -16,7 +16,7 @@ from typing import Any
 from uuid import UUID
 
 from ....common.units import duration_ms
-from ..plain_values import Reading, knows_names, merged, restore_unset, to_plain
+from ..plain_values import Reading, knows_names, merge_parts, restore_unset, to_plain
 from .base import COLLECTIONS, JSON_SCALARS, Analyse, Converter
 
 log = logging.getLogger("penstock")
@@ -94,7 +94,7 @@ class ModelConverter(ClassConverter):
             return self.cls.model_validate_json(json.dumps(plain))
         options = {"by_name": True, "by_alias": False} if knows_names(self.cls) and not reading.is_json else {}
         model = self.cls.model_validate(plain, strict=False, **options)
-        merged(plain, model, restore_unset)
+        merge_parts(plain, model, restore_unset)
         return model
 
 

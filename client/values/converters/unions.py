@@ -12,7 +12,7 @@ from typing import Any
 
 from ....common.errors import InvalidArgument
 from ..plain_values import MARKED_RESULT, PLAIN_FORM, Reading, fields_of
-from ..type_checks import words_of
+from ..type_checks import format_annotation
 from .base import COLLECTIONS, Analyse, Converter, NewerForm, Part
 from .containers import DictSubclassConverter, SubclassConverter
 from .records import DataclassConverter, NamedTupleConverter, RecordConverter
@@ -113,7 +113,7 @@ class UnionConverter(Converter):
             try:
                 record = member.rebuild(plain, label, reading)
             except InvalidArgument as error:
-                reasons.append(f"as {words_of(member.annotation)}, {error}")
+                reasons.append(f"as {format_annotation(member.annotation)}, {error}")
                 continue
             is_model = isinstance(member, ModelConverter)
             known_names = record.model_fields_set if is_model else fields_of(record).keys() & plain.keys()
@@ -123,7 +123,7 @@ class UnionConverter(Converter):
                 tagged.append(record)
             else:
                 unknown_names = ", ".join(sorted(plain.keys() - known_names))
-                reasons.append(f"{words_of(member.annotation)} has no field {unknown_names}")
+                reasons.append(f"{format_annotation(member.annotation)} has no field {unknown_names}")
 
         best = [record for record in fitting if len(fields_of(record)) == len(plain)] or fitting or tagged
         if len(best) > 1:

@@ -54,7 +54,7 @@ def test_own_modules_are_those_that_can_be_reached_and_are_not_installed(tmp_pat
     (tmp_path / "own/reach_package/loop").symlink_to(tmp_path / "own/reach_package")
     monkeypatch.syspath_prepend(tmp_path / "own")
     monkeypatch.syspath_prepend(tmp_path / "target")
-    assert sorted(modules.reachable({}, ["reach_main"])) == [
+    assert sorted(modules.collect_reachable({}, ["reach_main"])) == [
         "reach_lazy", "reach_main", "reach_package", "reach_package.deep.other", "reach_space.part",
     ]  # fmt: skip
 
@@ -95,15 +95,15 @@ def test_a_bundle_cannot_write_outside_its_directory(tmp_path, path):
 
 def test_a_bundle_is_verified_by_its_digest_and_has_a_size_limit(broker, monkeypatch):
     client = broker.connect()
-    sender = program.Program(client._connection, "q", program.Wishes())
+    sender = program.Program(client._connection, "q", program.BundleSettings())
     bundle = Bundle({"model": Source("/model.py", b"RATE = 2")})
     reference = reference_in(client._run(sender.store(bundle, True, 86_400)))
     origin = JobOrigin(broker.endpoints)
     assert bundles.fetch_bundle(origin, reference) == bundle
     forged = reference._replace(digest="0" * 32)
-    client._run(sender.kept.add(forged.digest, bundle.pack(), 0, is_code=True))
+    client._run(sender.code_store.add(forged.digest, bundle.pack(), 0, is_code=True))
     client.create_queue("q")
-    header = sender.listing({}, [forged.digest])
+    header = sender.add_value_ids({}, [forged.digest])
     job = client._run(client._submit_one(JobSpec("q", None, {}, header), b"\x80"))
     for named_by in (None, JobMetadata("q", job.offset, 1, header)):
         with pytest.raises(penstock.InvalidArgument, match="does not match its digest"):
@@ -159,7 +159,7 @@ def test_a_rank_changes_its_process_only_when_it_is_free_and_prefers_the_right_o
 
     (one,), (two,) = ranks(1, first), ranks(2, second)
     for each in (one, two):
-        scheduler.ended(each.chunk, 1, 1e-5)
+        scheduler.record_end(each.chunk, 1, 1e-5)
     (again,), (busy,) = ranks(3, second), ranks(4, first)
     assert (again.ranks, busy.ranks) == (two.ranks, one.ranks)
     assert ranks(5, ProcessKind("c")) == []  # although a second chunk of such short jobs could wait at a rank

@@ -198,7 +198,7 @@ def test_a_queue_keeps_the_versions_that_were_declared_last(broker):
         for version in "abac":
             code = version, "", "x" * 20_000
             client._run(operations.command("tasks_declare", queue="q", tasks=[("", {})], code=code))
-        assert [it for it in "abc" if client._run(operations.pool_code("q", it))["modules"]] == ["a", "c"]
+        assert [it for it in "abc" if client._run(operations.fetch_pool_code("q", it))["modules"]] == ["a", "c"]
         job = client.submit("q", {}, task="penstock.code.a", max_failures=1)  # The digests are not retry options.
         with client.consumer("q") as consumer:
             consumer.receive(timeout=30).nack()

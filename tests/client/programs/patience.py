@@ -17,8 +17,8 @@ PATIENT_S = 25.0
 def allow_late_answers(monkeypatch: pytest.MonkeyPatch) -> None:
     """When a timeout is over, the client waits one more second for the last answer. One fsync may take longer."""
     monkeypatch.setattr(steps, "LATE_MS", LATE_S * 1000)
-    monkeypatch.setattr(idle, "ANSWER_S", LATE_S)
-    monkeypatch.setattr(prefetch, "ANSWER_S", LATE_S)
+    monkeypatch.setattr(idle, "EXPLAIN_TIMEOUT_S", LATE_S)
+    monkeypatch.setattr(prefetch, "LAST_REPLY_TIMEOUT_S", LATE_S)
     monkeypatch.setattr(rows, "BEHIND_MAX_S", LATE_S)
 
 

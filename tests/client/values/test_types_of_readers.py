@@ -11,9 +11,9 @@ import pytest
 from kit.value_samples import Change, Color, Level, Line, Size, described
 
 import penstock
-from penstock.client.connection.operations import saved_value
+from penstock.client.connection.operations import fetch_saved_value
 from penstock.client.values import saved_types
-from penstock.compute.tasks.known import _known
+from penstock.compute.tasks.known import _tasks_by_queue
 from penstock.compute.tasks.saved_values import SavedValues
 from penstock.compute.tasks.task import Task
 
@@ -22,7 +22,7 @@ PRICE = Decimal("9.50")
 
 @pytest.fixture(autouse=True)
 def no_tasks(monkeypatch):
-    monkeypatch.setitem(_known, "prices", {})
+    monkeypatch.setitem(_tasks_by_queue, "prices", {})
 
 
 def returning(annotation, value, name="price"):
@@ -81,7 +81,7 @@ def test_readers_without_the_right_task_are_told(broker, client, caplog, has_cha
     task = returning(annotation, value)
     jobs = task.submit_many(client, [{}] * 2)
     broker.run_tasks("prices", task)
-    returning(Line, None) if has_changed else _known["prices"].clear()
+    returning(Line, None) if has_changed else _tasks_by_queue["prices"].clear()
     assert [*jobs.to_pandas()["result"]] == [value] * 2
     assert not caplog.messages
     reopened = client.job_array(jobs.id)
@@ -98,7 +98,7 @@ def test_a_table_without_the_task_warns_only_about_converted_arguments(broker, c
     task = returning(int, 1)
     jobs = task.submit_many(client, [{"rate": rate}])
     broker.run_tasks("prices", task)
-    _known["prices"].clear()
+    _tasks_by_queue["prices"].clear()
     assert client.job_array(jobs.id).to_pandas()["rate"][0] == "9.50"
     assert caplog.text.count("cannot get its type back") == (rate is PRICE)
 
@@ -166,7 +166,7 @@ def test_saved_types_outlive_a_restart_and_a_retry_and_the_bytes_are_plain(broke
     read_in_job(broker, client, lambda job: job.step("one", int))
     assert again.result() == described(again.saved("one")) == described(value)
     assert again.describe().saved == ("one",)
-    assert msgpack.unpackb(client._run(saved_value("readers", again.offset, "one"))) == ["9.50", "9.50", 1]
+    assert msgpack.unpackb(client._run(fetch_saved_value("readers", again.offset, "one"))) == ["9.50", "9.50", 1]
 
 
 @pytest.mark.slow

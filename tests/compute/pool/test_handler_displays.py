@@ -5,7 +5,7 @@ import json
 import pytest
 from kit.waiting import wait_until
 
-from penstock.cli.live.ranks import pools_lines
+from penstock.cli.live.ranks import render_pools
 from penstock.compute.pool import registry
 
 pytestmark = pytest.mark.slow
@@ -34,7 +34,7 @@ def test_every_display_says_that_a_handler_waits_for_its_output(desk):
     assert (handler["name"], handler["phase"], handler["done"]) == ("bill", "waiting", 0)
     health = desk.penstock("health", "--all", code=1)
     assert problem in health.stdout + health.stderr
-    assert any("handler bill" in line.plain and problem in line.plain for line in pools_lines([find_pool()], 0, 300))
+    assert any("handler bill" in line.plain and problem in line.plain for line in render_pools([find_pool()], 0, 300))
 
     desk.client.create_queue(f"{desk.queue}-invoices")
     wait_until(lambda: find_pool().handlers[0].phase == "running", "the handler runs")

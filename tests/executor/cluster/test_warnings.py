@@ -2,7 +2,7 @@
 
 import pytest
 
-from penstock.capture.inputs.commands import used_by_command
+from penstock.capture.inputs.commands import find_command_inputs
 from penstock.capture.inputs.record import JOB_SIZE
 
 pytestmark = pytest.mark.slow
@@ -44,7 +44,7 @@ def test_a_general_logging_configuration_hides_no_warning(desk, statement, count
 )
 def test_a_launcher_without_a_number_is_found_in_commands_and_scripts(tmp_path, command, is_unsized):
     (script := tmp_path / "run.sh").write_text(command)
-    found = [JOB_SIZE in used_by_command("os.system", (it,))[2] for it in (command, f"sh {script}")]
+    found = [JOB_SIZE in find_command_inputs("os.system", (it,))[2] for it in (command, f"sh {script}")]
     assert found == [is_unsized] * 2
 
 

@@ -80,7 +80,7 @@ GONE = bug(
     {
         "penstock.compute.process.process_table.kill_family": spare_children,
         "penstock.common.system.linux.kill_group": spare_children,
-        "penstock.common.system.linux.take_group_along": lambda right: None,
+        "penstock.common.system.linux.kill_group_on_exit": lambda right: None,
     },
 )
 STARTS = bug(

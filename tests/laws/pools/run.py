@@ -13,7 +13,7 @@ from sim.planting import planted
 from penstock.compute.dispatch.job_source import JobSpec
 from penstock.compute.tasks.task import Task
 from penstock.protocol.job_needs import NOTHING, Needs
-from penstock.testing.simulation.simulate import quiet
+from penstock.testing.simulation.simulate import silence_output
 
 from ..jobs import history as histories
 from ..jobs.laws import busy, judge
@@ -31,7 +31,7 @@ RUN_S = 2000  # This only ends a run that would never finish.
 
 def play(plan: Plan, bug: str = "", log: Path | None = None) -> dict[str, list[str]]:
     """Return the violations by law. If the jobs never finish, that is reported as `ends`."""
-    with planted(resolve_name(bug)) if bug else nullcontext(), quiet():
+    with planted(resolve_name(bug)) if bug else nullcontext(), silence_output():
         run = Run(plan)
         run.submit()
         broken = run.watch()
@@ -98,7 +98,7 @@ class Run:
     def run_until(self, is_over: Callable[[], object], most_s: float = RUN_S) -> None:
         """Let time pass without judging, for a test that submits its own jobs."""
         deadline = self.events.now + most_s
-        with quiet():
+        with silence_output():
             while not is_over():
                 assert self.events.now < deadline, f"only {len(self.history.outcomes)} jobs have finished in {most_s} s"
                 self.events.run_for(STEP_S)

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 
 from penstock.compute.dispatch.processes import Death
 from penstock.compute.protocol.frames import EndedJob, Fault, Frame, Jobs, Kind, pack, pack_ended, unpack_jobs
-from penstock.compute.protocol.job_errors import job_cancelled, pack_error
+from penstock.compute.protocol.job_errors import make_cancelled_fault, pack_error
 from penstock.compute.protocol.running_slots import CONCURRENT, Running
 from penstock.compute.rank.task_caller import pack_outcomes
 from penstock.compute.tasks.job_metadata import JobMetadata
@@ -53,7 +53,7 @@ class Workers:
 
     def replace(self, death: Death) -> None:
         self._workers[death.rank] = Worker(self._pool, self, death.rank, START_S)
-        self._pool.dispatcher.worker_died(death)
+        self._pool.dispatcher.handle_worker_death(death)
         self._pool.wake()
 
 
@@ -117,7 +117,7 @@ class Worker:
         return self._is_renewing
 
     def _run_in_turn(self, frame: Frame, jobs: Jobs) -> Steps:
-        every, is_batch = [*jobs.metadata.each()], self._pool.tasks[jobs.task].batch
+        every, is_batch = [*jobs.metadata.iter_jobs()], self._pool.tasks[jobs.task].batch
         is_together, first = is_batch and frame.kind is Kind.JOBS, frame.first
         if is_together:
             any(self._renew_if_needed(frame, first, jobs, job) for job in every)
@@ -132,28 +132,30 @@ class Worker:
             if self._is_renewing or (start <= (frame.chunk, first + size - 1) and frame.chunk <= last):
                 self._send(frame, Kind.STOPPED, first=first)
                 return
-            outcomes = (yield from self._call(first, jobs.task, some)) if some else [job_cancelled(first, self._rank)]
+            outcomes = (
+                (yield from self._call(first, jobs.task, some)) if some else [make_cancelled_fault(first, self._rank)]
+            )
             part = frame._replace(first=first, size=size, seconds=self._events.now - began)
             if isinstance(outcomes, Fault):
                 if size > 1 and not outcomes.interrupted:
                     self._send(part, Kind.RAISED, payload=pack(outcomes))
                     return
                 fault = outcomes._replace(is_culprit=is_together and outcomes.is_of_task)
-                outcomes = [fault._replace(place=first + at) for at in range(size)]
+                outcomes = [fault._replace(job_index=first + at) for at in range(size)]
             self._send(part, Kind.RESULTS, payload=pack_outcomes(outcomes, [Run(first, size, 0, 0)]))
             first += size
 
     def _call(self, first: int, task: str, jobs: list[JobMetadata], is_stopped=lambda: False) -> Steps:
         before = self._failures.count
         outcomes = yield from self._process.call(first, jobs, [job.offset for job in jobs], is_stopped)
-        if self._failures.note(task, jobs, [outcomes] if isinstance(outcomes, Fault) else outcomes, before):
+        if self._failures.record_call(task, jobs, [outcomes] if isinstance(outcomes, Fault) else outcomes, before):
             self._pool.receive(Frame(Kind.HARMLESS, payload=pack(self._failures.take_harmless())))
         return outcomes
 
     def _begin_concurrent(self, frame: Frame, jobs: Jobs) -> None:
         if not self._concurrent:
             self._mark(CONCURRENT, 0, 0)
-        for place, job in enumerate(jobs.metadata.each(), frame.first):
+        for place, job in enumerate(jobs.metadata.iter_jobs(), frame.first):
             self._concurrent += 1
             self._spawn(self._run_concurrent(frame, place, jobs, job))
 
@@ -185,7 +187,7 @@ class Worker:
             return self._pool.flags.holds(frame.batch, place)
 
         if is_cancelled():
-            outcome = job_cancelled(0, self._rank)
+            outcome = make_cancelled_fault(0, self._rank)
         else:
             outcome = yield from self._call(0, task, [job], lambda: is_late() or (is_cancelled() and not is_thread))
         took_s, has_failed = self._events.now - began, isinstance(outcome, Fault)

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from penstock.compute.dispatch.processes import Team
 from penstock.compute.protocol.frames import Fault, Frame, Jobs, Kind, pack, pack_results, unpack, unpack_jobs
-from penstock.compute.protocol.job_errors import job_cancelled
+from penstock.compute.protocol.job_errors import make_cancelled_fault
 from penstock.compute.protocol.leftovers import Leftovers
 from penstock.compute.protocol.shares import CommUse, share_of
 from penstock.compute.rank.task_caller import pack_outcomes
@@ -60,7 +60,7 @@ class World:
 
     def end(self, on_purpose: bool = False) -> None:
         def report() -> None:
-            self._pool.dispatcher.mpi.ranks_died(self, 0, "a rank has died", {}, on_purpose=on_purpose)
+            self._pool.dispatcher.mpi.handle_world_exit(self, 0, "a rank has died", {}, on_purpose=on_purpose)
             self._pool.wake()
 
         if self._is_alive:
@@ -97,7 +97,9 @@ class World:
             return
         self._outcomes = {}
         places = [share_of(frame.first, frame.size, rank, len(shares)) for rank in range(len(shares))]
-        jobs = [dict(zip(its, share.metadata.each(), strict=False)) for its, share in zip(places, shares, strict=True)]
+        jobs = [
+            dict(zip(its, share.metadata.iter_jobs(), strict=False)) for its, share in zip(places, shares, strict=True)
+        ]
         shared = [job.offset for own in jobs for job in own.values()]
         for rank, own in enumerate(jobs):
             steps = self._run_share(frame._replace(rank=rank), shares[rank], own, shared)
@@ -108,12 +110,14 @@ class World:
         is_batch = frame.kind is Kind.MPI_BATCH
         chosen = {at: job for at, job in own.items() if not (is_batch and self._pool.flags.holds(frame.batch, at))}
         outcomes = yield from process.call(first, [*chosen.values()], shared)
-        faults = [outcomes._replace(place=frame.first)] if isinstance(outcomes, Fault) else []
+        faults = [outcomes._replace(job_index=frame.first)] if isinstance(outcomes, Fault) else []
         if not faults:
             called = dict(zip(chosen, outcomes, strict=True))
-            outcomes = [called.get(at) or job_cancelled(at, frame.rank) for at in own]
-            outcomes = [it._replace(place=at) if isinstance(it, Fault) else it for at, it in enumerate(outcomes, first)]
-        process.failures.note_share(share, frame.size, faults[0] if faults else outcomes if is_batch else [b""])
+            outcomes = [called.get(at) or make_cancelled_fault(at, frame.rank) for at in own]
+            outcomes = [
+                it._replace(job_index=at) if isinstance(it, Fault) else it for at, it in enumerate(outcomes, first)
+            ]
+        process.failures.record_share(share, frame.size, faults[0] if faults else outcomes if is_batch else [b""])
         if is_batch:
             reply = frame._replace(kind=Kind.SHARE_ENDED, payload=pack([faults, astuple(CommUse()), [None, None]]))
         else:

@@ -20,7 +20,7 @@ from sim.planting import planted
 
 import penstock
 from penstock.testing.simulation import connection, world
-from penstock.testing.simulation.simulate import quiet
+from penstock.testing.simulation.simulate import silence_output
 
 from ..jobs import run as job_run
 from ..jobs.history import History
@@ -85,7 +85,7 @@ def find_troubles(history: History) -> dict[int, str]:
 
 def play_service(order: Order, plan, directory: Path) -> Outcome:
     plan = plan.changed(seed=plan.seed + order.round)  # With the same seed, a simulation would repeat its luck.
-    with planted(resolve_name(order.bug)) if order.bug else nullcontext(), quiet():
+    with planted(resolve_name(order.bug)) if order.bug else nullcontext(), silence_output():
         history = service_run.record(plan, directory / "story.log", service_run.FaultByProgress)
     arrived = set.intersection(*(set(history.lines(queue)) for queue in plan.output_queues))
     has_lost, fates = any(forwarded(history)), {}
@@ -120,7 +120,7 @@ def simulate_broker(broker: Release) -> None:
     """Give the simulator the nodes of `broker`, and the working tree's latency and points of faults."""
     network, nodes = import_from(WORKING_TREE, "testing.simulation.network"), import_from(broker, "testing.nodes")
     network.Nodes, network.Limits, world.Network = nodes.Nodes, nodes.Limits, network.Network
-    connection.Calls = import_from(WORKING_TREE, "testing.simulation.connection").Calls
+    connection.FaultPoints = import_from(WORKING_TREE, "testing.simulation.connection").Calls
 
 
 def play_safely(play, parent: Path, plan) -> tuple[int, Outcome | str]:

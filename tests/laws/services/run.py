@@ -13,8 +13,8 @@ from sim.planting import planted
 
 import penstock
 from penstock.testing.simulation.faults import Faults
-from penstock.testing.simulation.patches import simulated
-from penstock.testing.simulation.simulate import quiet
+from penstock.testing.simulation.patches import install_patches
+from penstock.testing.simulation.simulate import silence_output
 from penstock.testing.simulation.world import World
 
 from .history import History
@@ -30,8 +30,8 @@ LIMITS = {"none": {}, "max_messages": {"max_messages": 10}, "max_bytes": {"max_b
 class ServiceWorld(World):
     """A world that ends when its last process, the reader, returns."""
 
-    def _is_at_rest(self) -> bool:
-        return self.processes[-1].is_over
+    def _is_idle(self) -> bool:
+        return self.processes[-1].is_finished
 
 
 class PlannedFault(Faults):
@@ -42,22 +42,22 @@ class PlannedFault(Faults):
         super().__init__(plan.seed, (), [f"service@{plan.moment}={plan.event}"] if plan.event in FAULTS else [])
         self._calls = count(1)
 
-    def at(self, *_):
-        return super().at("service", next(self._calls))
+    def draw_fault(self, *_):
+        return super().draw_fault("service", next(self._calls))
 
 
 class FaultByProgress(PlannedFault):
     """The plan's fault, after a number of inputs. Releases make different calls, but reach this point alike."""
 
-    def at(self, *_):
+    def draw_fault(self, *_):
         moment = self._history.plan.moment
         is_due = self._history.runs.total() > moment % INPUTS and next(self._calls) == 1
-        return Faults.at(self, "service", moment) if is_due else None
+        return Faults.draw_fault(self, "service", moment) if is_due else None
 
 
 def play(plan: Plan, bug: str = "", story: Path | None = None) -> dict[str, list[str]]:
     """Return the violations by law. `bug` names a `PlantedBug`, and `story` is a file for the run's events."""
-    with planted(resolve_name(bug)) if bug else nullcontext(), quiet():
+    with planted(resolve_name(bug)) if bug else nullcontext(), silence_output():
         try:
             history = record(plan, story)
             # After a kill or a restart, the time depends on luck and on the supervisor.
@@ -81,8 +81,8 @@ def reduced(plan: Plan, law: str, bug: str = "") -> Plan:
 def record(plan: Plan, story: Path | None = None, fault: type[PlannedFault] = PlannedFault) -> History:
     history = History(plan)
     world = ServiceWorld(plan.seed, fault(history), lambda *_: False, is_told=story is not None)
-    version = world.network.primary.around.about["version"]
-    with simulated(world), world:
+    version = world.network.primary.surroundings.node_info["version"]
+    with install_patches(world), world:
         try:
             world.run_alone("setup", partial(fill, plan))
             world.start("service", partial(supervise, history))

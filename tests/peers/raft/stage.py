@@ -231,13 +231,13 @@ class Stage:
     def do_lost(self, node: str, other: str) -> None:
         actor = self._actor(node)
         assert actor.raft is not None
-        actor.raft.disconnected(int(other), actor.now_ms)
+        actor.raft.on_disconnected(int(other), actor.now_ms)
 
     def do_silence(self, *nodes: str) -> None:
         for node in nodes:
             raft = self._actor(node).raft
             assert raft is not None
-            raft.disconnected(raft.primary, self._actor(node).now_ms)
+            raft.on_disconnected(raft.primary, self._actor(node).now_ms)
 
     def do_limit(self, fetch_bytes: str) -> None:
         core.FETCH_BYTES = int(fetch_bytes)

@@ -17,7 +17,9 @@ def test_reached_is_the_highest_number_that_every_member_of_some_majority_has(
     voters: list[int], numbers: dict[int, int]
 ) -> None:
     majorities = list(combinations(voters, quorum.size(voters)))
-    assert quorum.reached(voters, numbers) == max(min(numbers.get(v, 0) for v in majority) for majority in majorities)
+    assert quorum.find_majority_value(voters, numbers) == max(
+        min(numbers.get(v, 0) for v in majority) for majority in majorities
+    )
 
 
 @pytest.mark.slow
@@ -26,7 +28,7 @@ def test_a_vote_is_decided_when_no_missing_vote_can_change_it(voters: list[int],
     open_votes = sum(1 for voter in voters if voter not in votes)
     yes = sum(1 for voter in voters if votes.get(voter))
     outcomes = {yes + more >= quorum.size(voters) for more in range(open_votes + 1)}
-    assert quorum.decided(voters, votes) == (outcomes.pop() if len(outcomes) == 1 else None)
+    assert quorum.decide_vote(voters, votes) == (outcomes.pop() if len(outcomes) == 1 else None)
 
 
 @pytest.mark.slow
@@ -38,4 +40,4 @@ def test_two_majorities_share_a_node_even_if_one_voter_was_added_or_removed(vote
 
 
 def test_no_voters_are_no_majority() -> None:
-    assert quorum.reached((), {1: 5}) == 0
+    assert quorum.find_majority_value((), {1: 5}) == 0

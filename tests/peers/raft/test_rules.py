@@ -25,7 +25,7 @@ from penstock.peers.raft.messages import (
 )
 from penstock.peers.transport.messages import IdentityMessage
 from penstock.peers.transport.node_identity import IdentityConflict, NodeIdentities
-from penstock.peers.transport.transfers import Transfers, Way
+from penstock.peers.transport.transfers import Direction, Transfers
 
 THREE = Members((1, 2, 3))
 
@@ -212,7 +212,7 @@ def test_rule_6_a_voter_that_the_majority_needs_is_not_removed() -> None:
     assert raft.missing_voters(Members((1, 2, 3, 4)), 3000) == (3, 4), "a new voter that is dead does not help"
     raft.step(AppendEntriesResponse(1, 3, 1, 1), 3000)
     assert raft.missing_voters(Members((1, 3)), 3000) == ()
-    raft.disconnected(3, 3000)
+    raft.on_disconnected(3, 3000)
     assert raft.missing_voters(Members((1, 3)), 3000) == (3,), "its connection broke"
 
 
@@ -258,8 +258,8 @@ def test_rule_7_a_node_with_an_empty_disk_has_no_say_in_elections() -> None:
     (answer,) = answers(empty, ask)
     assert isinstance(answer, RequestVoteResponse)
     assert answer.granted  # Raft itself cannot know
-    assert not disks[1].check(3, three.own.number)  # so the transport ignores its messages
-    three.handle(IdentityMessage(1, disks[1].known[3], 0, 0, False))
+    assert not disks[1].check(3, three.local_report.number)  # so the transport ignores its messages
+    three.handle(IdentityMessage(1, disks[1].disk_ids[3], 0, 0, False))
     assert three.refusal == IdentityConflict(1, 300)  # and node 3 stops
 
 
@@ -462,14 +462,14 @@ def test_rule_37_a_primary_counts_what_all_members_know_and_forgets_it_when_they
     assert raft.common_protocol(2) == 1, "the learner may have an older version"
     raft.step(NodeProtocol(1, 3, 3), 2000)
     assert raft.common_protocol(2) == 2
-    raft.disconnected(3, 2000)
+    raft.on_disconnected(3, 2000)
     assert raft.common_protocol(2) == 1
 
 
 def test_rule_41_a_heartbeat_reveals_a_gap_only_once_the_broadcasts_have_stopped():
     transfers, raft, heartbeat = Transfers(1000), replica(), append([], (5, 1))
-    transfers.watch(2, Way.BROADCASTS, lambda: ByteCounts(50_000), 0)
-    transfers.look(100)
+    transfers.watch(2, Direction.BROADCASTS, lambda: ByteCounts(50_000), 0)
+    transfers.check_progress(100)
     assert answers(raft, transfers.screen(heartbeat, 150), 150) == [AppendEntriesResponse(1, 1, 0, 1)]
     assert answers(raft, transfers.screen(heartbeat, 700), 700) == [FetchEntries(1, 1, 0, 0)]
 
@@ -478,7 +478,7 @@ def test_rule_41_a_receiving_replica_starts_no_election_confirms_nothing_and_sti
     raft = replica()
     confirmed = answers(raft, append([entry(1, 1)], (0, 0)))
     for now_ms in range(100, 9_000, 100):
-        raft.note_arriving(2, False, now_ms)
+        raft.on_data_arriving(2, False, now_ms)
         raft.tick(now_ms)
         assert [message for _, message in raft.take_ready(now_ms).messages] == confirmed
     assert answers(raft, RequestVote(2, 3, 1, 1, True, False), 9_000) == [RequestVoteResponse(2, 1, True, True)]
@@ -490,6 +490,6 @@ def test_rule_41_a_large_reply_is_not_repeated_while_it_is_leaving():
     raft.take_ready(2_000)
     assert len(answers(raft, fetch, 2_000)) == 1
     for now_ms in range(2_100, 5_000, 100):
-        raft.note_leaving(2, now_ms)
+        raft.on_data_leaving(2, now_ms)
         assert answers(raft, fetch, now_ms) == []
     assert len(answers(raft, fetch, 6_000)) == 1

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from itertools import pairwise
 from typing import Any
 
-from penstock.client.session.merging import WORTHWHILE
+from penstock.client.session.merging import WORTHWHILE_JOBS
 
 from ..consumers import LeaseConsumer, Sender
 from ..ledger import SETTLING, Delivery, Ledger, one_at_a_time
@@ -30,7 +30,7 @@ class Shipper(Sender):
     def send(self) -> None:
         if self.random.random() < 0.1:  # These jobs are merged, and the last one has the whole request refused.
             key = self.random.choice(KEYS[:-1])
-            for id in (*self.fresh_ids(WORTHWHILE), "x" * MESSAGE_MAX):
+            for id in (*self.fresh_ids(WORTHWHILE_JOBS), "x" * MESSAGE_MAX):
                 self.publish([f"{id}|{key}"], headers=[{"penstock-key": key}])
         keys = [self.random.choice(KEYS) for _ in range(self.random.choice((1, 1, 3, 5)))]
         ids = [f"{id}|{key}" for id, key in zip(self.fresh_ids(len(keys)), keys, strict=True)]

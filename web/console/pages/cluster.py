@@ -6,7 +6,7 @@ from typing import Any
 
 from starlette.datastructures import FormData
 
-from ....client.alerts import LOW_ROOM
+from ....client.alerts import LOW_DISK_BYTES
 from ....client.types.cluster_info import ClusterInfo
 from ....client.types.histogram import Histogram
 from ....common.errors import PenstockError, PermissionDenied
@@ -22,12 +22,18 @@ async def cluster(view: View) -> dict[str, Any]:
     if info is None:
         hint = view.identity._explain_denial(SEE, EVERYTHING, "ask an admin for the role monitor")
         raise PermissionDenied("you may not see the nodes", hint)
-    status = await view.sampler.shared("status", view.client.status)
+    status = await view.sampler.fetch_cached("status", view.client.status)
     commits = Histogram.from_body(status["commit_seconds"]) if "commit_seconds" in status else None
-    return {"info": info, "status": status, "commits": commits, "verdict": _verdict(info), "low_room": LOW_ROOM}
+    return {
+        "info": info,
+        "status": status,
+        "commits": commits,
+        "verdict": _assess_majority(info),
+        "low_room": LOW_DISK_BYTES,
+    }
 
 
-def _verdict(info: ClusterInfo) -> tuple[str, str]:
+def _assess_majority(info: ClusterInfo) -> tuple[str, str]:
     """Return a sentence on how many more nodes can fail, and its severity: "quiet", "good", "warn" or "bad"."""
     voters, answering, spare = info.majority
     if voters == 1:

@@ -29,5 +29,5 @@ KINDS: Final[Mapping[str, tuple[str, ...]]] = {
 async def events(view: View) -> dict[str, Any]:
     kind = view.arg("types", "notable")
     patterns = KINDS.get(kind) or kind.replace(",", " ").split()
-    feed = view.kept("feed", lambda: Feed(view.client, patterns, view.arg("queue")))
+    feed = view.get_or_create("feed", lambda: Feed(view.client, patterns, view.arg("queue")))
     return {"lines": await feed.lines(), "kinds": [*KINDS], "kind": kind}

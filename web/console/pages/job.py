@@ -8,15 +8,15 @@ from typing import Any, NamedTuple
 
 from starlette.datastructures import FormData
 
-from ....client.jobs.result_cells import plain_result
-from ....client.types.job_details import JobDetails, masked
+from ....client.jobs.result_cells import flatten_result
+from ....client.types.job_details import JobDetails, mask_environment
 from ....common.errors import InvalidArgument, NotFound, PenstockError, PermissionDenied
-from ....common.suggestions import as_typed
+from ....common.suggestions import adapt_suggested_commands
 from ....common.units import age_text
 from ....protocol.headers import FUNCTION
 from ....protocol.job_status import UNFINISHED, JobStatus, step_word
 from ..bodies import BYTES_MAX, json_text, value_text
-from ..copies import commands_for, copy_of, in_python
+from ..copies import commands_for, copy_of, to_client_options
 from ..page import Done, action, page
 from ..view import View
 
@@ -36,11 +36,15 @@ async def job(view: View, queue: str, offset: int) -> dict[str, Any]:
     handle = view.client.job(f"{queue}/{offset}")
     details = await handle.describe()
     is_finished = details.status not in UNFINISHED
-    result = await view.asked("result", lambda: _result(handle, details)) if details.status == JobStatus.DONE else ""
+    result = (
+        await view.fetch_once("result", lambda: _format_result(handle, details))
+        if details.status == JobStatus.DONE
+        else ""
+    )
     is_waiting = not is_finished and details.status != JobStatus.RUNNING
 
     is_pickled = details.call and not str(details.task).startswith(FUNCTION)
-    masked_arguments = masked(details.task, details.arguments)
+    masked_arguments = mask_environment(details.task, details.arguments)
     editable = (
         None
         if masked_arguments is not details.arguments and masked_arguments != details.arguments
@@ -52,28 +56,30 @@ async def job(view: View, queue: str, offset: int) -> dict[str, Any]:
         # The template turns job ids into links only if they belong to these queues.
         "queues": {queue, *(parent.rpartition("/")[0] for parent in details.parents)},
         "is_over": is_finished,
-        "steps": [*_steps(details)],
+        "steps": [*_list_steps(details)],
         "arguments": details.call if is_pickled else "" if masked_arguments is None else value_text(masked_arguments),
-        "debug": as_typed(f"penstock job debug {details.id}"),
+        "debug": adapt_suggested_commands(f"penstock job debug {details.id}"),
         "editable": editable,
-        "copy": await view.asked("copy", lambda: _copy(view, queue, details))
+        "copy": await view.fetch_once("copy", lambda: _describe_copy(view, queue, details))
         if editable and masked_arguments is not None
         else None,
         "result": result,
-        "first": await view.asked("first", lambda: _first(handle)) if details.status == JobStatus.CANCELLED else None,
+        "first": await view.fetch_once("first", lambda: _find_first_error(handle))
+        if details.status == JobStatus.CANCELLED
+        else None,
         "reasons": [reason.text for reason in await handle.explain()] if is_waiting else [],
         "trace_url": view.settings.trace_url.replace("{trace}", details.trace_id or ""),
     }
 
 
-async def _result(handle: Any, details: JobDetails) -> str:
+async def _format_result(handle: Any, details: JobDetails) -> str:
     """Return the job's result as text. A result never changes, so the page reads it only once."""
     try:
         await handle.wait(0)
         size = len(handle.outcome.data or b"")
         if size > BYTES_MAX:
-            return as_typed(f"{size:,} bytes: penstock job result {handle.id} prints them")
-        parts = plain_result(details, result := handle.outcome.result())
+            return adapt_suggested_commands(f"{size:,} bytes: penstock job result {handle.id} prints them")
+        parts = flatten_result(details, result := handle.outcome.result())
         if any(value is not ... for value in parts.values()):
             return "\n".join(f"{key}: {'(an object)' if value is ... else repr(value)}" for key, value in parts.items())
         return value_text(result)
@@ -81,7 +87,7 @@ async def _result(handle: Any, details: JobDetails) -> str:
         return error.message
 
 
-async def _first(handle: Any) -> dict[str, Any] | None:
+async def _find_first_error(handle: Any) -> dict[str, Any] | None:
     """Return the first error of the pipeline, if that has cancelled the job."""
     await handle.wait(0)
     if (first_error := handle.outcome._first) is None:
@@ -90,7 +96,7 @@ async def _first(handle: Any) -> dict[str, Any] | None:
     return {"job": first_error[0], "message": cause and cause.message, "traceback": getattr(cause, "traceback", "")}
 
 
-def _steps(details: JobDetails) -> Iterator[Step]:
+def _list_steps(details: JobDetails) -> Iterator[Step]:
     previous_ms = 0
     for step in details.history:
         texts = [step.by and f"by {step.by}", step.reason]
@@ -99,7 +105,7 @@ def _steps(details: JobDetails) -> Iterator[Step]:
         previous_ms = step.at_ms
 
 
-async def _copy(view: View, queue: str, details: JobDetails) -> dict[str, Any]:
+async def _describe_copy(view: View, queue: str, details: JobDetails) -> dict[str, Any]:
     """Return what the page offers for copying a job, or the reason why the job cannot be copied."""
     try:
         options, unknown = await copy_of(view.client, details.id)
@@ -136,7 +142,7 @@ async def submit(view: View, form: FormData, queue: str) -> Done:
     options: dict[str, Any] = {"task": str(form.get("task", "")).strip() or None}
     if "like" in form:
         options, _ = await copy_of(view.client, str(form["like"]))
-    job = await view.client.submit(queue, json_argument(form), **in_python(options))
+    job = await view.client.submit(queue, json_argument(form), **to_client_options(options))
     return Done(f"{job.id} was submitted.", then=f"/jobs/{job.id}")
 
 

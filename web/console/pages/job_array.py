@@ -17,17 +17,17 @@ from starlette.datastructures import FormData
 
 from ....client.jobs.array_reading import count_by_status
 from ....client.jobs.job_table import APPENDED, columns_of
-from ....client.jobs.keeping import missing_results
+from ....client.jobs.keeping import describe_missing_results
 from ....client.jobs.summaries import BLOCK, Neighbours, job_parts, job_status_runs
-from ....client.types.job_ids import Span, array_id, distinct, parse_array_id, parse_id
+from ....client.types.job_ids import Span, array_id, merge_spans, parse_array_id, parse_id
 from ....client.types.job_search import JobRow
 from ....common.errors import InvalidArgument, NotFound, ProtocolError
 from ....common.spreadsheets.csv_writer import Spreadsheet
-from ....common.suggestions import as_typed
+from ....common.suggestions import adapt_suggested_commands
 from ....protocol.job_status import RETRIED, UNFINISHED, JobStatus
 from ....protocol.queue_options import QUEUE
-from ..page import Done, action, confirm, in_background, page, router, view_of
-from ..squares import by_duration, by_status, by_worst
+from ..page import Done, action, confirm, page, router, run_bulk_action, view_of
+from ..squares import draw_by_duration, draw_by_status, draw_by_worst
 from ..studies import latest_spans, study_of
 from ..view import View
 from ..works import Work
@@ -37,7 +37,7 @@ SQUARES_MAX: Final = 10_000  # With more jobs than this, each square represents 
 # The longest link and the longest file name, in characters.
 LINK_MAX = 200
 NAME_MAX = 100
-LINES: Final = 500  # The number of CSV lines to send in one chunk.
+CSV_CHUNK_LINES: Final = 500  # The number of CSV lines to send in one chunk.
 
 
 @page("/jobs/{queue}/{parts}", "job_array.html")
@@ -46,7 +46,7 @@ async def job_array(view: View, queue: str, parts: str) -> dict[str, Any]:
     _, spans = parse_array_id(id)
     total = sum(count for _, count in spans)
     last = max(map(sum, spans)) - 1
-    info = await view.described(queue, QUEUE)
+    info = await view.describe_as(queue, QUEUE)
     # The cached info may be stale, so ask the broker again before failing.
     if last >= info.next and last >= (info := await view.client.describe(queue)).next:
         raise NotFound(f"job {queue}/{last} does not exist", f"there are {queue}/0 to {info.next - 1}")
@@ -54,7 +54,7 @@ async def job_array(view: View, queue: str, parts: str) -> dict[str, Any]:
     has_durations = view.arg("by") == "duration" and total <= SQUARES_MAX
     jobs_per_square = 1 if total <= SQUARES_MAX else -(-total // (SQUARES_MAX * BLOCK)) * BLOCK
     failed: Sequence[Row] = ()
-    retried = (await view.sampler.shared(("statuses", queue), lambda: view.client.count_jobs(queue)))[RETRIED]
+    retried = (await view.sampler.fetch_cached(("statuses", queue), lambda: view.client.count_jobs(queue)))[RETRIED]
 
     try:
         study = await study_of(view, queue, spans, retried)
@@ -69,17 +69,17 @@ async def job_array(view: View, queue: str, parts: str) -> dict[str, Any]:
             spans = latest_spans(study.summary, spans) if study is not None and retries else spans
             total = sum(count for _, count in spans)
             # Read the retried jobs too, since a few long ranges take fewer requests than many short ones.
-            all_spans = distinct([*spans, *((first, count) for first, count, _ in retries)])
-            jobs = _in_order(await _jobs(view, queue, all_spans, has_durations, retried), spans)
-            squares = by_duration(jobs) if has_durations else by_status(jobs)
+            all_spans = merge_spans([*spans, *((first, count) for first, count, _ in retries)])
+            jobs = _order_by_spans(await _fetch_statuses(view, queue, all_spans, has_durations, retried), spans)
+            squares = draw_by_duration(jobs) if has_durations else draw_by_status(jobs)
             counts = count_by_status(jobs)
-            failed = await _failed(view, queue, jobs)
+            failed = await _get_dead_rows(view, queue, jobs)
         else:
-            spans = distinct([*spans, *((retry, count) for _, count, retry in retries)]) if retries else spans
+            spans = merge_spans([*spans, *((retry, count) for _, count, retry in retries)]) if retries else spans
             summaries = [
                 summary for span in spans for summary in await view.client._run(job_parts(queue, span, jobs_per_square))
             ]
-            squares = by_worst(summaries)
+            squares = draw_by_worst(summaries)
             counts = sum((Counter(summary.counts) for summary in summaries), Counter())
     except ProtocolError as error:
         hint = f"upgrade it; `penstock job list {queue}` shows the jobs"
@@ -97,10 +97,12 @@ async def job_array(view: View, queue: str, parts: str) -> dict[str, Any]:
         "squares": squares,
         "has_durations": has_durations,
         "counts": counts,
-        "missing": missing_results(view.client._connection, queue, missing, total),
+        "missing": describe_missing_results(view.client._connection, queue, missing, total),
         "dead": counts[JobStatus.DEAD],
         "retried": has_retries,
-        "csv_command": as_typed(command) if study is not None and study.summary.is_from_executor else "",
+        "csv_command": adapt_suggested_commands(command)
+        if study is not None and study.summary.is_from_executor
+        else "",
         "statistics": "" if study is None else study.html,
         "is_reading": is_reading and study is None,
         "unfinished": sum(counts[status] for status in UNFINISHED),
@@ -109,7 +111,7 @@ async def job_array(view: View, queue: str, parts: str) -> dict[str, Any]:
     }
 
 
-def _in_order(jobs: Sequence[Neighbours], spans: Sequence[Span]) -> list[Neighbours]:
+def _order_by_spans(jobs: Sequence[Neighbours], spans: Sequence[Span]) -> list[Neighbours]:
     """Return the statuses of the jobs in `spans`, in that order. `jobs` has their statuses in offset order."""
     ordered = []
     for first, count in spans:
@@ -123,18 +125,20 @@ def _in_order(jobs: Sequence[Neighbours], spans: Sequence[Span]) -> list[Neighbo
     return ordered
 
 
-async def _jobs(view: View, queue: str, spans: Sequence[Span], has_durations: bool, retried: int) -> list[Neighbours]:
+async def _fetch_statuses(
+    view: View, queue: str, spans: Sequence[Span], has_durations: bool, retried: int
+) -> list[Neighbours]:
     """Return the statuses of the jobs in the offset ranges `spans`.
 
     Blocks in which all jobs have finished are cached, until the queue's number of `retried` jobs changes.
     """
-    cached: dict[Span, list[Neighbours]] = view.kept("jobs", dict)
+    cached: dict[Span, list[Neighbours]] = view.get_or_create("jobs", dict)
     if view.state.get("retried") != retried:
         cached.clear()
         view.state["retried"] = retried
 
     statuses: list[Neighbours] = []
-    for block in _blocks(spans):
+    for block in _split_into_blocks(spans):
         runs = cached.get(block)
         if runs is None:
             runs = await view.client._run(job_status_runs(queue, block, has_durations))
@@ -144,7 +148,7 @@ async def _jobs(view: View, queue: str, spans: Sequence[Span], has_durations: bo
     return statuses
 
 
-def _blocks(spans: Sequence[Span]) -> Iterator[Span]:
+def _split_into_blocks(spans: Sequence[Span]) -> Iterator[Span]:
     for first, count in spans:
         end = first + count
         while first < end:
@@ -153,19 +157,19 @@ def _blocks(spans: Sequence[Span]) -> Iterator[Span]:
             first = stop
 
 
-async def _failed(view: View, queue: str, jobs: Sequence[Neighbours]) -> Sequence[Row]:
+async def _get_dead_rows(view: View, queue: str, jobs: Sequence[Neighbours]) -> Sequence[Row]:
     """Return the rows of the first dead jobs, with their errors."""
     dead = [
         offset for run in jobs if run.status == JobStatus.DEAD for offset in range(run.first, run.first + run.count)
     ]
     dead = sorted({*dead[:ROWS]})
     if view.state.get("dead") != dead:
-        view.state["dead"], view.state["failed"] = dead, await _found(view, queue, dead)
+        view.state["dead"], view.state["failed"] = dead, await _fetch_dead_rows(view, queue, dead)
     rows: Sequence[Row] = view.state["failed"]
     return rows
 
 
-async def _found(view: View, queue: str, dead: Sequence[int]) -> Sequence[Row]:
+async def _fetch_dead_rows(view: View, queue: str, dead: Sequence[int]) -> Sequence[Row]:
     rows: list[JobRow] = []
     after = dead[-1] + 1 if dead else 0
     while dead and after > dead[0]:
@@ -187,13 +191,13 @@ async def save(request: Request) -> Response:
         sheet = stack.enter_context(Spreadsheet())
         while not table.over:
             rows = await view.client._run(table.more())
-            await asyncio.to_thread(_add, sheet, rows)
+            await asyncio.to_thread(_add_rows, sheet, rows)
         resources = stack.pop_all()
 
     def stream_csv() -> Iterator[bytes]:
         with resources:
             lines = sheet.lines()
-            while chunk := [*islice(lines, LINES)]:
+            while chunk := [*islice(lines, CSV_CHUNK_LINES)]:
                 yield b"".join(chunk)
 
     name = id.replace("/", "-")[:NAME_MAX]
@@ -203,7 +207,7 @@ async def save(request: Request) -> Response:
     return StreamingResponse(stream_csv(), media_type="text/csv", headers=headers)
 
 
-def _add(sheet: Spreadsheet, rows: Iterable[Mapping[str, Any]]) -> None:
+def _add_rows(sheet: Spreadsheet, rows: Iterable[Mapping[str, Any]]) -> None:
     for row in rows:
         sheet.add(dict(columns_of(row)), row.get(APPENDED))
 
@@ -221,7 +225,7 @@ async def retry(view: View, form: FormData, queue: str, parts: str) -> Done:
         links.append(f"/jobs/{new_jobs.id}")
         yield len(new_jobs)
 
-    done = await in_background(view, Work(f"Retry the dead jobs of {id}", work()))
+    done = await run_bulk_action(view, Work(f"Retry the dead jobs of {id}", work()))
     return done._replace(link=links[0]) if links and len(links[0]) < LINK_MAX else done
 
 
@@ -231,7 +235,7 @@ async def cancel(view: View, form: FormData, queue: str, parts: str) -> Done:
     confirm(form, id)
 
     async def work() -> AsyncIterator[int]:
-        for span in _blocks(distinct(parse_array_id((await view.client.job_array(id).latest()).id)[1])):
+        for span in _split_into_blocks(merge_spans(parse_array_id((await view.client.job_array(id).latest()).id)[1])):
             yield await view.client.job_array(array_id(queue, [span])).cancel()
 
-    return await in_background(view, Work(f"Cancel the jobs of {id}", work()))
+    return await run_bulk_action(view, Work(f"Cancel the jobs of {id}", work()))

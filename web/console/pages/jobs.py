@@ -20,9 +20,9 @@ from ....common.units import duration_ms
 from ....protocol.job_status import SEARCHED, UNFINISHED, JobStatus
 from ....protocol.limits import ITEMS_MAX
 from ....protocol.queue_options import QUEUE
-from ...plain import apart, json_text, shallow
+from ...plain import convert_top_level, json_text, run_conversion
 from ..bodies import LINE_MAX, value_text
-from ..page import Done, action, in_background, page, router, view_of
+from ..page import Done, action, page, router, run_bulk_action, view_of
 from ..templates import cut
 from ..view import View
 from ..works import Work
@@ -32,28 +32,30 @@ ROWS: Final = 50
 # 16 ms.
 MATCH_REQUESTS = 8
 MATCH_REQUESTS_MAX = 200
-RESULTS: Final = 100  # The number of job results to fetch at once for a download. Each can be several megabytes.
+RESULTS_PER_FETCH: Final = (
+    100  # The number of job results to fetch at once for a download. Each can be several megabytes.
+)
 PERIODS: Final[Mapping[str, str]] = {
     "": "at any time", "5m": "in the last 5 minutes", "1h": "in the last hour", "1d": "in the last day",
     "7d": "in the last week",
 }  # fmt: skip
 # Jobs have these statuses only briefly. So a job list that is filtered by one always shows the newest jobs, instead of
 # keeping its position.
-PASSING: Final = UNFINISHED - {JobStatus.QUEUED}
+TRANSIENT_STATUSES: Final = UNFINISHED - {JobStatus.QUEUED}
 ACTIONS: Final[Mapping[str, str]] = {"retry": "Retry jobs of", "cancel": "Cancel jobs of"}
 # The job statuses that each action applies to.
-ABLE: Final[Mapping[str, Collection[str]]] = {"retry": (JobStatus.DEAD,), "cancel": UNFINISHED}
+ACTION_STATUSES: Final[Mapping[str, Collection[str]]] = {"retry": (JobStatus.DEAD,), "cancel": UNFINISHED}
 
 
 class Matches(NamedTuple):
-    """The number of jobs that match a search, as counted in `asked` requests to the broker so far.
+    """The number of jobs that match a search, as counted in `request_count` requests to the broker so far.
 
     If `after` is set, older jobs have not been counted yet.
     """
 
     count: int = 0  # type: ignore[assignment]
     after: int | None = None
-    asked: int = 0
+    request_count: int = 0
 
 
 class Row(NamedTuple):
@@ -82,41 +84,43 @@ async def jobs(view: View) -> dict[str, Any]:
         )
         return common | {"queues": used_queues[:ROWS], "size": len(used_queues)}
 
-    statuses = await view.sampler.shared(("statuses", queue), lambda: view.client.count_jobs(queue))
-    job_page = await _found(view, queue)
+    statuses = await view.sampler.fetch_cached(("statuses", queue), lambda: view.client.count_jobs(queue))
+    job_page = await _search_jobs(view, queue)
     now = time.time()
     queue_counts = counts.queues.get(queue)
     return common | {
-        "matches": await _matches(view, queue, statuses) if job_page.next is not None else None,
+        "matches": await _count_matches(view, queue, statuses) if job_page.next is not None else None,
         "statuses": {str(status): statuses[status] for status in SEARCHED if statuses.get(status)},
         "total": sum(statuses.values()),
-        "actions": [verb for verb, allowed in ABLE.items() if view.arg("status") in ("", *allowed)],
+        "actions": [verb for verb, allowed in ACTION_STATUSES.items() if view.arg("status") in ("", *allowed)],
         "found": job_page,
         "rows": [row_of(job, now) for job in job_page.jobs],
-        "newer": queue_counts.published - view.kept("published", lambda: queue_counts.published) if queue_counts else 0,
+        "newer": queue_counts.published - view.get_or_create("published", lambda: queue_counts.published)
+        if queue_counts
+        else 0,
         "tasks": sorted({job.call.partition("(")[0] if job.call else job.task for job in job_page.jobs if job.task}),
     }
 
 
-async def _found(view: View, queue: str) -> JobPage:
+async def _search_jobs(view: View, queue: str) -> JobPage:
     """Return the jobs to list on the search page. The list stays at the same jobs when new jobs arrive."""
-    job_filter = view.kept("wanted", lambda: wanted_by(view.args))
+    job_filter = view.get_or_create("wanted", lambda: parse_filter(view.args))
 
     async def search() -> JobPage:
         after = view.state.get("place", view.number("after") or None)
         job_page = await view.client.search_jobs(queue, limit=ROWS, after=after, arguments=True, **job_filter)
-        if job_page.jobs and job_filter.get("status") not in PASSING:
+        if job_page.jobs and job_filter.get("status") not in TRANSIENT_STATUSES:
             view.state.setdefault("place", parse_id(job_page.jobs[0].id)[1] + 1)
         return job_page
 
     if job_filter.keys() & {"text", "task", "submitter"}:
         # Searching by text, task or submitter can cost the broker several milliseconds, so do not repeat it at each
         # refresh.
-        return await view.asked("found", search)
+        return await view.fetch_once("found", search)
     return await search()
 
 
-async def _matches(view: View, queue: str, statuses: Mapping[str, int]) -> Matches | None:
+async def _count_matches(view: View, queue: str, statuses: Mapping[str, int]) -> Matches | None:
     """Count the jobs that match the page's filters, continuing at each refresh.
 
     Return None if they cannot be counted.
@@ -129,17 +133,17 @@ async def _matches(view: View, queue: str, statuses: Mapping[str, int]) -> Match
 
     matches: Matches = view.state.get("matches", Matches())
     for _ in range(MATCH_REQUESTS):
-        if matches.asked == MATCH_REQUESTS_MAX or (matches.asked and matches.after is None):
+        if matches.request_count == MATCH_REQUESTS_MAX or (matches.request_count and matches.after is None):
             break
         try:
             count, after = await view.client._run(count_matches(queue, job_filter, matches.after))
         except ProtocolError:  # A node of an earlier release cannot count matches.
             return None
-        matches = view.state["matches"] = Matches(matches.count + count, after, matches.asked + 1)
+        matches = view.state["matches"] = Matches(matches.count + count, after, matches.request_count + 1)
     return matches
 
 
-def wanted_by(args: Mapping[str, str]) -> JobFilter:
+def parse_filter(args: Mapping[str, str]) -> JobFilter:
     """Convert a page's query arguments to a job filter. Raise InvalidArgument if `since` is invalid."""
     texts = {name: args.get(name, "").strip() for name in ("status", "task", "submitter", "text", "since")}
     job_filter: dict[str, Any] = {name: value for name, value in texts.items() if value}
@@ -169,32 +173,36 @@ async def act_on_many(view: View, form: FormData) -> Done:
 
     offsets = [str(offset) for offset in form.getlist("offset")]
     if form.get("all"):
-        job_filter = wanted_by({name: str(value) for name, value in form.items()})
+        job_filter = parse_filter({name: str(value) for name, value in form.items()})
         total = str(form.get("total", ""))  # The number of matching jobs that the page displayed, for showing progress.
-        work = Work(f"{ACTIONS[verb]} {queue}", _all(view, verb, queue, job_filter), int(total) if total else None)
-        return await in_background(view, work)
+        work = Work(
+            f"{ACTIONS[verb]} {queue}", _act_on_matches(view, verb, queue, job_filter), int(total) if total else None
+        )
+        return await run_bulk_action(view, work)
 
     if not offsets:
         raise InvalidArgument("no job is selected", "select some first")
-    count = await _act(view, verb, f"{queue}/{','.join(offsets)}")
+    count = await _act_on_jobs(view, verb, f"{queue}/{','.join(offsets)}")
     return Done(f"{count:,} of {len(offsets):,} jobs were {'submitted again' if verb == 'retry' else 'cancelled'}.")
 
 
-async def _act(view: View, verb: str, ids: str) -> int:
+async def _act_on_jobs(view: View, verb: str, ids: str) -> int:
     job_array = view.client.job_array(ids)
     return len(await job_array.retry()) if verb == "retry" else await job_array.cancel()
 
 
-async def _all(view: View, verb: str, queue: str, job_filter: JobFilter) -> AsyncIterator[int]:
+async def _act_on_matches(view: View, verb: str, queue: str, job_filter: JobFilter) -> AsyncIterator[int]:
     """Apply an action to all matching jobs in batches, newest first.
 
     Jobs submitted in the meantime are not affected.
     """
-    async for job_page in _pages(view, queue, job_filter):
-        yield await _act(view, verb, job_page.id) if job_page.jobs else 0
+    async for job_page in _fetch_pages(view, queue, job_filter):
+        yield await _act_on_jobs(view, verb, job_page.id) if job_page.jobs else 0
 
 
-async def _pages(view: View, queue: str, job_filter: JobFilter, arguments: bool = False) -> AsyncIterator[JobPage]:
+async def _fetch_pages(
+    view: View, queue: str, job_filter: JobFilter, arguments: bool = False
+) -> AsyncIterator[JobPage]:
     after: int | None = None
     while True:
         job_page = await view.client.search_jobs(queue, limit=ITEMS_MAX, after=after, arguments=arguments, **job_filter)
@@ -208,17 +216,17 @@ async def download(request: Request) -> Response:
     """Stream all matching jobs and their results, with one JSON object per line."""
     view = await view_of(request)
     queue = view.arg("queue")
-    pages = _pages(view, queue, wanted_by(view.args), arguments=True)
+    pages = _fetch_pages(view, queue, parse_filter(view.args), arguments=True)
     first_page = await anext(pages)  # Fetch the first page now, so that an error is raised before the response starts.
 
     async def lines() -> AsyncIterator[str]:
         job_page = first_page
         while True:
-            for start in range(0, len(job_page.jobs), RESULTS):
-                chunk = job_page.jobs[start : start + RESULTS]
-                outcomes = await _outcomes(view, chunk)
-                yield await apart(
-                    sum(len(outcome.data or b"") for outcome in outcomes), partial(_lines, chunk, outcomes)
+            for start in range(0, len(job_page.jobs), RESULTS_PER_FETCH):
+                chunk = job_page.jobs[start : start + RESULTS_PER_FETCH]
+                outcomes = await _fetch_outcomes(view, chunk)
+                yield await run_conversion(
+                    sum(len(outcome.data or b"") for outcome in outcomes), partial(_format_lines, chunk, outcomes)
                 )
             if job_page.next is None:
                 return
@@ -228,20 +236,20 @@ async def download(request: Request) -> Response:
     return StreamingResponse(lines(), media_type="application/x-ndjson", headers=headers)
 
 
-async def _outcomes(view: View, jobs: Sequence[JobRow]) -> Sequence[JobOutcome]:
+async def _fetch_outcomes(view: View, jobs: Sequence[JobRow]) -> Sequence[JobOutcome]:
     """Return the outcomes of the `jobs` that succeeded."""
     done = JobPage(tuple(job for job in jobs if job.status == JobStatus.DONE), None, None)
     return await view.client.job_array(done.id).outcomes() if done.jobs else []
 
 
-def _lines(jobs: Sequence[JobRow], outcomes: Sequence[JobOutcome]) -> str:
+def _format_lines(jobs: Sequence[JobRow], outcomes: Sequence[JobOutcome]) -> str:
     results = {}
     for outcome in outcomes:
         try:
             results[outcome.id] = {"result": outcome.value}
         except ProtocolError as error:  # The response has started, so its status cannot report this.
             results[outcome.id] = {"reason": str(error)}
-    return "".join(f"{json_text(shallow(job) | results.get(job.id, {}))}\n" for job in jobs)
+    return "".join(f"{json_text(convert_top_level(job) | results.get(job.id, {}))}\n" for job in jobs)
 
 
 router.add_route("/jobs/download", download, methods=["GET"])

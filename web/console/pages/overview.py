@@ -9,15 +9,15 @@ from typing import Any, Final
 
 from ....client.alerts import (
     CLUSTER,
-    LOW_ROOM,
+    LOW_DISK_BYTES,
     POOL,
     Alert,
-    explained,
+    add_cause,
+    find_cluster_alerts,
+    find_pool_alerts,
+    find_queue_alerts,
     may_wait,
     name_node,
-    of_cluster,
-    of_pools,
-    of_queues,
 )
 from ....client.overview import QueueCounts
 from ....client.types.cluster_info import ClusterInfo
@@ -26,13 +26,13 @@ from ....protocol.queue_options import QUEUE, TOPIC
 from ..charts import chart_of, spark_of
 from ..feed import Feed, Line
 from ..page import page
-from ..studies import ended_pools, recent_studies
+from ..studies import fetch_ended_pools, recent_studies
 from ..view import View
 
 # The number of alerts, queues and events that the home page shows.
-ALERTS = 5
-BUSIEST = 12
-LINES = 8
+ALERTS_MAX = 5
+QUEUES_MAX = 12
+EVENTS_MAX = 8
 NOTABLE: Final = (
     "job.dead", "queue.*", "topic.*", "group.*", "table.*", "schedule.paused", "schedule.skipped", "node.*", "member.*",
     "pool.*",
@@ -42,55 +42,62 @@ NOTABLE: Final = (
 @page("/", "overview.html")
 async def overview(view: View) -> dict[str, Any]:
     counts, cluster, pools, events = await asyncio.gather(
-        view.sampler.overview(), cluster_of(view), view.sampler.shared("pools", view.client.pools), _events(view)
+        view.sampler.overview(),
+        cluster_of(view),
+        view.sampler.fetch_cached("pools", view.client.pools),
+        _fetch_events(view),
     )
-    alerts = [*(of_cluster(cluster) if cluster else ()), *of_pools(pools), *of_queues(counts.queues.values())]
-    busiest = view.kept(
-        "busiest", lambda: [row.name for row in nlargest(BUSIEST, counts.queues.values(), key=_activity)]
+    alerts = [
+        *(find_cluster_alerts(cluster) if cluster else ()),
+        *find_pool_alerts(pools),
+        *find_queue_alerts(counts.queues.values()),
+    ]
+    busiest = view.get_or_create(
+        "busiest", lambda: [row.name for row in nlargest(QUEUES_MAX, counts.queues.values(), key=_activity)]
     )
     free_bytes = [member.room_bytes for member in cluster.members if member.room_bytes is not None] if cluster else []
     samples = view.sampler.samples
     return {
         "totals": counts.totals,
-        "done": counts._done(),
+        "done": counts._done_counts(),
         "queues": sum(row.kind == QUEUE for row in counts.queues.values()),
         "topics": sum(row.kind == TOPIC for row in counts.queues.values()),
         "room": min(free_bytes, default=None),
-        "low_room": LOW_ROOM,
+        "low_room": LOW_DISK_BYTES,
         "chart": chart_of(samples),
-        "alerts": await asyncio.gather(*(_explained(view, alert) for alert in alerts[:ALERTS])),
-        "more_alerts": len(alerts) - ALERTS,
+        "alerts": await asyncio.gather(*(_explain_alert(view, alert) for alert in alerts[:ALERTS_MAX])),
+        "more_alerts": len(alerts) - ALERTS_MAX,
         "busiest": [(counts.queues[name], spark_of(samples, name)) for name in busiest if name in counts.queues],
         "cluster": cluster,
         "name_node": name_node,
         "may_wait": may_wait,
         "pools": pools,
-        "lost": [period for period in await ended_pools(view) if period.how == "lost"][:ALERTS],
-        "studies": await recent_studies(view, [*counts.queues.values()], ALERTS),
-        "events": events[:LINES],
+        "lost": [period for period in await fetch_ended_pools(view) if period.how == "lost"][:ALERTS_MAX],
+        "studies": await recent_studies(view, [*counts.queues.values()], ALERTS_MAX),
+        "events": events[:EVENTS_MAX],
     }
 
 
 async def cluster_of(view: View) -> ClusterInfo | None:
     """Return the broker's nodes, or None if the user may not see them."""
-    return await view.sampler.shared("cluster", view.client.cluster) if view.may("cluster") else None
+    return await view.sampler.fetch_cached("cluster", view.client.cluster) if view.may("cluster") else None
 
 
-async def _events(view: View) -> Sequence[Line]:
-    feed = view.sampler.kept("events", lambda: Feed(view.client, NOTABLE))
-    return await view.sampler.shared("events", feed.lines)
+async def _fetch_events(view: View) -> Sequence[Line]:
+    feed = view.sampler.get_or_create("events", lambda: Feed(view.client, NOTABLE))
+    return await view.sampler.fetch_cached("events", feed.lines)
 
 
 def _activity(counts: QueueCounts) -> tuple[float, int]:
     return counts.published_rate + counts.settled_rate, counts.ready + counts.leased
 
 
-async def _explained(view: View, alert: Alert) -> Alert:
+async def _explain_alert(view: View, alert: Alert) -> Alert:
     if alert.kind in (CLUSTER, POOL) or not view.may("describe", alert.name):
         return alert
     try:
-        return explained(
-            alert, await view.sampler.shared(("describe", alert.name), lambda: view.client.describe(alert.name))
+        return add_cause(
+            alert, await view.sampler.fetch_cached(("describe", alert.name), lambda: view.client.describe(alert.name))
         )
     except NotFound:  # The queue has just been deleted.
         return alert

@@ -10,8 +10,8 @@ from starlette.datastructures import FormData
 
 from ....client.jobs.summaries import job_errors
 from ....client.messages.message import BaseMessage
-from ....client.overview import AsyncOverview, QueueCounts, matcher
-from ....client.types.job_details import masked, value_of
+from ....client.overview import AsyncOverview, QueueCounts, make_name_filter
+from ....client.types.job_details import mask_environment, value_of
 from ....client.types.queues import QueueInfo
 from ....common.errors import InvalidArgument, ProtocolError
 from ....protocol.headers import COMMAND, TASK
@@ -19,9 +19,9 @@ from ....protocol.queue_options import QUEUE
 from ....protocol.values import pack
 from ..bodies import BYTES_MAX, body_text
 from ..charts import chart_of, day_chart
-from ..options import changes_in, fields_of
-from ..page import Done, action, confirm, in_background, page
-from ..selection import STATES, grouped, part_of, sorted_by, sorting, total_of
+from ..options import fields_of, parse_changes
+from ..page import Done, action, confirm, page, run_bulk_action
+from ..selection import STATES, group_by_prefix, parse_order, part_of, sort_rows, total_of
 from ..studies import studies_in
 from ..view import View
 from ..works import Work
@@ -30,23 +30,25 @@ SORTS: Final = (
     "name", "ready", "leased", "delayed", "waiting", "dead", "published_rate", "settled_rate", "oldest_s", "bytes",
 )  # fmt: skip
 NEXT_MESSAGES: Final = 10
-ERRORS: Final = 10  # The number of distinct errors of dead jobs that a queue's page lists.
+ERRORS_MAX: Final = 10  # The number of distinct errors of dead jobs that a queue's page lists.
 # The minimum seconds between recounts of a queue's dead jobs by error. One count can take the broker 0.4 s.
-ERRORS_S: Final = 10.0
-RETRY_PART: Final = 1_000  # The number of dead jobs to retry per request when all dead jobs of a queue are retried.
+RECOUNT_INTERVAL_S: Final = 10.0
+RETRY_BATCH_SIZE: Final = (
+    1_000  # The number of dead jobs to retry per request when all dead jobs of a queue are retried.
+)
 GROUPS_FROM: Final = 200  # With this many queues or more, the list is grouped by name prefix by default.
 
 
 @page("/queues", "queues.html")
 async def queues(view: View) -> dict[str, Any]:
     counts = await view.sampler.overview()
-    order = sorting(view, "oldest_s", SORTS)
+    order = parse_order(view, "oldest_s", SORTS)
     all_queues = [row for row in counts.queues.values() if row.kind == QUEUE]
     is_grouped = view.arg("group", "1" if len(all_queues) >= GROUPS_FROM and not view.arg("match") else "") == "1"
-    rows = view.kept("rows", lambda: _chosen(all_queues, view.args, order, is_grouped))
-    part = view.kept("part", lambda: part_of([*rows], view.number("start")))
+    rows = view.get_or_create("rows", lambda: _select_rows(all_queues, view.args, order, is_grouped))
+    part = view.get_or_create("part", lambda: part_of([*rows], view.number("start")))
     return {
-        "rows": [_counts(name, rows[name], counts) for name in part.rows],
+        "rows": [_sum_counts(name, rows[name], counts) for name in part.rows],
         "part": part,
         "size": len(all_queues),
         "found": sum(map(len, rows.values())),
@@ -56,29 +58,29 @@ async def queues(view: View) -> dict[str, Any]:
     }
 
 
-def _chosen(
+def _select_rows(
     rows: Iterable[QueueCounts], args: Mapping[str, str], order: tuple[str, bool], is_grouped: bool
 ) -> dict[str, Sequence[str]]:
     """Return the rows of the queue list in display order, as a mapping from each row's name to its queues.
 
     A row has several queues if the list is grouped by name prefix.
     """
-    matches = _matching(rows, args)
+    matches = _filter_rows(rows, args)
     if not is_grouped:
-        return {stats.name: (stats.name,) for stats in sorted_by(matches, *order)}
+        return {stats.name: (stats.name,) for stats in sort_rows(matches, *order)}
     prefix = args.get("match", "").partition("*")[0].partition("?")[0]
-    groups = grouped(matches, prefix)
+    groups = group_by_prefix(matches, prefix)
     totals = [total_of(name, group) for name, group in groups.items()]
-    return {stats.name: [row.name for row in groups[stats.name]] for stats in sorted_by(totals, *order)}
+    return {stats.name: [row.name for row in groups[stats.name]] for stats in sort_rows(totals, *order)}
 
 
-def _matching(rows: Iterable[QueueCounts], args: Mapping[str, str]) -> list[QueueCounts]:
-    fits = matcher(args.get("match", "").strip())
+def _filter_rows(rows: Iterable[QueueCounts], args: Mapping[str, str]) -> list[QueueCounts]:
+    fits = make_name_filter(args.get("match", "").strip())
     (_, is_wanted) = STATES.get(args.get("state", ""), STATES[""])
     return [row for row in rows if fits(row.name) and is_wanted(row)]
 
 
-def _counts(name: str, members: Sequence[str], counts: AsyncOverview) -> tuple[QueueCounts | None, str, int]:
+def _sum_counts(name: str, members: Sequence[str], counts: AsyncOverview) -> tuple[QueueCounts | None, str, int]:
     """Return the summed message counts, the name, and the number of queues for one row of the queue list.
 
     The counts are None if all queues of the row were deleted.
@@ -95,7 +97,7 @@ async def act_on_many(view: View, form: FormData) -> Done:
     if form.get("all"):
         counts = await view.sampler.overview()
         filters = {name: str(form.get(name, "")) for name in ("match", "state")}
-        names = [row.name for row in _matching(counts.queues.values(), filters) if row.kind == QUEUE]
+        names = [row.name for row in _filter_rows(counts.queues.values(), filters) if row.kind == QUEUE]
     if not names:
         raise InvalidArgument("no queue is selected", "select some first")
     if verb not in ("pause", "resume", "retry"):
@@ -111,14 +113,14 @@ async def act_on_many(view: View, form: FormData) -> Done:
             yield 1
 
     titles = {"pause": "Pause queues", "resume": "Resume queues", "retry": "Retry the dead jobs of queues"}
-    return await in_background(view, Work(titles[verb], apply_to_queues(), len(names)))
+    return await run_bulk_action(view, Work(titles[verb], apply_to_queues(), len(names)))
 
 
 async def _retry_all(view: View, name: str) -> AsyncIterator[int]:
     """Retry a queue's dead jobs in batches, and yield each batch's size. Jobs that die again are not retried twice."""
     remaining = (await view.client.describe(name)).dead_letters
     while remaining > 0:
-        new_jobs = await view.client.retry_dead(name, limit=min(remaining, RETRY_PART))
+        new_jobs = await view.client.retry_dead(name, limit=min(remaining, RETRY_BATCH_SIZE))
         yield len(new_jobs)
         remaining = remaining - len(new_jobs) if len(new_jobs) else 0
 
@@ -126,8 +128,8 @@ async def _retry_all(view: View, name: str) -> AsyncIterator[int]:
 @page("/queues/{name}", "queue.html")
 async def queue(view: View, name: str) -> dict[str, Any]:
     counts = await view.sampler.overview()
-    info = await view.described(name, QUEUE)
-    pools = await view.sampler.shared("pools", view.client.pools)
+    info = await view.describe_as(name, QUEUE)
+    pools = await view.sampler.fetch_cached("pools", view.client.pools)
     return {
         "info": info,
         "counts": counts.queues.get(name),
@@ -136,13 +138,13 @@ async def queue(view: View, name: str) -> dict[str, Any]:
         "studies": await studies_in(view, name, 5),
         "fields": fields_of(info.options, info.overrides),
         "pools": [pool for pool in pools if name in pool.queues],
-        "messages": await _next_messages(view, name),
-        "reasons": await _why(view, info),
-        "errors": await _errors(view, info),
+        "messages": await _peek_messages(view, name),
+        "reasons": await _explain_next_job(view, info),
+        "errors": await _get_errors(view, info),
     }
 
 
-async def _next_messages(view: View, name: str) -> list[tuple[int, str, str]]:
+async def _peek_messages(view: View, name: str) -> list[tuple[int, str, str]]:
     """Return the offset, task and body of the next messages in a queue."""
     if not view.may("peek", name):
         return []
@@ -152,7 +154,7 @@ async def _next_messages(view: View, name: str) -> list[tuple[int, str, str]]:
 
 def _body_of(message: BaseMessage) -> str:
     if message.all_headers.get(TASK) == COMMAND:
-        return body_text(pack(masked(COMMAND, value_of(message.body))))
+        return body_text(pack(mask_environment(COMMAND, value_of(message.body))))
     return body_text(message.body)
 
 
@@ -169,12 +171,12 @@ class Errors(NamedTuple):
     is_all: bool
 
 
-async def _errors(view: View, info: QueueInfo) -> Errors | None:
+async def _get_errors(view: View, info: QueueInfo) -> Errors | None:
     if not info.dead_letters or not view.may("jobs", info.name):
         return None
     now_s = time.monotonic()
-    cached = view.state.get("errors", (0, -ERRORS_S, None))
-    if cached[0] != info.dead_letters and now_s >= cached[1] + ERRORS_S:
+    cached = view.state.get("errors", (0, -RECOUNT_INTERVAL_S, None))
+    if cached[0] != info.dead_letters and now_s >= cached[1] + RECOUNT_INTERVAL_S:
         view.state["errors"] = cached = info.dead_letters, now_s, await _count_errors(view, info.name)
     errors: Errors | None = cached[2]
     return errors
@@ -185,12 +187,12 @@ async def _count_errors(view: View, name: str) -> Errors | None:
         errors, is_all = await view.client._run(job_errors(name))
     except ProtocolError:  # A node of an earlier release cannot count errors.
         return None
-    common = [(text, max(text.split("…"), key=len).strip(), number) for text, number in errors.most_common(ERRORS)]
+    common = [(text, max(text.split("…"), key=len).strip(), number) for text, number in errors.most_common(ERRORS_MAX)]
     total = errors.total()
     return Errors(common, total - sum(number for *_, number in common), total, is_all)
 
 
-async def _why(view: View, info: QueueInfo) -> list[str]:
+async def _explain_next_job(view: View, info: QueueInfo) -> list[str]:
     """Return the reasons why the queue's next job is not running."""
     if not info.ready or not view.may("job_explain", info.name) or not view.may("peek", info.name):
         return []
@@ -223,7 +225,7 @@ async def resume(view: View, form: FormData, name: str) -> Done:
 @action("/queues/{name}/retry")
 async def retry(view: View, form: FormData, name: str) -> Done:
     total = (await view.client.describe(name)).dead_letters
-    return await in_background(view, Work(f"Retry the dead jobs of {name}", _retry_all(view, name), total))
+    return await run_bulk_action(view, Work(f"Retry the dead jobs of {name}", _retry_all(view, name), total))
 
 
 @action("/queues/{name}/move")
@@ -250,7 +252,7 @@ async def delete(view: View, form: FormData, name: str) -> Done:
 @action("/topics/{name}/configure")
 @action("/tables/{name}/configure")
 async def configure(view: View, form: FormData, name: str) -> Done:
-    changes = changes_in(form, (await view.client.describe(name)).options)
+    changes = parse_changes(form, (await view.client.describe(name)).options)
     unset = changes.pop("unset", [])
     info = await view.client.configure(name, unset=unset, **changes)
     notes = "".join(f" {note.capitalize()}." for note in info.notes)

@@ -14,14 +14,14 @@ from cronsim import CronSim, CronSimError
 from starlette.datastructures import FormData
 
 from ....client.types.info import ScheduleInfo
-from ....client.types.job_details import masked, value_of
+from ....client.types.job_details import mask_environment, value_of
 from ....common.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError
 from ....common.units import duration_text
 from ....protocol import values
 from ....protocol.headers import COMMAND, TASK
 from ....protocol.job_status import UNFINISHED, JobStatus
 from ..bodies import body_text, json_text
-from ..copies import in_python, options_of
+from ..copies import options_of, to_client_options
 from ..page import Done, action, confirm, page
 from ..selection import part_of
 from ..view import View
@@ -34,30 +34,30 @@ MISSED: Final = {"once": "create one job in total", "all": "create one job for e
 
 @page("/schedules", "schedules.html")
 async def schedules(view: View) -> dict[str, Any]:
-    infos = await view.sampler.shared("schedules", view.client.schedules.list)
+    infos = await view.sampler.fetch_cached("schedules", view.client.schedules.list)
     search = view.arg("match").lower()
     part = part_of(
         [info for info in infos if search in info.name.lower() or search in info.queue.lower()], view.number("start")
     )
     return {
         "part": part,
-        "statuses": await _statuses(view, [info.last_job for info in part.rows if info.last_job]),
+        "statuses": await _fetch_statuses(view, [info.last_job for info in part.rows if info.last_job]),
         "size": len(infos),
-        "when": _when,
-        "words": _words,
+        "when": _format_timing,
+        "words": _explain_cron,
         "now_ms": time.time() * 1000,
     }
 
 
-async def _statuses(view: View, jobs: Iterable[str]) -> dict[str, str]:
+async def _fetch_statuses(view: View, jobs: Iterable[str]) -> dict[str, str]:
     """Return the status of each job. The status of a finished job is fetched only once."""
-    statuses: dict[str, str] = view.kept("statuses", dict)
+    statuses: dict[str, str] = view.get_or_create("statuses", dict)
     unfinished = [job for job in jobs if statuses.get(job, JobStatus.QUEUED) in UNFINISHED]
-    statuses |= zip(unfinished, await asyncio.gather(*(_status(view, job) for job in unfinished)), strict=True)
+    statuses |= zip(unfinished, await asyncio.gather(*(_fetch_status(view, job) for job in unfinished)), strict=True)
     return statuses
 
 
-async def _status(view: View, job: str) -> str:
+async def _fetch_status(view: View, job: str) -> str:
     try:
         return await view.client.job(job).status()
     except (NotFound, PermissionDenied):  # The job's queue was deleted, or the user may not read it.
@@ -67,27 +67,31 @@ async def _status(view: View, job: str) -> str:
 @page("/schedules/{name}", "schedule.html")
 async def schedule(view: View, name: str) -> dict[str, Any]:
     info = await view.client.schedules.get(name)
-    masked_body = _masked_body(info)
+    masked_body = _mask_body(info)
     return {
         "it": info,
-        "when": _when(info),
-        "words": _words(info),
-        "upcoming": _upcoming(info),
+        "when": _format_timing(info),
+        "words": _explain_cron(info),
+        "upcoming": _list_due_times(info),
         "body": body_text(masked_body or info.body or b"", 4000),
         "task": info.headers.get(TASK),
-        "editable": None if masked_body else _editable(info),
+        "editable": None if masked_body else _format_editable(info),
         "missed": MISSED,
         "now_ms": time.time() * 1000,
     }
 
 
-def _masked_body(info: ScheduleInfo) -> bytes | None:
+def _mask_body(info: ScheduleInfo) -> bytes | None:
     """Return the body of a schedule's job with its environment variables masked, or None if it has none."""
     arguments = value_of(info.body) if info.headers.get(TASK) == COMMAND else None
-    return None if (masked_arguments := masked(COMMAND, arguments)) == arguments else values.pack(masked_arguments)
+    return (
+        None
+        if (masked_arguments := mask_environment(COMMAND, arguments)) == arguments
+        else values.pack(masked_arguments)
+    )
 
 
-def _editable(info: ScheduleInfo) -> str | None:
+def _format_editable(info: ScheduleInfo) -> str | None:
     """Return a schedule's job arguments as JSON for editing, or None if JSON cannot represent them exactly."""
     try:
         return json_text(values.unpack(info.body or b""))
@@ -95,11 +99,11 @@ def _editable(info: ScheduleInfo) -> str | None:
         return None
 
 
-def _when(info: ScheduleInfo) -> str:
+def _format_timing(info: ScheduleInfo) -> str:
     return f"every {duration_text(info.every_ms or 0)}" if info.cron is None else info.cron
 
 
-def _words(info: ScheduleInfo) -> str:
+def _explain_cron(info: ScheduleInfo) -> str:
     """Describe a cron expression in English. Return "" for intervals and for shortcuts such as @daily."""
     if info.cron is None or info.cron.startswith("@"):
         return ""
@@ -109,7 +113,7 @@ def _words(info: ScheduleInfo) -> str:
         return ""
 
 
-def _upcoming(info: ScheduleInfo) -> list[int]:
+def _list_due_times(info: ScheduleInfo) -> list[int]:
     """Return a schedule's next due times as Unix timestamps in milliseconds.
 
     The broker reports the first time, and the later times are computed here.
@@ -144,11 +148,11 @@ async def change(view: View, form: FormData, name: str) -> Done:
     if bool(fields["cron"]) == bool(fields["every"]):
         raise InvalidArgument("a schedule has either a cron line or an interval", "fill in one of them")
 
-    options = in_python(options_of(info.headers, info.properties)) | {
+    options = to_client_options(options_of(info.headers, info.properties)) | {
         name: value or None for name, value in fields.items()
     }
     options |= {"tz": fields["tz"] or "UTC", "missed": fields["missed"] or "once", "overlap": "overlap" in form}
-    if "arguments" in form and str(form["arguments"]).replace("\r\n", "\n").strip() != _editable(info):
+    if "arguments" in form and str(form["arguments"]).replace("\r\n", "\n").strip() != _format_editable(info):
         options["args"] = json_argument(form)
     else:
         options |= {"args": values.unpack_marked(info.body or b"")} if fields["task"] else {"body": info.body or b""}

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from starlette.datastructures import FormData
 
-from ....client.overview import matcher
+from ....client.overview import make_name_filter
 from ....client.tables.rows import Row
 from ....client.types.queues import TableInfo
 from ....common.errors import NotFound
@@ -25,15 +25,15 @@ VALUE_MAX: Final = 200  # The most characters of a value to show in the list of 
 
 @page("/tables", "tables.html")
 async def tables(view: View) -> dict[str, Any]:
-    infos = await view.sampler.shared("tables", view.client.list_tables)
-    fits = matcher(view.arg("match"))
+    infos = await view.sampler.fetch_cached("tables", view.client.list_tables)
+    fits = make_name_filter(view.arg("match"))
     part = part_of([info for info in infos if fits(info.name)], view.number("start"))
     return {"part": part, "size": len(infos)}
 
 
 @page("/tables/{name}", "table.html")
 async def table(view: View, name: str) -> dict[str, Any]:
-    info: TableInfo = await view.described(name, TABLE)
+    info: TableInfo = await view.describe_as(name, TABLE)
     rows: list[Row] | None = None
     if view.may("rows_scan", name):
         scan = view.client.table(name).scan(view.arg("prefix"), view.args.get("after", ""), limit=ROWS + 1)

@@ -12,7 +12,7 @@ from typing import Any, Final
 from starlette.datastructures import FormData
 
 from ....client.messages.replay import Start
-from ....client.overview import matcher
+from ....client.overview import make_name_filter
 from ....client.types.queues import TopicInfo
 from ....common.errors import NotFound
 from ....protocol.queue_options import TOPIC
@@ -20,8 +20,8 @@ from ..bodies import BYTES_MAX, body_text
 from ..charts import chart_of, day_chart
 from ..options import fields_of
 from ..page import Done, action, confirm, page
-from ..selection import part_of, sorted_by, sorting
-from ..times import time_in
+from ..selection import parse_order, part_of, sort_rows
+from ..times import parse_time_field
 from ..view import View
 
 SORTS: Final = ("name", "published_rate", "settled_rate", "ready", "bytes", "oldest_s", "dead")
@@ -32,23 +32,23 @@ ENDS: Final[Mapping[str, Start]] = {"earliest": "earliest", "latest": "latest"}
 @page("/topics", "topics.html")
 async def topics(view: View) -> dict[str, Any]:
     counts = await view.sampler.overview()
-    fits = matcher(view.arg("match"))
-    order = sorting(view, "name", SORTS)
+    fits = make_name_filter(view.arg("match"))
+    order = parse_order(view, "name", SORTS)
     all_topics = [row for row in counts.queues.values() if row.kind == TOPIC]
-    names = view.kept(
-        "rows", lambda: [row.name for row in sorted_by(filter(lambda row: fits(row.name), all_topics), *order)]
+    names = view.get_or_create(
+        "rows", lambda: [row.name for row in sort_rows(filter(lambda row: fits(row.name), all_topics), *order)]
     )
 
-    part = view.kept("part", lambda: part_of(names, view.number("start")))
+    part = view.get_or_create("part", lambda: part_of(names, view.number("start")))
     visible = [name for name in part.rows if name in counts.queues]
-    infos = await asyncio.gather(*(_described(view, name) for name in visible))
+    infos = await asyncio.gather(*(_describe_topic(view, name) for name in visible))
     rows = [(counts.queues[name], info) for name, info in zip(visible, infos, strict=True) if info is not None]
     return {"rows": rows, "part": part, "size": len(all_topics), "sorted": order}
 
 
-async def _described(view: View, name: str) -> TopicInfo | None:
+async def _describe_topic(view: View, name: str) -> TopicInfo | None:
     try:
-        info: TopicInfo = await view.described(name, TOPIC)
+        info: TopicInfo = await view.describe_as(name, TOPIC)
     except NotFound:  # The topic has just been deleted.
         return None
     return info
@@ -57,10 +57,12 @@ async def _described(view: View, name: str) -> TopicInfo | None:
 @page("/topics/{name}", "topic.html")
 async def topic(view: View, name: str) -> dict[str, Any]:
     counts = await view.sampler.overview()
-    info: TopicInfo = await view.described(name, TOPIC)
-    start = view.arg("from") or view.kept("start", lambda: str(max(info.first, info.next - MESSAGES)))
+    info: TopicInfo = await view.describe_as(name, TOPIC)
+    start = view.arg("from") or view.get_or_create("start", lambda: str(max(info.first, info.next - MESSAGES)))
     messages = (
-        await _messages(view, name, _start_in({**view.args, "from": start}, "from")) if view.may("read", name) else None
+        await _read_messages(view, name, _parse_start({**view.args, "from": start}, "from"))
+        if view.may("read", name)
+        else None
     )
     return {
         "info": info,
@@ -74,7 +76,7 @@ async def topic(view: View, name: str) -> dict[str, Any]:
     }
 
 
-async def _messages(view: View, name: str, start: Start) -> list[tuple[int, int, str, str]]:
+async def _read_messages(view: View, name: str, start: Start) -> list[tuple[int, int, str, str]]:
     """Return the offset, time in milliseconds, key and body of one page of messages, starting at `start`."""
     rows = []
     size = 0
@@ -86,14 +88,14 @@ async def _messages(view: View, name: str, start: Start) -> list[tuple[int, int,
     return rows
 
 
-def _start_in(form: Mapping[str, Any], field: str) -> Start:
+def _parse_start(form: Mapping[str, Any], field: str) -> Start:
     """Parse a form field as an offset, "earliest", "latest" or a time. Raise InvalidArgument if it is none of these."""
     text = str(form.get(field, "")).strip() or "earliest"
     if (end := ENDS.get(text)) is not None:
         return end
     if text.isascii() and text.isdecimal():
         return int(text)
-    return time_in(form, field)
+    return parse_time_field(form, field)
 
 
 @action("/topics/new")
@@ -113,13 +115,13 @@ async def delete(view: View, form: FormData, name: str) -> Done:
 @action("/topics/{name}/groups/new")
 async def create_group(view: View, form: FormData, name: str) -> Done:
     group = str(form.get("group", "")).strip()
-    await view.client.create_group(name, group, _start_in(form, "start"))
+    await view.client.create_group(name, group, _parse_start(form, "start"))
     return Done(f"The group {group} reads {name}.")
 
 
 @action("/topics/{name}/groups/{group}/seek")
 async def seek(view: View, form: FormData, name: str, group: str) -> Done:
-    info = await view.client.seek_group(name, group, _start_in(form, "start"))
+    info = await view.client.seek_group(name, group, _parse_start(form, "start"))
     return Done(f"{group} reads {name} starting at offset {info.floor:,}.")
 
 

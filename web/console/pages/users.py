@@ -7,23 +7,23 @@ from typing import Any, Final
 
 from starlette.datastructures import FormData
 
-from ....client.overview import matcher
+from ....client.overview import make_name_filter
 from ....client.types.users import TokenInfo, UserInfo
 from ....common.errors import NotFound
 from ..bodies import value_text
 from ..page import Done, Secret, action, confirm, page
 from ..selection import part_of
-from ..times import time_in
+from ..times import parse_time_field
 from ..view import View
 
-AUDIT: Final = 200  # The number of audit records to show.
+AUDIT_RECORDS_MAX: Final = 200  # The number of audit records to show.
 
 
 @page("/users", "users.html")
 async def users(view: View) -> dict[str, Any]:
     is_admin = view.may("users")
     has_users = view.has_users
-    fits = matcher(view.arg("match"))
+    fits = make_name_filter(view.arg("match"))
     infos = await view.client.users.list() if is_admin and has_users else []
     clients = await view.client.users.clients() if is_admin else []
     clients = [
@@ -51,22 +51,22 @@ async def user(view: View, name: str) -> dict[str, Any]:
         "is_admin": is_admin,
         "tokens": await view.client.users.tokens(name if is_admin else None),
         "has_passwords": await view.client.users.has_passwords(),
-        "scope": _scope,
+        "scope": _format_scope,
         "now_ms": time.time() * 1000,
     }
 
 
-def _scope(token: TokenInfo) -> str:
+def _format_scope(token: TokenInfo) -> str:
     return "all of the owner's rights" if token.scope is None else ", ".join(token.scope) or "nothing"
 
 
 @page("/audit", "audit.html")
 async def audit(view: View) -> dict[str, Any]:
-    query: dict[str, Any] = {"user": view.arg("user") or None, "limit": AUDIT}
+    query: dict[str, Any] = {"user": view.arg("user") or None, "limit": AUDIT_RECORDS_MAX}
     if op := view.arg("op"):
         query["ops"] = [op]
     if view.arg("since"):
-        query["since"] = time_in(view.args, "since")
+        query["since"] = parse_time_field(view.args, "since")
     records = [record async for record in view.client.audit(**query)]
     return {"records": [(record, value_text(record.args, None)) for record in reversed(records)]}
 
@@ -75,17 +75,17 @@ async def audit(view: View) -> dict[str, Any]:
 async def add(view: View, form: FormData) -> Done:
     name = str(form.get("name", "")).strip()
     password = str(form.get("password", ""))
-    await view.client.users.add(name, password or None, _words(form, "roles"))
+    await view.client.users.add(name, password or None, _split_field(form, "roles"))
     return Done(f"The user {name} was created.", then=f"/users/{name}")
 
 
-def _words(form: FormData, field: str) -> list[str]:
+def _split_field(form: FormData, field: str) -> list[str]:
     return str(form.get(field, "")).replace(",", " ").split()
 
 
 @action("/users/{name}/roles")
 async def set_roles(view: View, form: FormData, name: str) -> Done:
-    info = await view.client.users.set_roles(name, _words(form, "roles"))
+    info = await view.client.users.set_roles(name, _split_field(form, "roles"))
     return Done(f"{name} has the roles {', '.join(info.roles) or 'none'}.")
 
 
@@ -125,7 +125,7 @@ async def add_token(view: View, form: FormData, name: str) -> Secret:
     token = str(form.get("token", "")).strip()
     ttl = str(form.get("ttl", "")).strip()
     owner = None if name == view.identity.user else name
-    text = await view.client.users.add_token(token, _words(form, "scope") or None, ttl or None, owner)
+    text = await view.client.users.add_token(token, _split_field(form, "scope") or None, ttl or None, owner)
     return Secret(f"The token {token} of {name}", text, f"/users/{name}")
 
 
