@@ -53,7 +53,7 @@ class BackgroundHandler(logging.Handler):
             self._dropped_count += 1
 
     def flush(self) -> None:
-        """Wait up to END_S until all lines are written. Python calls this when the process exits."""
+        """Wait up to FLUSH_TIMEOUT_S until all lines are written. Python calls this when the process exits."""
         end_s = time.monotonic() + FLUSH_TIMEOUT_S
         while self._lines.unfinished_tasks and time.monotonic() < end_s:
             time.sleep(0.001)

@@ -62,7 +62,7 @@ def format_bar(fraction: float, width: int) -> str:
 
 
 def format_progress(fraction: float | None) -> str:
-    """Return a progress bar with a percentage, PROGRESS cells wide, or "" if the job reports no progress."""
+    """Return a progress bar with a percentage, PROGRESS_WIDTH cells wide, or "" if the job reports no progress."""
     return "" if fraction is None else f"{format_bar(fraction, PROGRESS_WIDTH - 5)} {fraction:>4.0%}"
 
 

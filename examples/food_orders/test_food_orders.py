@@ -218,7 +218,7 @@ def test_the_kitchen_makes_an_order_once_and_then_it_is_too_late(local: Local, c
 
 
 def test_a_shell_asks_five_times_and_ends_with_an_error(local: Local, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("food_orders.shell.BATCH_WAIT_S", 0.1)
+    monkeypatch.setattr("food_orders.shell.WAIT_S", 0.1)
     local.admin.pause(shop.REQUESTS)
     try:
         result = CliRunner(env={"PENSTOCK_TOKEN": local.token("ana")}).invoke(cli, ["order"])

@@ -70,7 +70,7 @@ def test_a_forgotten_result_stays_until_its_last_child_has_finished(ending, clea
     assert client.do("job_result", queue="load", offset=0).bodies == [b"result"]
     ENDINGS[ending](client)
     assert statuses(client, load=2) == ["expired", "expired"]
-    assert not client.world.node.context.state.queue("load").outcomes.held
+    assert not client.world.node.context.state.queue("load").outcomes.retained
 
 
 def test_a_child_holds_its_parent_as_a_dead_letter_and_in_another_queue():

@@ -39,11 +39,11 @@ SHAPES = {
         "lease": 7,
         "session": 8,
         "extent": "first count entry_index start total size stamp_ms plain extra_headers properties keys",
-        "outcome": "first count entry_index start each status reason attempt failures stamp_ms dead_offset "
+        "outcome": "first count entry_index start is_per_job status reason attempt failures stamp_ms dead_offset "
         "submitted_ms leased_ms owner message runs",
         "job_record": "first end failures error progress lines dropped again start saved interruptions runs",
-        "waiting_batch": "end left on_failure due_ms",
-        "awaited": "left times",
+        "waiting_batch": "end unfinished on_failure due_ms",
+        "awaited": "unfinished times",
         "parent_end": 5,
         "span": 4,
         "pending_range": 7,

@@ -189,7 +189,7 @@ def test_what_an_earlier_version_did_not_count_is_counted_at_the_start(world: Wo
     world.restart(clean=False)
     assert counts(Client(world, "ana", mixed.session)) == expected
     world.restart(clean=True)
-    (row,) = [fields for raw in world.disk.saved_state().queues if (fields := msgpack.unpackb(raw))[1] == "jobs"]
+    (row,) = [fields for raw in world.disk.read_saved_state().queues if (fields := msgpack.unpackb(raw))[1] == "jobs"]
     assert (len(row[11]), len(row[12])) == (3, 3), "the next start need not count"
 
 

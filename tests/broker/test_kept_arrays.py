@@ -149,7 +149,7 @@ def test_only_the_latest_unfinished_job_of_a_call_has_saved_values(world, ana, h
     submit(ana, 1, ids=["call"], join=True, saved_values=how)
     ana.do("job_forget", queue="jobs", offset=0)
     state = world.node.context.state
-    assert state.saved_value(state.queues["jobs"], 1, "") == (b"7" if how == "continue" else None)
+    assert state.get_saved_value(state.queues["jobs"], 1, "") == (b"7" if how == "continue" else None)
     work(ana)
     assert state.tables["penstock.saved"].rows == 0
 

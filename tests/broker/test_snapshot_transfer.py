@@ -38,12 +38,12 @@ class Pieces:
         for record in records:
             digest = chain(digest, record)
         self.all = [head, *records, msgpack.packb((len(records), digest))]
-        self.known = 1
+        self.highest_piece = 1
 
     def piece(self, number: int) -> tuple[bytes, bool]:
-        assert number <= self.known, "pieces must be read in order"
-        if number == self.known:
-            self.known += 1
+        assert number <= self.highest_piece, "pieces must be read in order"
+        if number == self.highest_piece:
+            self.highest_piece += 1
         return self.all[number], number == len(self.all) - 1
 
 

@@ -89,7 +89,7 @@ def test_data_frames_count_by_their_contents():
 STABLE = """
 import abc, dataclasses, enum, functools, logging, re, threading, typing
 import numpy, pandas, pydantic
-from penstock.capture.fingerprint import Fingerprint, Scope, loaded_sources
+from penstock.capture.fingerprint import Fingerprint, Scope, read_loaded_sources
 
 class Colour(enum.Enum):
     RED = 1
@@ -112,7 +112,7 @@ WORDS, LOCK, PATTERN, log = {"one", "two", "three"}, threading.Lock(), re.compil
 def helper(x): return x in {"p", "q", "r"}
 def simulate(x): return helper(x), WORDS, LOCK, PATTERN, log, Colour.RED, Point, Pair(1), Model, numpy.mean
 
-fingerprint = Fingerprint(simulate, Scope(loaded_sources))
+fingerprint = Fingerprint(simulate, Scope(read_loaded_sources))
 arguments = Point(), Model(), Colour.RED, {frozenset(WORDS): pandas.DataFrame({"a": sorted(WORDS)})}
 print(fingerprint.digest.hex(), fingerprint.of_arguments(arguments, {})[0].hex())
 """

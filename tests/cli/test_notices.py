@@ -156,7 +156,7 @@ def test_no_notice_is_lost(client: Any, server: Any, step: str, monkeypatch: pyt
         if server.is_down:
             Sender(client, [server.destination], Path()).turn(100)
         else:
-            patch.setattr(*((Sender, "_store") if step == "before storing" else (sender, "deliver")), die)
+            patch.setattr(*((Sender, "_store_notice") if step == "before storing" else (sender, "deliver")), die)
             with pytest.raises(SystemExit):
                 Sender(client, [server.destination], Path()).turn(100)
     server.is_down = False

@@ -173,7 +173,7 @@ def test_no_name_and_no_small_window_breaks_the_screen(size: tuple[int, int]) ->
     )
     for tab in ("queues", POOLS, NODES, CLIENTS):
         for trouble in ("", HOSTILE):
-            for line in shown(figures, View(tab=tab, filter="", typing=tab == POOLS), *size, trouble):
+            for line in shown(figures, View(tab=tab, filter="", is_typing=tab == POOLS), *size, trouble):
                 assert cell_len(line.rstrip()) <= size[0]
                 assert line.isprintable() or "\u200d" in line
 

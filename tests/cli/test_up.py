@@ -131,7 +131,7 @@ def test_a_pool_that_was_stopped_starts_again_without_a_longer_pause(caplog: pyt
         pool.process.wait()
         pool.restart_if_ended(now_s=lived_s)
         assert pool.process is None
-        pauses.append(pool.due_s - lived_s)
+        pauses.append(pool.restart_at_s - lived_s)
     assert pauses == [0.5, 1.0, 0.5, 0.5, 1.0, 2.0], "one that ends by itself at once would do so again"
     assert caplog.text.count("was stopped") == 4
     assert caplog.text.count("2 times in a row") == 1

@@ -346,7 +346,7 @@ def test_a_node_that_refuses_is_not_taken_for_the_next_one(monkeypatch: pytest.M
             self.endpoint, self.refusal = endpoint, penstock.Unauthenticated(f"{endpoint} refused")
             self.events = ["the handshake was refused", "the connection was lost"] if endpoint == "tcp://a:1" else []
 
-        def event(self) -> str | None:
+        def read_event(self) -> str | None:
             return self.events.pop(0) if self.events else None
 
         def receive(self) -> None: ...

@@ -129,7 +129,7 @@ def test_the_client_says_no_farewell_on_a_broken_connection(address, home, queue
     def send_late(link, local, near):
         def receive(size):
             if not (data := local.recv(size)):
-                link._ends.wait(20)
+                link._stop_event.wait(20)
             return data
 
         send(link, SimpleNamespace(recv=receive), near)

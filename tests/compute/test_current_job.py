@@ -103,7 +103,7 @@ class RecordingReporter:
     def log(self, place: int, lines: Any) -> None:
         self.reports.append((place, list(lines)))
 
-    def cancelled(self, place: int) -> bool:
+    def is_cancelled(self, place: int) -> bool:
         return place == 4
 
 

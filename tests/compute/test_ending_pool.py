@@ -173,7 +173,7 @@ class EndsWhenReady:
     def progress(self, place: int, fraction: float, text: str) -> None:
         raise AssertionError("a program has no progress")
 
-    def cancelled(self, place: int) -> bool:
+    def is_cancelled(self, place: int) -> bool:
         return False
 
 

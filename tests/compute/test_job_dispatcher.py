@@ -135,7 +135,7 @@ def test_no_jobs_are_leased_until_a_brief_job_finishes_or_turns_out_longer(stage
     stage.finish()
     now_s = time.monotonic()
     stage.now_s = lambda: now_s
-    stage.dispatcher._jobs.ahead.seconds_each = BRIEF_S / 10
+    stage.dispatcher._jobs.ahead.per_job_s = BRIEF_S / 10
     stage.prefetcher.give([JOBS])
     stage.turn()
     assert (stage.prefetcher.limit, stage.dispatcher.wait_s()) == (0, pytest.approx(BRIEF_S, abs=1e-6))
@@ -161,23 +161,23 @@ def test_a_process_that_was_faster_says_which_jobs_it_left_out(stage: Stage) -> 
 def test_a_job_that_ends_its_process_fails_and_the_others_run_again(stage: Stage) -> None:
     stage.end(0, 1)
     stage.run(1)
-    assert stage.dispatcher.worker_died(Death(0, stage.slots.read(0), ERROR))
+    assert stage.dispatcher.handle_worker_death(Death(0, stage.slots.read(0), ERROR))
     assert (stage.source.done, stage.source.failed, stage.source.released) == ([0], [1], [])
     stage.turn()
     assert stage.workers.sent[1].first == 2
-    assert stage.dispatcher.in_hand == JOBS - 2
+    assert stage.dispatcher.held_jobs == JOBS - 2
 
 
 def test_a_mark_that_is_older_than_the_last_result_blames_nobody(stage: Stage) -> None:
     stage.run(0)
     stage.end(0, 1)
-    assert not stage.dispatcher.worker_died(Death(0, stage.slots.read(0), ERROR))
+    assert not stage.dispatcher.handle_worker_death(Death(0, stage.slots.read(0), ERROR))
     assert stage.source.failed == []
 
 
 def test_the_jobs_of_a_batch_call_that_ended_its_process_run_one_by_one(stage: Stage) -> None:
     stage.run(0, stage.chunk().size)
-    assert stage.dispatcher.worker_died(Death(0, stage.slots.read(0), ERROR))
+    assert stage.dispatcher.handle_worker_death(Death(0, stage.slots.read(0), ERROR))
     assert stage.source.failed == []
     stage.turn()
     assert (stage.chunk().kind, stage.chunk().first) == (Kind.ONE_BY_ONE, 0)
@@ -190,8 +190,8 @@ def test_a_job_that_needs_more_cores_than_a_rank_has_keeps_others_free(tmp_path:
     (wide,) = [frame for frame in stage.workers.sent if frame.batch == stage.workers.sent[0].batch]
     assert (wide.rank, {frame.rank for frame in stage.workers.sent[1:]}) == (0, {3})
     stage.slots.mark(0, wide.batch, 0, 1)
-    assert stage.dispatcher.calls()[0]["ranks"] == (0, 1, 2)
-    assert stage.dispatcher.worker_died(Death(0, stage.slots.read(0), ERROR))
+    assert stage.dispatcher.describe_calls()[0]["ranks"] == (0, 1, 2)
+    assert stage.dispatcher.handle_worker_death(Death(0, stage.slots.read(0), ERROR))
     assert stage.source.failed == [50]
     assert stage.scheduler.free_ranks == 3
 

@@ -118,7 +118,7 @@ def test_gathered_results_reach_the_broker_when_the_gathering_ends():
 def test_results_are_gathered_only_while_more_short_jobs_follow(tmp_path, end):
     stage = Stage(tmp_path)
     assert not stage.source.gathers  # The run time of the jobs is still unknown.
-    stage.dispatcher._jobs.ahead.ended(0.001)
+    stage.dispatcher._jobs.ahead.record_run(0.001)
     stage.turn()
     assert stage.source.gathers
     assert stage.dispatcher.wait_s() <= GATHER_S

@@ -30,16 +30,16 @@ def traced(tmp_path: Path) -> Stage:
 
 def test_what_a_dead_process_ran_is_told_in_its_place(traced: Stage) -> None:
     traced.run(1, since_s=5.0)
-    traced.dispatcher.worker_died(Death(0, traced.slots.read(0), ERROR))
+    traced.dispatcher.handle_worker_death(Death(0, traced.slots.read(0), ERROR))
     assert seconds(Spans().one("process work")) == pytest.approx(5.0, abs=1.0)
     assert told() == [("work/1", 0, "E")]  # the others had not begun
-    traced.dispatcher.worker_died(Death(0, None, ERROR))
+    traced.dispatcher.handle_worker_death(Death(0, None, ERROR))
     assert told() == []
 
 
 def test_the_call_of_a_batch_that_ended_its_process_is_one_span(traced: Stage) -> None:
     traced.run(0, 3)
-    traced.dispatcher.worker_died(Death(0, traced.slots.read(0), ERROR))
+    traced.dispatcher.handle_worker_death(Death(0, traced.slots.read(0), ERROR))
     assert told() == [(3, 0, "E")]
 
 
@@ -52,7 +52,7 @@ def test_each_concurrent_job_of_a_dead_process_is_told(traced: Stage) -> None:
     )
     assert seconds(Spans().one("process work")) == pytest.approx(60.0, abs=1.0)
     assert told() == [("work/101", 0, "E")]
-    traced.dispatcher.worker_died(Death(0, None, ERROR))  # it was killed because of that job
+    traced.dispatcher.handle_worker_death(Death(0, None, ERROR))  # it was killed because of that job
     assert told() == [("work/100", 0, "E"), ("work/102", 0, "E")]
 
 

@@ -134,7 +134,9 @@ def test_the_next_short_batch_is_on_its_way_and_comes_back_if_the_first_one_is_l
     finish(stage, batches(stage)[0], seconds=0.004)
     _, running, behind = batches(stage)
     assert (running.size, behind.size) == (100, 100)
-    assert [(call["ranks"], call["jobs"]) for call in stage.dispatcher.calls()] == [((rank,), 25) for rank in range(4)]
+    assert [(call["ranks"], call["jobs"]) for call in stage.dispatcher.describe_calls()] == [
+        ((rank,), 25) for rank in range(4)
+    ]
     age(stage, 1.0)
     request = stage.ranks.sent[-1]
     assert (request.kind, request.chunk, request.rank) == (Kind.TAKE_BACK, behind.chunk, 0)

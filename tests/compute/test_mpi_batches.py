@@ -212,7 +212,7 @@ def test_jobs_behind_a_long_batch_go_back_to_the_queue(start: Any, tmp_path: Pat
     def holds_only_the_long_batch() -> bool:
         dispatcher = run.supervisor._dispatcher
         calls = [*dispatcher.mpi._calls.values()]
-        return len(calls) == 1 and calls[0].is_long and dispatcher.in_hand == calls[0].assignment.size
+        return len(calls) == 1 and calls[0].is_long and dispatcher.held_jobs == calls[0].assignment.size
 
     # Now and then the batch is all that the pool has leased, so nothing has to be given back.
     run.until(lambda: run.outcomes and holds_only_the_long_batch(), "the other jobs to be given back")

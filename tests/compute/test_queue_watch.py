@@ -87,7 +87,7 @@ def test_late_events_do_not_cancel_a_job_of_the_new_queue(client, source):
         client.submit("recreated", {})
         new = take(source)
         for _ in range(2):
-            source._known._handle(next(iter(events)), source._opened)
+            source._queue_watch._handle(next(iter(events)), source._open_consumer)
     assert not new.cancelled
 
 

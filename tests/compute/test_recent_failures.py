@@ -10,7 +10,7 @@ BAD, RETRY, FRESH = JobMetadata("q", 1, 1), JobMetadata("q", 2, 5, failures=4), 
 
 
 def note(failures, job, outcome, task="model"):
-    failures.note(task, [job], [outcome], failures.count)
+    failures.record_call(task, [job], [outcome], failures.count)
 
 
 def test_a_process_may_be_broken_until_a_later_call_of_the_same_task_succeeds():

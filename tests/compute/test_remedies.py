@@ -113,7 +113,7 @@ def test_last_attempts_that_wait_for_a_long_job_go_to_an_idle_pool():
 def test_a_stopping_pool_returns_the_last_attempts_that_wait():
     run = start_beside_a_long_job("raise", [10, 11, 12])
     run.pools[0].dispatcher.drain()
-    assert run.pools[0].dispatcher.in_hand == 1
+    assert run.pools[0].dispatcher.held_jobs == 1
 
 
 class RollsBackNeighbours(Program):

@@ -20,7 +20,7 @@ def runners():
 
 
 def run(runners, script, cwd="/", env=(), umask=None, afterwards=lambda runner: None):
-    with runners.one() as runner:
+    with runners.borrow() as runner:
         stdout, stderr = runner.start("/bin/sh", ["sh", "-c", script], str(cwd), dict(env), umask)
         with open(stdout) as out, open(stderr):
             text = out.read()

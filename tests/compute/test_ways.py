@@ -34,7 +34,7 @@ def test_concurrent_jobs_end_in_any_order_and_one_in_a_stuck_thread_costs_its_pr
     payload = pack_ended([ended[0]._replace(job_index=0, stuck_s=60.0)], [None], [Fault(0, ERROR)])
     stage.dispatcher.handle(Frame(Kind.ENDED, batch=chunk.batch, payload=payload))
     assert (stage.source.failed, stage.workers.killed) == ([101], [(0, "restart")])  # The stuck job can still save.
-    assert not stage.dispatcher.worker_died(Death(0, None, ERROR))
+    assert not stage.dispatcher.handle_worker_death(Death(0, None, ERROR))
     assert stage.source.failed == [101, 100]
     stage.turn()
     assert (stage.chunk().first, stage.chunk().size) == (2, 1)
@@ -42,10 +42,10 @@ def test_concurrent_jobs_end_in_any_order_and_one_in_a_stuck_thread_costs_its_pr
 
 def test_a_process_that_dies_with_several_concurrent_jobs_charges_only_one_that_was_alone(stage: Stage) -> None:
     fetching(stage, 2)
-    assert stage.dispatcher.worker_died(Death(0, stage.slots.read(0), ERROR))
+    assert stage.dispatcher.handle_worker_death(Death(0, stage.slots.read(0), ERROR))
     stage.turn()
     assert (stage.chunk().first, stage.chunk().size, stage.source.failed) == (0, 1, [])
-    assert stage.dispatcher.worker_died(Death(0, stage.slots.read(0), ERROR))
+    assert stage.dispatcher.handle_worker_death(Death(0, stage.slots.read(0), ERROR))
     assert stage.source.failed == [100]
 
 
@@ -57,7 +57,7 @@ def test_long_concurrent_jobs_are_reported_once_as_running(stage: Stage) -> None
         stage.dispatcher._jobs.next_check_s = 0.0
         stage.turn()
     assert [number for number, _, _ in stage.source.reports] == [100, 101, 102]
-    assert [(call["offset"], call["jobs"]) for call in stage.dispatcher.calls()] == [(100, 3)]
+    assert [(call["offset"], call["jobs"]) for call in stage.dispatcher.describe_calls()] == [(100, 3)]
 
 
 def test_a_collective_job_ends_with_its_last_member(tmp_path: Path) -> None:

@@ -31,7 +31,7 @@ DISK_BYTES = 64 << 20
 SENT_MAX = 5_000
 IMPATIENT = """
 from penstock.broker.node import cluster_room
-cluster_room.PATIENCE_MS = 3000
+cluster_room.FULL_TIMEOUT_MS = 3000
 from penstock.cli.main import main
 main()
 """

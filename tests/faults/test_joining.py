@@ -135,7 +135,7 @@ def test_a_join_that_goes_wrong_harms_nobody(site):
     assert "cannot reach port 7471 of n4" in two.refused(f"{JOIN} --host n4", invitation)  # This takes 8 seconds.
     assert "the invitation has expired" in two.refused(JOIN, expiring)
     assert one.votes() == [True]
-    for step in ("read_keys", "_add", "save_login", "write_durably", "_reason_to_wait"):
+    for step in ("read_keys", "_add_learner", "save_login", "write_durably", "_reason_to_wait"):
         assert two.run(f"python dying.py {step} serve --join -", invitation).returncode == 9
     three.start(JOIN, invitation)
     three.wait_for("cannot reach port 7470 of n2")

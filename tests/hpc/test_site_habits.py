@@ -20,7 +20,7 @@ def test_the_last_element_of_an_array_is_told_from_its_siblings(guest):
         from penstock.broker.storage.batch_jobs import has_ended
 
         assert not has_ended("slurm {id} 0 hpc")
-        assert int(Slurm().own_end(run_program, "{id}")) > time.time() + 300
+        assert int(Slurm().query_end_time(run_program, "{id}")) > time.time() + 300
         run_program(["scancel", "{id}_3"])
         assert has_ended("slurm {id} 0 hpc")
     """

@@ -106,7 +106,7 @@ class TableRules(JobRules):
         table = self.model.state.tables.get(name)
         if table is not None:
             overdue = {key for key, row in self.naive.tables[name].rows.items() if 0 < row.expires_ms <= self.now_ms}
-            assert set(table.overdue(self.now_ms)) == overdue
+            assert set(table.find_overdue(self.now_ms)) == overdue
             assert overdue or all(table.due_ms <= row.expires_ms for _, row in table.all_rows() if row.expires_ms)
             command = cmd.ExpireRows(table.id, tuple(keys))
             self.both(0, command, lambda: self.naive.expire_rows(name, tuple(keys)))

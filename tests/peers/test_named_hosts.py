@@ -25,7 +25,7 @@ def names(monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
         return [(socket.AF_INET, known[host], port)]
 
     monkeypatch.setattr(host_search, "resolve_host", addresses_of)
-    for pause in ("LOOK_S", "AGAIN_S", "UNANSWERED_AGAIN_S"):
+    for pause in ("POLL_INTERVAL_S", "REFRESH_S", "RETRY_S"):
         monkeypatch.setattr(named_hosts, pause, 0.0)
     return known
 

@@ -135,7 +135,7 @@ def test_the_disks_of_removed_nodes_are_forgotten() -> None:
     assert not disks.is_changed
     disks.forget({3, 4})
     assert disks.is_changed
-    assert (disks.known, disks.reports) == ({1: 100, 2: 200}, {})
+    assert (disks.disk_ids, disks.reports) == ({1: 100, 2: 200}, {})
 
 
 def test_an_admitted_node_stays_admitted_after_a_restart() -> None:

@@ -35,6 +35,6 @@ def _needed(state):
             for outcome in step:
                 for by in range(outcome.count):
                     if outcome.start >= 0:
-                        yield index, outcome.start + by * outcome.each
+                        yield index, outcome.start + by * outcome.is_per_job
                     if outcome.message is not None:
                         yield outcome.message[0], outcome.message[1] + by

@@ -141,7 +141,7 @@ class Checks:
         if host.primary_term != raft.term:
             host.primary_term, host.matches, host.received, host.primary_since_ms = raft.term, {}, {}, host.now_ms
             host.round_said = 0
-            if not raft.is_alone and (bad := host.machine.peer_io.repair.log.damaged()):
+            if not raft.is_alone and (bad := host.machine.peer_io.repair.log.list_damaged()):
                 raise Broken("led from a bad entry", f"primary {host.node} of term {raft.term} lacks {bad} (rule 24)")
             count = len(self.canon)
             while count and self.canon[count - 1].term >= raft.term:

@@ -34,7 +34,7 @@ class Disk(MemoryDisk):
         self.terms: dict[int, int] = {0: 0}
         self.changes: list[tuple[int, Members]] = []  # of the members, as in the log
         self.last = 0
-        self.folder = Folder()
+        self.directory = Folder()
         self.write_number = 0
         self.is_full = False  # nearly: a replica takes no more entries
         self.reports: dict[int, DiskReport] = {}
@@ -232,7 +232,7 @@ class Export:
             digest = chain(digest, piece)
         self._pieces.append(msgpack.packb((len(self._pieces) - 1, digest)))
         self.is_open = True
-        self.known = len(self._pieces) - 1
+        self.highest_piece = len(self._pieces) - 1
 
     def piece(self, number: int) -> tuple[bytes, bool]:
         return self._pieces[number], number == len(self._pieces) - 1

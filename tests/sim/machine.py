@@ -138,7 +138,7 @@ class Machine:
     def __init__(self, config: Config, disk: Disk, timing: Timing, random: Random, now_ms: int) -> None:
         """Raises CorruptEntry."""
         self.disk = disk
-        folder: Any = disk.folder
+        folder: Any = disk.directory
         opened = disk.write_number
         start = recover(disk, config.members, config.limits.cache_bytes, folder)
         raft = start.raft(config.node, timing, random, now_ms)

@@ -237,7 +237,7 @@ class Nemesis:
         if uneven:
             host, index = self.random.choice(uneven)
             world.note(host.node, "disk", f"rots at entry {host.disk.rot(self.random, index)}")
-            record_damage(host.disk.folder, [index])
+            record_damage(host.disk.directory, [index])
             world.crash(host, "to be checked")
             self._ask_replacement()
         world.at(world.now_ms + (3000 if uneven else 300), self.rot_thinned)

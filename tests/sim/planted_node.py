@@ -106,14 +106,16 @@ def _(right, node, now_ms, deposed=False, last=False):
 def _(right, node, *args):
     right(node, *args)
     if not node.raft.has_committed and not node.raft.transferee:
-        for command in node.housekeeping.due(node.context.now_ms, node.context.limits.session_timeout_ms, 1 << 40):
+        for command in node.housekeeping.due_commands(
+            node.context.now_ms, node.context.limits.session_timeout_ms, 1 << 40
+        ):
             node.context.propose(0, 0, command)
 
 
 @plant("a replica expires leases by itself", 10, f"{NODE}._turn_as_replica")
 def _(right, node, received, may_answer):
     state = node.context.state
-    for command in list(node.housekeeping.due(node.context.now_ms, FOREVER, 1 << 40)):
+    for command in list(node.housekeeping.due_commands(node.context.now_ms, FOREVER, 1 << 40)):
         if isinstance(command, ExpireLease):
             state.end_lease(state.leases[command.lease])
     right(node, received, may_answer)
@@ -225,7 +227,7 @@ def _(right, receiver, chunk, commit, now_ms):
     if receiver.sink is not None and receiver.arrived is None:
         receiver._next = chunk.number
         if chunk.last:
-            receiver._records, receiver._digest = msgpack.unpackb(chunk.payload)
+            receiver._record_count, receiver._digest = msgpack.unpackb(chunk.payload)
     return right(receiver, chunk, commit, now_ms)
 
 

@@ -114,7 +114,7 @@ class World(Timeline):
         if not host.disk.is_broken or host.machine is None:
             raise fault
         if isinstance(fault, CorruptEntry):
-            folder: Any = host.disk.folder
+            folder: Any = host.disk.directory
             damaged_entries.record_damage(folder, [fault.index])
         self.crash(host, str(fault))
 

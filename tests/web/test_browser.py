@@ -79,7 +79,7 @@ def shop(client: penstock.Client) -> penstock.Client:
 def console(broker: Broker) -> Iterator[str]:
     """The address of the console. Its pages are refreshed much more often than usual."""
     with pytest.MonkeyPatch.context() as patch:
-        for name, value in (("INTERVAL_S", REFRESH_S), ("FRESH_S", 0), ("FIRST_S", 0)):
+        for name, value in (("INTERVAL_S", REFRESH_S), ("FRESH_S", 0), ("FIRST_SAMPLE_WAIT_S", 0)):
             patch.setattr(f"penstock.web.console.sampler.{name}", value)
         with serving(Settings(tuple(broker.endpoints), key=KEY, root_path=ROOT)) as address:
             yield address

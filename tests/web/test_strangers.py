@@ -302,7 +302,7 @@ def test_a_used_connection_stays_open_until_there_are_too_many(url: str, monkeyp
             assert answer_of(each).startswith(b"HTTP/1.1 200 ")
     with socket.create_connection(
         place, timeout=20
-    ) as slow:  # one that is closed after HEADERS_S, as the others are not
+    ) as slow:  # one that is closed after HEADERS_TIMEOUT_S, as the others are not
         assert slow.recv(10) == b""
     assert some[0].recv(1) == b""  # it was idle for longest when the third one came
     some[1].sendall(ask)

@@ -567,7 +567,7 @@ def test_a_first_rank_that_saves_alone_says_what_it_is_waiting_for(desk):
             from mpi4py.MPI import COMM_WORLD
             from penstock.compute.tasks import rank_values
 
-            rank_values.QUIET_S, end = 0, time.monotonic() + 60
+            rank_values.WARN_AFTER_S, end = 0, time.monotonic() + 60
             while COMM_WORLD.rank and not os.path.exists("told") and time.monotonic() < end:
                 time.sleep(0.02)
             penstock.current_job().save(1)
