@@ -96,11 +96,11 @@ class Wires:
     def has_input(self) -> bool:
         return False  # The world wakes a machine for each message.
 
-    def lost(self) -> list[int]:
+    def take_lost(self) -> list[int]:
         lost, self.broken = self.broken, []
         return lost
 
-    def connected(self) -> set[int]:
+    def get_connected(self) -> set[int]:
         return set(self.known)
 
     def publish(self, messages: list[Any], uncommitted_bytes: int) -> None:
