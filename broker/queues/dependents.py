@@ -34,7 +34,7 @@ class WaitingBatch(NamedTuple):
 
 
 class ParentEnd(NamedTuple):
-    """A notice to the batch at offset `first` that `record_ended` more of its parents have finished.
+    """A notice to the batch at offset `first` that `ended` more of its parents have finished.
 
     `failed` is true if one of these parents, or an earlier one, has failed. `cause` then says which one, as in
     "study/17 is dead", or is empty if that is unknown.

@@ -96,7 +96,7 @@ def _tight(world: World) -> Iterator[None]:
         (dependencies, "RESOLVED_MAX", (1, 250)),
         (endings, "EXPIRE_MAX", (1, 300)),
         (housekeeping, "EXPIRED_MAX", (1, housekeeping.EXPIRED_MAX)),
-        (changes, "KEPT", (3, 50_000)),
+        (changes, "CHANGES_KEPT", (3, 50_000)),
         (table, "EXPIRED_MAX", (1, table.EXPIRED_MAX)),
         (thinning, "GAIN_BYTES", (1,)),
         (thinning, "STEP_BYTES", (20_000, thinning.STEP_BYTES)),

@@ -98,8 +98,8 @@ def _(right, node, *args):
 
 
 @plant("a deposed primary keeps its uncommitted state", 10, f"{NODE}._end_turn")
-def _(right, node, now_ms, deposed=False, last=False):
-    return right(node, now_ms, last=last)
+def _(right, node, now_ms, deposed=False, is_last=False):
+    return right(node, now_ms, is_last=is_last)
 
 
 @plant("a new primary expires leases before it knows what is committed", 10, f"{NODE}._turn_as_primary")
