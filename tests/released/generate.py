@@ -12,6 +12,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from pathlib import Path
 
 from .command_line import command_line
@@ -27,8 +28,11 @@ from .scenario import scenario
 FOLDER = Path(__file__).parent
 TESTS = FOLDER.parent
 CODE, ANSWERS = "code", "answers"  # what the code says, and what only a running broker shows
+NEW_CODE = "new-code"  # what a new release promises of the code, which leaves out what only internal members reach
+OTHER_CODE = (imports, command_line, settings, operations, http_routes)
 PARTS: dict[str, tuple[Callable[[], Iterator[Promise]], ...]] = {
-    CODE: (python_names, imports, command_line, settings, operations, http_routes),
+    CODE: (python_names, *OTHER_CODE),
+    NEW_CODE: (partial(python_names, follows_internal=False), *OTHER_CODE),
     ANSWERS: (scenario,),
 }
 KINDS = {  # with which words the lines of a part begin
@@ -59,7 +63,7 @@ def write_release(version: str) -> None:
     with tempfile.TemporaryDirectory() as folder:
         release = OldRelease(Path(folder), version)
         _describe(release.path)
-        lines = [line for part in PARTS for line in surface_of(part, release.path)]
+        lines = [line for part in (NEW_CODE, ANSWERS) for line in surface_of(part, release.path)]
     lists = read_lists() | {version: lines}
     write_lists({name: lists[name] for name in RELEASES})
 
@@ -72,7 +76,7 @@ def _describe(path: Path) -> None:
 
 
 if __name__ == "__main__":
-    wanted = sys.argv[1:] or [*PARTS]
+    wanted = sys.argv[1:] or [CODE, ANSWERS]
     if wanted[0] in PARTS:
         found = surface(promise for part in wanted for make in PARTS[part] for promise in make())
         sys.stdout.writelines(sorted(f"{Promise(subject, *sorted(traits))}\n" for subject, traits in found.items()))

@@ -24,12 +24,14 @@ WITH_CLASSES = tuple(
     f"penstock.{name}"
     for name in ("capture", "client", "common", "compute", "executor", "peers", "protocol", "testing")
 )
+INTERNAL = "For internal use"
 FIXTURES = "penstock.testing.fixtures"
 PLAIN = re.compile(r"^(list|tuple|dict|set|int|float|str|bytes|bool|Iterator|Sequence)\b(?!.*\| )")
 NAME = re.compile(r"[A-Za-z_]\w*")
 
 
-def python_names() -> Iterator[Promise]:
+def python_names(follows_internal: bool = True) -> Iterator[Promise]:
+    """Yield the names. Without `follows_internal`, omit the classes to which only internal members lead."""
     waiting: list[tuple[str, Any]] = []
     for module_name in EXPORTING:
         module = importlib.import_module(module_name)
@@ -53,10 +55,18 @@ def python_names() -> Iterator[Promise]:
         for promise, annotation in found:
             if promise is not None:
                 yield promise
+            if not follows_internal and promise is not None and _is_internal(thing, promise):
+                continue
             for word in NAME.findall(annotation):
                 if (held := own.get(word)) is not None and held not in names:
                     names[held] = word
                     waiting.append((word, held))
+
+
+def _is_internal(owner: Any, promise: Promise) -> bool:
+    """Return whether a promise names a member of `owner` whose docstring says that it is for internal use."""
+    member = inspect.getattr_static(owner, promise.subject.rpartition(".")[2], None)
+    return INTERNAL in " ".join((inspect.getdoc(member) or "").split())
 
 
 @functools.cache  # all modules are there when it is called first

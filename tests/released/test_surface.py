@@ -14,7 +14,7 @@ import pytest
 from upgrade.old_release import RELEASES
 
 from .comparison import Break, Surface, breaks
-from .generate import ANSWERS, CODE, FOLDER, KINDS, read, surface_of
+from .generate import ANSWERS, CODE, FOLDER, KINDS, NEW_CODE, read, surface_of
 from .lists import NAMES, read_lists, write_lists
 
 GIVEN_UP = FOLDER / "given_up.toml"
@@ -66,6 +66,14 @@ def test_all_names_of_the_releases_are_there() -> None:
 @pytest.mark.slow
 def test_all_answers_have_the_keys_of_the_releases() -> None:
     check(ANSWERS)
+
+
+@pytest.mark.slow
+def test_the_list_of_a_new_release_does_not_follow_internal_attributes() -> None:
+    subjects = read(surface_of(NEW_CODE), CODE)
+    assert "python BaseConnection.stands" in releases(CODE)["0.9.0"]  # `Producer.connection` leads to this class.
+    assert "python BaseConnection.stands" not in subjects
+    assert {"python Producer.connection", "python Receipt.wait"} <= subjects.keys()
 
 
 def test_the_list_of_a_release_never_changes() -> None:
