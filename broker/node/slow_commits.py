@@ -21,13 +21,17 @@ SEARCH_MS: Final = 12_000  # It may then spend 5 s on each of two other nodes, a
 
 
 class SlowCommits:
-    """Times one commit after another. A notice confirms nothing."""
+    """A timer for one commit after another.
+
+    A *notice* is a `progress` reply that tells a client that the primary is alive. It confirms nothing.
+    """
 
     def __init__(self, raft: Raft) -> None:
         self._raft = raft
+        # The log index whose commit is being timed, when the timing started, and when the next notice is due.
         self._index = self._since_ms = self._due_ms = 0
         self._late_ms = 0  # From this time on, the current commit or iteration of the loop is late.
-        self._search_ms = 0
+        self._search_ms = 0  # Until this time, clients may be looking for another primary.
 
     def find_end_of_search(self, now_ms: int) -> int:
         """Return until when clients may be looking for another primary, which is now unless this one has been late."""
@@ -35,15 +39,20 @@ class SlowCommits:
         return max(now_ms, self._search_ms)
 
     def _check_delay(self, now_ms: int) -> None:
+        """If this primary is late, record that its clients may now be looking for another primary."""
         raft = self._raft
         if now_ms >= self._late_ms and raft.is_primary and raft.peers and self._index >= raft.term_start:
             self._search_ms = now_ms + SEARCH_MS
 
     def make_notices(self, listeners: Collection[bytes], now_ms: int) -> list[Message]:
-        """Return the notices that are due for these connections."""
+        """Return a notice for each connection in `listeners` if a large commit is taking long, or else an empty list.
+
+        Also start to time the next commit once the previous one has finished.
+        """
         self._check_delay(now_ms)
         log = self._raft.log
         confirmed_index = min(log.commit, log.stable)  # Replies also wait for a flush in the background.
+        # Unless this primary is still waiting for the entry that it is timing, start to time the newest entry.
         if not self._raft.is_primary or not confirmed_index < self._index <= log.last:
             self._index = log.last
             self._since_ms = now_ms
@@ -54,9 +63,11 @@ class SlowCommits:
         if now_ms < self._due_ms:
             return []
         self._due_ms = now_ms + NOTICE_MS
-        size = log.bytes_after(log.commit)
+
+        uncommitted_bytes = log.bytes_after(log.commit)
+        # Send notices only for large entries, and only for as long as copying them can plausibly take.
         # Replicas with full disks answer the primary too, but never finish.
-        if size < LARGE_BYTES or now_ms - self._since_ms > size // SLOWEST_BYTES_PER_MS:
+        if uncommitted_bytes < LARGE_BYTES or now_ms - self._since_ms > uncommitted_bytes // SLOWEST_BYTES_PER_MS:
             return []
-        notice = wire.reply(0, wire.PROGRESS, {"bytes": size})
+        notice = wire.reply(0, wire.PROGRESS, {"bytes": uncommitted_bytes})
         return [(route, notice) for route in sorted(listeners)]

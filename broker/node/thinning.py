@@ -7,7 +7,9 @@ The rows that a checkpoint changes show which entries may have released bodies. 
 start. These findings are just hints: before an entry is thinned, its rows are read again, and they must account for
 every reference that the checkpoint counts. So a reference that was missed, or is of another kind, protects the entry.
 
-The work is done by generators that yield its cost in bytes, so that a turn can stop after any row.
+A *holder* is a row that refers to an entry: an extent (a range of messages) or a step (the outcomes of the jobs that
+one entry finished). The work is done by generators that yield its cost in bytes, so that a turn (one iteration of the
+main loop) can stop after any row.
 """
 
 from __future__ import annotations
@@ -55,8 +57,10 @@ class Thinning:
         self._bodies = NeededBodies(self._disk)
         consensus = self._disk.row("state", b"consensus")
         self.applied, self.floor = context.state.applied, unpack_consensus(consensus).floor if consensus else 0
+        # For each entry with several references in the checkpoint, the number of references beyond the first.
         self._shared = dict(context.state.references.shared)
-        self._is_on = context.state.protocol >= LONG_LIFE_PROTOCOL
+        self._is_on = context.state.protocol >= LONG_LIFE_PROTOCOL  # Older protocols do not allow thinning.
+
         # The known rows of the entries that are to be examined, and of large entries that have several references.
         self._holders: dict[int, dict[Holder, None]] = {}
         self._due: OrderedDict[int, int] = OrderedDict()  # The entries to examine, with the time of their last change.
@@ -64,9 +68,14 @@ class Thinning:
         self._dropping: set[int] = set()  # The entries in `_holders` that have dropped messages.
         self._without_space: set[int] = set()  # The entries whose thinned copies did not fit on the disk.
         self._changed: dict[bytes, bytes | None] = {}  # The earlier rows of the queues that are to be compared.
+
+        # The unfinished work of each kind: scanning all rows, following changed rows, and examining the entries in
+        # `_due`.
         self._scanning, self._tracking, self._examining = deque[Work](), deque[Work](), deque[Work]()
         self._examined = 0  # The entry that is being examined, as long as it gains no reference.
-        self._thinned: list[tuple[int, bytes]] = []
+        self._thinned: list[tuple[int, bytes]] = []  # The result of the current `step`.
+        # The rows that checkpoints have changed since the last `step`, the bytes that this turn writes, and the time at
+        # which the scan continues.
         self._new_rows = self._turn_bytes = self._scan_ms = 0
         self.is_busy = False  # Whether work is left that needs no further checkpoint.
         self.scan(now_ms)
@@ -89,11 +98,13 @@ class Thinning:
         old_shared = self._shared
         self._shared = dict(context.state.references.shared)
         self._bodies.clear()
-        if not self._is_on:
+        if not self._is_on:  # The cluster has just upgraded to a protocol that allows thinning.
             self._is_on = True
             self.scan(now_ms)
             return
 
+        # Examine an entry again if its references have changed, if the floor has passed it, or if its thinned copy did
+        # not fit on the disk.
         watched = self._holders if old_shared != self._shared else ()
         changed = [index for index in watched if old_shared.get(index) != self._shared.get(index)]
         if self._examined in checkpoint.used:  # A message may have moved from a row that is still to be read.
@@ -105,6 +116,7 @@ class Thinning:
             self._examine_later(index)
         self._without_space.clear()
 
+        # Track the changed rows, which may have released bodies. The key of a queue's row starts with "q".
         for key in checkpoint.rows["state"]:
             if key[:1] == b"q" and key not in self._changed:
                 self._changed[key] = self._disk.row("state", key)
@@ -133,6 +145,7 @@ class Thinning:
         if not self.is_busy or now_ms < self.next_ms():
             return []
 
+        # Spend the budget on the changed rows first. Examining entries still gets at least half of the budget.
         self._turn_bytes = sum([len(entry.payload) for entry in written])
         budget = STEP_BYTES + 2 * self._turn_bytes + ROW_BYTES * len(written)
         remaining = self._run(self._tracking, budget + ITEM_BYTES * self._new_rows)
@@ -141,6 +154,7 @@ class Thinning:
             self._examining.append(self._examine_due())
         remaining = self._run(self._examining, max(min(remaining, budget), budget // 2))
 
+        # The scan of all rows gets what is left.
         if now_ms >= self._scan_ms or context.room_bytes < SHORT_BYTES:
             self._scan_ms = now_ms + SCAN_PAUSE_MS
             self._run(self._scanning, min(remaining, STEP_BYTES // 2))
@@ -173,10 +187,15 @@ class Thinning:
         yield from self._track_queue(key, self._changed.pop(key))
 
     def _track_queue(self, queue_key: bytes, old_row: bytes | None) -> Work:
+        """Remember the entries whose bodies a queue has released since its row was `old_row`. Yield the costs.
+
+        If `old_row` is None, include everything that the queue has ever released.
+        """
         for release in self._bodies.scan_releases(queue_key, old_row):
             yield ROW_BYTES
             if release is not None:
                 key, extent = release
+                # A released row without an extent is a step of outcomes.
                 yield from (
                     self._track_step(key)
                     if extent is None
@@ -185,8 +204,9 @@ class Thinning:
         yield 4 * ROW_BYTES + len(old_row or b"")
 
     def _track_rows(self, table: str, rows: Iterable[tuple[bytes, bytes | None]]) -> Work:
+        """Remember the entries that these (key, row) pairs of extents or steps refer to. Yield the costs."""
         for key, raw in rows:
-            if raw is None:
+            if raw is None:  # The row was deleted.
                 continue
             if table == STEPS.table:
                 yield from self._track_step(key)
@@ -196,19 +216,25 @@ class Thinning:
             yield ITEM_BYTES
 
     def _track_step(self, key: bytes) -> Work:
+        """Remember the entries that one step of outcomes refers to. Yield the costs."""
         for index, outcomes in self._bodies.outcomes(key).items():
             yield self._track_holder(
                 STEPS.table, key, index, outcomes[0].status == JobStatus.EXPIRED
             ) + ITEM_BYTES * len(outcomes)
 
     def _track_holder(self, table: str, key: bytes, index: int, has_dropped: bool = False) -> int:
-        """Remember that a row refers to an entry, unless the entry is too small to thin. Return the cost."""
+        """Remember that a row refers to entry `index`, and schedule the entry's examination. Return the cost.
+
+        An entry that is too small to thin is ignored. `has_dropped` is true if the row records expired messages.
+        """
         size = 0
-        gain = min(GAIN_BYTES, DROPPED_GAIN_BYTES) if has_dropped else GAIN_BYTES
+        min_gain_bytes = min(GAIN_BYTES, DROPPED_GAIN_BYTES) if has_dropped else GAIN_BYTES
         if index not in self._holders:
+            # Measure the entry. Read it from disk only if the cached positions of its bodies do not show that it is
+            # large.
             bounds = self._context.payload.get_cached_bounds(index)
-            is_large = bounds is not None and bounds.bodies[-1] >= gain
-            if not is_large and (size := len(self._disk.raw_entry(index) or b"")) < gain:
+            is_large = bounds is not None and bounds.bodies[-1] >= min_gain_bytes
+            if not is_large and (size := len(self._disk.raw_entry(index) or b"")) < min_gain_bytes:
                 return ITEM_BYTES
             self._holders[index] = {}
             if index > self.floor:
@@ -228,47 +254,61 @@ class Thinning:
     # -- thinning entries ---------------------------------------------------------------------------------------------
 
     def _examine_due(self) -> Work:
+        """Examine the entries in `_due` that have been unchanged for QUIET_MS, oldest first. Yield the costs.
+
+        If the disk is short of space, do not wait for QUIET_MS.
+        """
         while self._due:
             index, changed_ms = next(iter(self._due.items()))
             if self._now_ms < changed_ms + QUIET_MS and self._context.room_bytes >= SHORT_BYTES:
                 return
             del self._due[index]
             yield from self._examine(index)
+            # Keep the entry's holders only if it has several references or will be examined again.
             if not (index in self._shared or index in self._due or index in self._without_space):
                 del self._holders[index]
                 self._dropping.discard(index)
 
     def _examine(self, index: int) -> Work:
+        """Collect the bodies of an entry that its holders still need, and thin the entry. Yield the costs.
+
+        The entry is left alone unless the known holders account for all of its references.
+        """
         self._examined = index
         holders = self._holders[index]
-        missing = 1 + self._shared.get(index, 0)
+        unaccounted_references = 1 + self._shared.get(index, 0)
         needed = RangeSet()
 
         for holder in [*holders]:
             references, ranges = self._bodies.find_needed(holder, index)
-            missing -= references
+            unaccounted_references -= references
             if not references:
                 del holders[holder]
             for first, end in ranges:
                 needed.include(first, end)
                 yield ITEM_BYTES
             yield ROW_BYTES
-            if self._examined != index:
+            if self._examined != index:  # The entry gained a reference during a pause, so it will be examined again.
                 return
 
         self._examined = 0
-        if not missing:
+        if not unaccounted_references:
             yield self._thin(index, needed)
 
     def _thin(self, index: int, needed: RangeSet) -> int:
-        """Thin an entry if that is worthwhile, and return the cost."""
+        """Add a copy of an entry with only the `needed` bodies to `_thinned`, if that frees enough. Return the cost.
+
+        If the copy does not fit on the disk, the entry is examined again after the next checkpoint.
+        """
         bounds = self._context.payload.get_cached_bounds(index)
-        gain = min(GAIN_BYTES, DROPPED_GAIN_BYTES) if index in self._dropping else GAIN_BYTES
-        if (bounds is not None and not _is_sparse(bounds, needed, gain)) or (
+        min_gain_bytes = min(GAIN_BYTES, DROPPED_GAIN_BYTES) if index in self._dropping else GAIN_BYTES
+        # Avoid reading the entry if the cached positions of its bodies show too little gain. The entry may also have
+        # been deleted.
+        if (bounds is not None and not _is_sparse(bounds, needed, min_gain_bytes)) or (
             raw := self._disk.raw_entry(index)
         ) is None:
             return ROW_BYTES
-        if needed.total >= body_count(raw, payload_start(raw)):
+        if needed.total >= body_count(raw, payload_start(raw)):  # All bodies are still needed.
             return len(raw) // 4
 
         try:
@@ -276,12 +316,13 @@ class Thinning:
         except CorruptEntry:  # A new checksum would hide the damage from the reader that has to report it (rule 24).
             return len(raw)
 
-        if _is_sparse(bounds := bounds or bounds_of(payload), needed, gain):
+        if _is_sparse(bounds := bounds or bounds_of(payload), needed, min_gain_bytes):
             if list_due_bodies(self._context.state, decode(index, raw)):  # A retry needs the entry's command.
                 return len(raw)
             thinned = encode_thinned(index, raw, thin_payload(payload, bounds, needed), self.applied)
-            if len(raw) - len(thinned) < gain:  # The size was in headers that later results depend on.
+            if len(raw) - len(thinned) < min_gain_bytes:  # The size was in headers that later results depend on.
                 return len(raw)
+
             if self._disk.can_write(self._turn_bytes + len(thinned)):
                 self._turn_bytes += len(thinned) + ROW_BYTES
                 self._thinned.append((index, thinned))
@@ -292,6 +333,7 @@ class Thinning:
 
 
 def _is_sparse(bounds: Bounds, needed: RangeSet, gain: int) -> bool:
+    """Return whether keeping only the `needed` bodies frees at least `gain` bytes and a third of the payload."""
     count = len(bounds.bodies) - 1
     size = bounds.size(0, count)
     nils = (count - needed.total) * (1 if bounds.headers is None else 2)

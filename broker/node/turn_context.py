@@ -162,6 +162,7 @@ class TurnContext:
         self, applier: Applier, raft: Raft, disk: Disk, limits: Limits, surroundings: Surroundings, counters: Counters,
         errors: InternalErrors, now_ms: int,
     ) -> None:  # fmt: skip
+        # The parts of the node, which stay the same in all loop iterations.
         self.applier = applier
         self.errors = errors
         self.state_machine = applier.state_machine
@@ -172,11 +173,13 @@ class TurnContext:
         self.limits = limits
         self.surroundings = surroundings
         self.counters = counters
+
         self.now_ms = now_ms  # The current time on the log's clock, which new log entries get as their timestamp.
         self.wall_ms = now_ms  # The time on this node's wall clock.
         # The time on this node's monotonic clock. The log's clock (`now_ms`) may be ahead of it.
         self.clock_ms = now_ms
         self.lag_ms = 0  # The time since this node last heard from a primary.
+
         self.replies: list[tuple[bytes, Frames]] = []  # The replies to send, as (connection name, frames).
         # The payload bytes of `replies`, plus the payload bytes of earlier replies that still wait for a commit.
         self.reply_bytes = 0
@@ -184,15 +187,16 @@ class TurnContext:
         self.deliveries: list[Delivery] = []  # The leases that were sent to consumers in this loop iteration.
         # The leases that were sent in the previous loop iteration. They are released if sending them failed.
         self.last_deliveries: list[Delivery] = []
+
         self.full = False  # Whether a publish was refused in this loop iteration because storage is full.
         self.cluster_room = ClusterRoom(raft)
         self.room_bytes = 1 << 62  # An estimate of how many bytes can still be published.
-        self.overdrawn_bytes = 0  # See `full_storage.py`.
+        self.overdrawn_bytes = 0  # The bytes that were accepted although storage is full. See `full_storage.py`.
         self.refused_results = RefusedResults()
         self.result_refused_ms: int | None = None  # When a result was last refused because the storage was full.
         self.full_node = raft.node  # The node with the least free space.
         self._aside_bytes = 0  # The bytes that may be published before the disk is checked again.
-        self._room_ms = -ROOM_MS
+        self._room_ms = -ROOM_MS  # When the disk was last checked. The initial value forces a check.
 
     def begin(self, clock_ms: int, log_ms: int, wall_ms: int, lag_ms: int, held_bytes: int) -> None:
         """Start a new iteration of the main loop. `held_bytes` is the size of the replies that still wait for a commit.
@@ -240,6 +244,7 @@ class TurnContext:
         Raises InternalError if the command fails because of a bug. In that case nothing has changed, and the command is
         not in the log.
         """
+        # The state machine cannot read stored messages, so add their sizes to the commands that need them.
         if command.__class__ in NEED_SIZES:
             command = self._prepare_sizes(command)
         entry = self.raft.propose(self.now_ms, session, sequence, command, payload, request_crc, act, once, values)
@@ -263,7 +268,9 @@ class TurnContext:
         """
         error = self.errors.error_of(exception, title_of(entry))
         self.raft.withdraw(entry.index)
+        # The command may have changed a part of the state, so rebuild the state as of the previous entry.
         self.applier.rebuild(entry.index - 1, entry.index - 1)
+        # Log the refusal, so that a repeated request gets the same answer. A refusal that fails is not logged again.
         if entry.sequence > 0 and type(entry.command) is not cmd.RecordRefusal:
             refusal_command = cmd.RecordRefusal(error.code, error.message, error.hint)
             self.propose(entry.session, entry.sequence, refusal_command, b"", entry.request_crc)
@@ -274,6 +281,8 @@ class TurnContext:
         # Charge the bytes to the work budget, because writing them takes longer than reading them.
         self.state.work += size >> 10
         size += ACK_ROOM_BYTES
+
+        # Measure the free space again if the estimate is too low or too old, or if the space set aside is used up.
         if size > self.room_bytes or size > self._aside_bytes or self.now_ms >= self._room_ms + ROOM_MS:
             # The newest log entries have not been written yet, so subtract their size from the free space.
             unwritten_bytes = sum([len(entry.payload) + ACK_ROOM_BYTES for entry in self.raft.log.unwritten])

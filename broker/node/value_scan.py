@@ -1,4 +1,7 @@
-"""Finds the large values that nothing holds or claims any more. Only the primary does this."""
+"""Finds the large values that nothing holds or claims any more. Only the primary does this.
+
+A log entry *holds* the values that it names. Until then, the session or job that writes a value *claims* it.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ class ValueScan:
         self._scan_ms = 0
 
     def due_commands(self, now_ms: int) -> Iterator[cmd.FreeValue]:
-        """Yield the commands that delete the next few values."""
+        """Yield the commands that delete the next few values that have neither a holder nor a claim."""
         values = self._state.values
         freed = 0
         if not values.to_check and now_ms >= self._scan_ms:
@@ -38,10 +41,15 @@ class ValueScan:
                     return
 
     def _is_claimed(self, value: Value, now_ms: int) -> bool:
+        """Return whether a session or a job still claims a value."""
         state = self._state
-        expired = self._state.values.expired
+        expired_ms_by_session = self._state.values.expired
         for session in value.sessions:
-            is_lingering = value.stored == value.size and now_ms < expired.get(session, -LINGER_MS) + LINGER_MS
+            # A session that has timed out keeps its claim on a complete value for LINGER_MS. The default makes this
+            # false for a session that has not timed out.
+            is_lingering = (
+                value.stored == value.size and now_ms < expired_ms_by_session.get(session, -LINGER_MS) + LINGER_MS
+            )
             if session in state.sessions or is_lingering:
                 return True
 
@@ -49,6 +57,7 @@ class ValueScan:
             return False
         queue_id, offset, lease = value.job
         queue = state.queues.with_id(queue_id)
+        # A queue has a single group, whose name is "". The claim of a finished job has ended.
         if queue is None or queue.deleted or queue.groups[""].has_ended(offset):
             return False
         # A pool can reclaim a lease that has ended, until another consumer gets the job.

@@ -48,9 +48,9 @@ class Waiter:
         deadline_ms: int,
         user: int = 0,
     ) -> None:
-        self.keys = keys
+        self.keys = keys  # What the request waits for, each as a `Key`.
         self.op = op
-        self.route = route
+        self.route = route  # The name of the client's connection.
         self.session = session
         self.sequence = sequence
         self.args = args
@@ -65,9 +65,11 @@ class WaitQueues:
     """All waiting requests of a node."""
 
     def __init__(self) -> None:
-        self._queues: dict[Key, deque[Waiter]] = {}
+        self._queues: dict[Key, deque[Waiter]] = {}  # The requests that wait for each key, oldest first.
         # The keys under which pulls are waiting, indexed by queue or topic and then by group.
         self._lines: dict[str, dict[str, dict[Key, None]]] = {}
+        # Indexes of the waiting requests. A request is identified by (session id, sequence number), and a route is the
+        # name of a connection.
         self._by_request: dict[tuple[int, int], Waiter] = {}
         self._by_session: dict[int, set[int]] = {}
         self._by_route: dict[bytes, set[tuple[int, int]]] = {}
@@ -77,7 +79,7 @@ class WaitQueues:
         # For each session, the waiting requests that cannot be served now and were set aside by `hold`, as (request,
         # key).
         self.set_aside: dict[int, list[tuple[Waiter, Any]]] = {}
-        self._added = 0
+        self._added = 0  # The number of requests that have ever been added.
         # An upper bound on the number of answered requests that have not been removed from `_queues` yet.
         self._stale = 0
 
@@ -107,6 +109,7 @@ class WaitQueues:
         heappush(self._deadlines, (waiter.deadline_ms, waiter.session, waiter.sequence))
 
     def _queue_of(self, key: Key) -> deque[Waiter]:
+        """Return the queue of requests that wait for `key`, creating it if needed."""
         queue = self._queues.get(key)
         if queue is None:
             queue = self._queues[key] = deque()
@@ -123,6 +126,8 @@ class WaitQueues:
         for key, queue in queues.items():
             if waiters := [waiter for waiter in queue if not waiter.is_removed]:
                 self._queue_of(key).extend(waiters)
+
+        # Rebuild the heap of deadlines from the requests that are still waiting.
         self._deadlines = [
             (waiter.deadline_ms, waiter.session, waiter.sequence) for waiter in self._by_request.values()
         ]
@@ -151,7 +156,10 @@ class WaitQueues:
         return waiter
 
     def first(self, key: Key) -> Waiter | None:
-        """Return the oldest request that waits for this key, without removing it."""
+        """Return the oldest request that waits for this key, without removing it, or None if there is none.
+
+        Answered requests at the front of the key's queue are dropped.
+        """
         queue = self._queues.get(key)
         if queue is None:
             return None
@@ -160,8 +168,9 @@ class WaitQueues:
                 return queue[0]
             queue.popleft()
 
+        # No request waits for the key any more, so remove it from the indexes.
         del self._queues[key]
-        if len(key) > 1:
+        if len(key) > 1:  # The key of a pull is (queue or topic, group, ...).
             groups = self._lines[key[0]]
             del groups[key[1]][key]
             if not groups[key[1]]:

@@ -32,7 +32,7 @@ class Verification(NamedTuple):
 
 
 def verify_directory(directory: Path, expected: Iterable[str]) -> Verification:
-    """Verify the audit log in a data directory.
+    """Verify the audit log in a data directory. `expected` has record hashes that the log must contain.
 
     Raises StartError if there is no data, if a broker is using the directory, or if a checksum is wrong.
     """
@@ -51,10 +51,17 @@ def verify_directory(directory: Path, expected: Iterable[str]) -> Verification:
 
 
 def _verify(txn: Any, dbs: dict[bytes, Any], journaled: dict[int, bytes], expected: Iterable[str]) -> Verification:
+    """Verify the audit records in the checkpoint, and count the audited log entries that came after it.
+
+    `journaled` has the newest log entries, which are still in the journal file, by index.
+    """
     raw = txn.get(b"meta", db=dbs[b"state"])
     meta = {} if raw is None else msgpack.unpackb(unseal(b"meta", raw, "state"))
+    # These are the fields of the audit log's `pack`. Only the first record's number and the newest record's hash
+    # matter.
     first, _, _, newest, *_ = meta.get("audit", (None, None, None, ""))
 
+    # Read the records in batches. Appending a zero byte to a key gives the next possible key.
     verifier = Verifier(first)
     records = txn.cursor(dbs[b"cells"])
     start = AUDIT
@@ -63,6 +70,7 @@ def _verify(txn: Any, dbs: dict[bytes, Any], journaled: dict[int, bytes], expect
             verifier.add(Record(*msgpack.unpackb(packed)).line)
         start = rows[-1][0] + b"\0"
 
+    # An entry has an `act` if it is audited.
     unwritten = sum(decode(index, raw).act is not None for index, raw in journaled.items())
     cursor = txn.cursor(dbs[b"log"])
     if cursor.set_range(INDEX.pack(meta.get("applied", 0) + 1)):

@@ -58,6 +58,7 @@ def back_up(data: Path, target: Path, with_files: bool = False, key: Path | None
     if target.exists():
         raise StartError(f"{target} exists already", "name a new directory")
 
+    # Build the backup under a temporary name, and rename it once it is complete.
     partial_directory = target.with_name(f"{target.name}.part")
     try:
         shutil.rmtree(partial_directory, ignore_errors=True)  # A backup that was killed may have left this behind.
@@ -70,6 +71,7 @@ def back_up(data: Path, target: Path, with_files: bool = False, key: Path | None
             if files is not None:
                 files.copy_to(partial_directory)
 
+            # Copy the small files that belong to the node, as {name in the backup: source path}.
             extra_files = {BACKUP_ADDRESS: data / ADDRESS_FILE, CLUSTER_FILE: data / CLUSTER_FILE}
             copies = {name: path for name, path in extra_files.items() if path.exists()}
             for name, path in (copies | ({} if key is None else {key.name: key})).items():
@@ -94,6 +96,7 @@ def back_up(data: Path, target: Path, with_files: bool = False, key: Path | None
 
 
 def _copy_and_check(data: Path, target: Path) -> Report:
+    """Copy the data file and the journal's entries to `target`, and return the result of checking the copy."""
     for _ in range(2):  # Try again if a broker started during the copy and created its journal.
         # Read the journal before copying the data file. Any entry that leaves the journal in between is then in the
         # data file.
@@ -123,6 +126,7 @@ def _copy_in_child(data: Path, target: Path, journal: bytes | None) -> None:
 
 
 def _copy(data: Path, target: Path, journal: bytes | None) -> None:
+    """Copy the data file to `target`, add the entries of the `journal`, and give the copy a new disk identity."""
     for attempts_left in reversed(range(ATTEMPTS)):
         # Use LMDB's locks, so that a running broker does not reuse the pages being copied. map_size=0 adopts the
         # broker's map size, because the file may grow before the copy starts.

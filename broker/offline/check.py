@@ -20,7 +20,7 @@ from ..storage.data_folder import FolderLock, check_data
 from ..storage.journal_file import read_journal_entries
 from ..storage.rows import INDEX, TABLES, CorruptRow, check, unseal
 
-_ROW = struct.Struct(">IQ")
+_ROW = struct.Struct(">IQ")  # The key of a row of extents or outcomes. It starts with the queue's id.
 
 
 class Damaged(NamedTuple):
@@ -74,11 +74,12 @@ class _Scan:
     def __init__(self, env: Any) -> None:
         self._dbs = {table: env.open_db(table, create=False) for table in TABLES}
         self._env = env
-        self._names: dict[int, str] = {}
+        self._names: dict[int, str] = {}  # The name of each queue, by id.
         # Maps each log index to its contents, as ("messages" or "results", queue id, first offset, count).
         self._contents: dict[int, list[tuple[str, int, int, int]]] = {}
 
     def report(self, directory: Path) -> Report:
+        """Check all rows and then all log entries, including the journal's. Return their counts and the damage."""
         with self._env.begin() as txn:
             rows = size = 0
             damaged: list[Damaged] = []
@@ -89,6 +90,7 @@ class _Scan:
                     try:
                         self._check_row(table, key, raw)
                     except CorruptRow as error:
+                        # A damaged row has no log entry, contents, queue or offsets to report.
                         damaged.append(Damaged(table.decode(), None, None, None, None, None, str(error)))
 
             entries = 0
@@ -110,16 +112,16 @@ class _Scan:
 
     def _check_row(self, table: bytes, key: bytes, raw: bytes) -> None:
         """Verify a row's checksum. If the row says which log entry holds some messages or results, remember that."""
-        if table == b"state" and key == b"format":
+        if table == b"state" and key == b"format":  # This row has no checksum.
             return
         check(table, key, raw)
-        if table == b"state" and key.startswith(b"q"):
+        if table == b"state" and key.startswith(b"q"):  # This is a queue's row.
             queue_id, name, *_ = msgpack.unpackb(unseal(key, raw, "state"))
             self._names[queue_id] = name
-        elif table == b"extents":
+        elif table == b"extents":  # An extent says which log entry holds a range of messages.
             extent = Extent(*msgpack.unpackb(unseal(key, raw, "extents"), use_list=False))
             self._add_content(extent.entry_index, "messages", key, extent.first, extent.count)
-        elif table == b"steps":
+        elif table == b"steps":  # A step has the outcomes of the jobs that one log entry finished.
             for fields in msgpack.unpackb(unseal(key, raw, "steps"), use_list=False):
                 outcome = Outcome(*fields)
                 self._add_content(outcome.entry_index, "results", key, outcome.first, outcome.count)

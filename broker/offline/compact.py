@@ -26,14 +26,16 @@ def compact(data: Path) -> tuple[int, int]:
     check_data(data)
     file = data / DATA
     copy = data / INCOMING
-    is_study = ValueFiles.of(data) is not None
+    is_study = ValueFiles.of(data) is not None  # Only a study keeps its large values in files.
     with FolderLock(data):
+        # Refuse data that is unreadable or has an unknown format.
         check_readable(data)
         with lmdb.open(str(data), readonly=True, lock=False, max_dbs=16) as env:
             state = env.open_db(b"state", create=False)
             with env.begin() as txn:
                 refuse_unknown(txn, state, data)
 
+        # Write the copy into a subdirectory, check it, and then move it over the data file.
         old_size = _measure_file(file)
         try:
             clear(data)
@@ -71,6 +73,7 @@ def _measure_file(file: Path) -> int:
 
 
 def _copy(data: Path, target: Path) -> None:
+    """Copy the data file to `target` without its free pages, keeping the count of writes to this disk."""
     with lmdb.open(str(data), readonly=True, lock=False, max_dbs=16) as env:
         env.copy(str(target), compact=True)
         transactions = env.info()["last_txnid"]
@@ -81,5 +84,5 @@ def _copy(data: Path, target: Path) -> None:
         # commit also flushes the copy to disk.
         with env.begin(write=True) as txn:
             row = txn.get(b"writes", db=state)
-            earlier = 0 if row is None else msgpack.unpackb(unseal(b"writes", row, "state"))
-            put(txn, state, b"writes", msgpack.packb(earlier + transactions - txn.id()))
+            earlier_writes = 0 if row is None else msgpack.unpackb(unseal(b"writes", row, "state"))
+            put(txn, state, b"writes", msgpack.packb(earlier_writes + transactions - txn.id()))

@@ -60,6 +60,10 @@ def force_new(config: Config, only_if_alone: bool = False) -> Forced:
 
 
 def _rewrite(store: Store, config: Config, only_if_alone: bool) -> Forced:
+    """Append a log entry, in a new term, that makes this node the only voter.
+
+    Raises InvalidArgument if the node is not a member, or if it has other members and `only_if_alone` is true.
+    """
     saved = store.read_saved_state()
     log_end = LogEnd(config, saved)
     for entry in store.replay():
@@ -81,10 +85,14 @@ def _rewrite(store: Store, config: Config, only_if_alone: bool) -> Forced:
     addresses = {node: (node, *address) for node, *address in log_end.addresses}
     # This node's address may have changed, if its data was restored on another machine.
     addresses |= {peer.id: (peer.id, *peer.address) for peer in config.cluster.peers if peer.id == node_id}
+
+    # This node is the only voter, and there are no learners.
     change = SetMembers((node_id,), (), tuple(addresses.values()), ((node_id, saved.disk),))
+    # `act` is the audit record. The entry belongs to no session, so its session id and sequence number are 0.
     act = Act(None, NODE, "", None, FORCE_NEW, {"node": node_id, "voters": [*log_end.members.voters]})
     entry = Entry(log_end.index + 1, term, log_end.stamp_ms, 0, 0, change, remark.encode(), act=act)
 
+    # Write the entry and this node's vote for itself, without truncating the log or writing a checkpoint.
     store.commit(Writes(None, [entry], HardState(term, node_id), None))
     store.flush()
     return Forced(node_id, term, entry.index, log_end.members.voters)
@@ -94,16 +102,19 @@ class LogEnd:
     """The end of the log: its last index, term and timestamp, and the latest members, whether committed or not."""
 
     def __init__(self, config: Config, saved: SavedState) -> None:
+        """Start from the last checkpoint, or from the configuration if there is none. Then `add` the later entries."""
         peers = config.cluster.peers
         self.index = self.stamp_ms = 0
         self.term = saved.hard.term
         self.members = first_members([peer.id for peer in peers], config.node.id, is_joining=False)
         self.addresses: Addresses = tuple((peer.id, *peer.address) for peer in peers)
+
         if saved.consensus is not None and saved.meta is not None:
             consensus = unpack_consensus(saved.consensus)
             meta = msgpack.unpackb(saved.meta, use_list=False)
             self.index = consensus.floor
             self.stamp_ms = meta["stamp_ms"]
+            # `history` has (log index, members) pairs, with the latest last.
             self.members = consensus.history[-1][1]
             self.addresses = tuple((node, *address) for node, address in meta["addresses"]) or self.addresses
 

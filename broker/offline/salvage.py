@@ -100,16 +100,22 @@ class _Salvage:
         self._node = config.node.id
 
     def run(self) -> SalvageReport | None:
-        cut = self._read_log()
+        """Copy the damaged data to a file, discard it from the state, and delete it.
+
+        Return a report, or None if nothing is damaged.
+        """
+        cut = self._read_log()  # The index at which the log must be truncated, or None.
         self._check_alone()
         if cut is None and not self._damaged:
             return None
 
+        # The entries from `cut` on go with the truncation. Damaged entries before it are discarded one by one.
         indexes = {
             damage.entry for damage in self._damaged if damage.entry is not None and (cut is None or damage.entry < cut)
         }
         lost = _Lost(sorted(indexes), [] if cut is None else list(self._read_raw_entries(cut)))
         given_up = self._damaged + _describe_cut_entries(cut or 0, lost.cut)
+
         now_s = time.time()
         file = self._copy(now_s, lost, given_up)
         self._give_up(now_s, lost.damaged, cut)
@@ -118,9 +124,9 @@ class _Salvage:
         return SalvageReport(file, given_up, cut, len(intact))
 
     def _read_log(self) -> int | None:
-        """Return the index of the damaged log entry that would keep the broker from starting, or None.
+        """Replay the log into `_end`. Return the index of a damaged entry that stops the replay, or None.
 
-        Raises CorruptEntry or StartError if that entry cannot be discarded.
+        That entry would keep the broker from starting. Raises CorruptEntry or StartError if it cannot be discarded.
         """
         try:
             for entry in self._store.replay():
@@ -140,8 +146,10 @@ class _Salvage:
         return None
 
     def _check_alone(self) -> None:
+        """Raise InvalidArgument unless this node is the only member that its data knows of."""
         node_id = self._node
         saved = self._saved
+        # Without a checkpoint, also count the nodes whose disk identities this node has saved.
         nodes = {*self._end.members.everyone} | ({*saved.disks} if saved.meta is None else set())
         if nodes != {node_id}:
             raise InvalidArgument(
@@ -158,7 +166,10 @@ class _Salvage:
         return []
 
     def _copy(self, now_s: float, lost: _Lost, given_up: list[Damaged]) -> Path:
-        """Save all discarded data to a file, as a sequence of msgpack dictionaries that starts with a header."""
+        """Save all discarded data to a new file, and return its path.
+
+        The file is a sequence of msgpack dictionaries: a header, and then one dictionary per log entry.
+        """
         directory = self._store.directory
         at_ms = int(now_s * 1000)
         timestamp = time.strftime("%Y%m%dT%H%M%S", time.gmtime(at_ms // 1000))
@@ -177,6 +188,7 @@ class _Salvage:
         return file
 
     def _give_up(self, now_s: float, damaged: list[int], cut: int | None) -> None:
+        """Truncate the log at `cut`, if given, and append an entry that discards the `damaged` entries."""
         end = self._end
         term = self._end.term + 1
         timestamp = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(now_s))
@@ -188,6 +200,8 @@ class _Salvage:
     def _delete(self, damaged: list[int]) -> None:
         """Delete the damaged entries. An entry that holds a topic's messages is replaced by one with empty messages."""
         with self._store.transaction() as (txn, db):
+            # Mark the affected messages of topics with the header LOST. An extent says which entry holds a range of
+            # messages.
             topic_extents: dict[int, Extent] = {}
             for key, extent in _extents_of_topics(txn, db, self._saved):
                 if extent.entry_index in damaged:
@@ -199,6 +213,8 @@ class _Salvage:
                 if (topic_extent := topic_extents.get(index)) is None:
                     txn.delete(INDEX.pack(index), db=db.log)
                     continue
+                # The replacement has as many bodies as the original, so that the extent still fits. A `plain` payload
+                # has no headers.
                 payload = pack_payload(
                     [b""] * topic_extent.total, None if topic_extent.plain else [None] * topic_extent.total
                 )

@@ -57,22 +57,27 @@ class StoredData:
                 self._read_state()
             except (CorruptRow, CorruptEntry) as error:
                 raise StartError(f"{directory}: {error}", list_damage_hint(directory)) from error
+            # Opening has succeeded, so keep the locks and the transaction until `close` is called.
             self.close = stack.pop_all().close
 
     def _read_state(self) -> None:
+        """Set `state`, `floor` and `moment_ms`, and read the journal. Raises CorruptRow or CorruptEntry."""
         self.state = {
             bytes(key): bytes(unseal(key, raw, "state"))
             for key, raw in self._txn.cursor(self._dbs["state"])
-            if key not in (b"format", b"writes")
+            if key not in (b"format", b"writes")  # These rows describe the file, not the state.
         }
         self.floor = log_floor(self._txn, self._dbs["state"])
+        # b"\x80" is an empty dictionary in msgpack.
         meta = full_meta(msgpack.unpackb(self.state.get(b"meta", b"\x80")))
         self._journaled = read_journal_entries(self._txn, self._dbs["state"], self.directory)
 
+        # Find the time of the last log entry. That entry is in the journal if the journal has any entries.
         stamp_ms = meta.get("stamp_ms", 0)
         cursor = self._txn.cursor(self._dbs["log"])
-        if last := max(self._journaled, default=INDEX.unpack(cursor.key())[0] if cursor.last() else 0):
-            stamp_ms = max(stamp_ms, decode(last, self.raw_entry(last) or b"").stamp_ms)
+        last_index = max(self._journaled, default=INDEX.unpack(cursor.key())[0] if cursor.last() else 0)
+        if last_index:
+            stamp_ms = max(stamp_ms, decode(last_index, self.raw_entry(last_index) or b"").stamp_ms)
         # Read the log once now, so that damage is reported with a helpful hint.
         for _ in self.replay(meta.get("applied", 0)):
             pass
@@ -98,6 +103,8 @@ class StoredData:
     def replay(self, after: int) -> Iterator[Entry]:
         """Yield the log entries after index `after`, in order. Raises CorruptEntry."""
         cursor = self._txn.cursor(self._dbs["log"])
+        # The older entries are in the data file, and the newest are in the journal. `set_range` is false if the data
+        # file has no entry after `after`.
         stored = (
             (INDEX.unpack(key)[0], raw) for key, raw in (cursor if cursor.set_range(INDEX.pack(after + 1)) else ())
         )

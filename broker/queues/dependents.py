@@ -34,7 +34,7 @@ class WaitingBatch(NamedTuple):
 
 
 class ParentEnd(NamedTuple):
-    """A notice to the batch at offset `first` that `ended` more of its parents have finished.
+    """A notice to the batch at offset `first` that `record_ended` more of its parents have finished.
 
     `failed` is true if one of these parents, or an earlier one, has failed. `cause` then says which one, as in
     "study/17 is dead", or is empty if that is unknown.
@@ -102,11 +102,16 @@ class Dependents:
         self._children[job_range].add(key)
 
     def record_ended(self, first: int, end: int, status: str, queue: str = "") -> list[ParentEnd]:
-        """Record that the jobs [first, end) of `queue` have finished, and return notices for waiting batches."""
+        """Record that the jobs [first, end) of `queue` have finished, and return notices for waiting batches.
+
+        The notices are sorted by their `awaited` key, which starts with the first offset of the awaited range.
+        """
         notices: list[tuple[Key, ParentEnd]] = []
         has_failed = status != JobStatus.DONE
         by_offset = self._by_offset
 
+        # Notify the batches that wait for a single job. Iterate over the finished offsets or the awaited offsets,
+        # whichever are fewer.
         for offset in (
             range(first, end)
             if end - first < len(by_offset)
@@ -114,7 +119,9 @@ class Dependents:
         ):
             notices += [(key, self._notice_for(key, 0, has_failed)) for key in by_offset.pop(offset, ())]
 
+        # Notify the batches that wait for a range of jobs, once the whole range has finished or a job has failed.
         for job_range in self._ranges.overlapping(first, end):
+            # Subtract the overlap between the awaited range and the finished jobs.
             unfinished = self._unfinished[job_range] = self._unfinished[job_range] - (
                 min(job_range[1], end) - max(job_range[0], first)
             )
@@ -124,6 +131,7 @@ class Dependents:
                 del self._children[job_range], self._unfinished[job_range]
                 self._ranges.remove(job_range)
 
+        # Name the first failed parent in each notice.
         if has_failed and queue:
             notices = [
                 (key, notice._replace(cause=describe_cause(queue, max(first, key[0]), status)))
@@ -139,19 +147,22 @@ class Dependents:
     def _notice_for(self, key: Key, unfinished: int, has_failed: bool) -> ParentEnd:
         """Build the `ParentEnd` that tells a waiting batch of jobs that some of its parent jobs have finished.
 
-        `unfinished` is the number of jobs in the awaited range that are still unfinished.
+        `unfinished` is the number of jobs in the awaited range that are still unfinished. It is stored in `awaited`,
+        and the range is removed from `awaited` if the number is 0.
         """
         awaited_range = self.awaited.values[key]
         if unfinished:
             self.awaited.put(key, awaited_range._replace(unfinished=unfinished))
         else:
             self.awaited.pop(key)
+        # The key's last two fields identify the batch: its queue id and its first offset.
         return ParentEnd(key[2], key[3], (awaited_range.unfinished - unfinished) * awaited_range.times, has_failed)
 
     def take_all(self) -> list[tuple[Child, int]]:
         """Remove all waiting batches, and return them with the number of this queue's jobs that they wait for."""
         counts = Counter[Child]()
         for key, awaited_range in self.awaited.values.items():
+            # The key's last two fields identify the batch: its queue id and its first offset.
             counts[key[2], key[3]] += awaited_range.unfinished * awaited_range.times
 
         self.awaited.clear()

@@ -99,11 +99,15 @@ class JobArrays:
         """Add jobs to an array, and create it if needed. `count_unfinished` counts the unfinished jobs in a range."""
         old_array = self.get(id)
         ranges, unfinished = ([], 0) if old_array is None else ([*old_array.jobs], old_array.unfinished)
+
+        # Visit the parts of `jobs` that are not in this array yet. `ids` are the arrays that a part belongs to already.
         for first, end, ids in (part for job_range in jobs for part in self.along(*job_range) if id not in part.ids):
             other_ids = ids if len(ids) < FEW else [other_id for other_id in ids if self[other_id].unfinished]
             self._assign(Members(first, end, (*other_ids, id)))
             unfinished += count_unfinished(first, end) + self.purged.count_between(first, end)
+            # Extend the array's last range if this part directly follows it. Otherwise start a new range.
             ranges.append((ranges.pop()[0] if ranges and ranges[-1][1] == first else first, end))
+
         self._replace(
             id, old_array, Array(user, tuple(ranges), unfinished, stamp_ms, old_array.lives if old_array else 0)
         )
@@ -135,6 +139,7 @@ class JobArrays:
             for id in ids:
                 if lives := self[id].lives:
                     self.set_lives(id, max(0, lives - (stop - start)))
+                    # Yield the id if these deaths have used up the array's lives.
                     yield from [id] * (lives <= stop - start)
 
     def finish_purged(self, stamp_ms: int) -> None:
@@ -151,26 +156,28 @@ class JobArrays:
         for id in ids:
             if (array := self.get(id)) is None or array.unfinished:
                 continue
+
             for index, (first, end) in enumerate(array.jobs):
                 for part in self.along(first, end):
-                    if not budget:
+                    if not budget:  # Keep the ranges that have not been handled yet for the next command.
                         self._replace(id, array, array._replace(jobs=((part.first, end), *array.jobs[index + 1 :])))
                         return
                     budget -= 1
                     self._assign(part._replace(ids=tuple(other_id for other_id in part.ids if other_id != id)))
+
             self._arrays.remove(number(id), array)
             self.count -= 1
 
     def sweep(self) -> bool:
         """Remove some of the rows after the queue was deleted, and return whether more remain."""
-        arrays = min(STEP_MAX, self.count)
-        members = min(STEP_MAX, self._member_rows)
-        for rows, count in ((self._arrays, arrays), (self._members, members)):
+        array_count = min(STEP_MAX, self.count)
+        member_count = min(STEP_MAX, self._member_rows)
+        for rows, count in ((self._arrays, array_count), (self._members, member_count)):
             if count:
                 rows.sweep(count)
 
-        self.count = self.count - arrays
-        self._member_rows = self._member_rows - members
+        self.count = self.count - array_count
+        self._member_rows = self._member_rows - member_count
         self.unfinished = 0
         return bool(self.count or self._member_rows)
 
@@ -180,12 +187,14 @@ class JobArrays:
         self.unfinished += bool(array.unfinished) - bool(old_array and old_array.unfinished)
 
     def _assign(self, part: Members) -> None:
-        """Store the arrays of one of the ranges that `along` has yielded."""
+        """Store which arrays the jobs in `part` belong to. `part` must be a range that `along` has yielded."""
         rows = [part]
+        # Replace the row that covers `part`, keeping its jobs before and after `part` in rows of their own.
         if (old := self._members.over(part.first)) is not None:
             self._members.remove(number(old.first), old)
             self._member_rows -= 1
             rows += [old._replace(end=part.first), old._replace(first=part.end)]
+        # Empty ranges, and jobs that belong to no array, need no row.
         for row in rows:
             if row.ids and row.first < row.end:
                 self._members.put(number(row.first), row)

@@ -101,9 +101,11 @@ class JobRecords:
             if record is None:
                 self._put(change(JobRecord(first, end)))
                 return
+            # Jobs in the gap before the record get a new record.
             if first < record.first:
                 self._put(change(JobRecord(first, record.first)))
                 first = record.first
+            # Split the jobs in the range off the record, and change only their part.
             stop = min(end, record.end)
             self._cut(record, first, stop)
             self._put(change(record._replace(first=first, end=stop)))
@@ -208,10 +210,10 @@ def with_run(run: StoredRun) -> Change:
 
 
 def with_retry(queue: str | None, shift: int, moved_values: dict[int, SavedValues] | None = None) -> Change:
-    """Return a change that marks a dead job as resubmitted to `queue`, at its old offset plus `shift`.
+    """Return a change that marks a job as resubmitted to `queue`, at its old offset plus `shift`.
 
-    If `moved_values` is a dictionary, the job's saved values are moved into it, keyed by the old offset. Otherwise they
-    stay with the dead job.
+    `queue` is None if the job was not dead. If `moved_values` is a dictionary, the job's saved values are moved into
+    it, keyed by the old offset. Otherwise they stay with the old job.
     """
 
     def change(record: JobRecord) -> JobRecord:
@@ -244,11 +246,11 @@ def with_lines(lines: list[str]) -> Change:
     def change(record: JobRecord) -> JobRecord:
         all_lines = [*record.lines, *lines]
         size = sum(map(_size, all_lines))
-        first = 0
-        while len(all_lines) - first > LINES_MAX or size > LINES_BYTES_MAX:
-            size -= _size(all_lines[first])
-            first += 1
-        return record._replace(lines=tuple(all_lines[first:]), dropped=record.dropped + first)
+        drop_count = 0
+        while len(all_lines) - drop_count > LINES_MAX or size > LINES_BYTES_MAX:
+            size -= _size(all_lines[drop_count])
+            drop_count += 1
+        return record._replace(lines=tuple(all_lines[drop_count:]), dropped=record.dropped + drop_count)
 
     return change
 

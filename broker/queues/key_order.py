@@ -26,8 +26,8 @@ class KeyOrder:
     __slots__ = ("_blocked", "_owned", "_owner", "checked", "ranges")
 
     def __init__(self) -> None:
-        self._owner: dict[str, int] = {}
-        self._owned: dict[int, str] = {}
+        self._owner: dict[str, int] = {}  # The offset of the message that is using each key.
+        self._owned: dict[int, str] = {}  # The reverse of `_owner`.
         # For each ordering key, the sorted ranges [first, end) of the messages that wait until the key is free.
         self._blocked: dict[str, list[tuple[int, int]]] = {}
         self.ranges = 0  # The number of those ranges.
@@ -93,18 +93,20 @@ class KeyOrder:
     def next_blocked(self, key: str, next_unfinished: Callable[[int], int]) -> int | None:
         """Remove and return the lowest offset of a message that waits for this ordering key, or None.
 
-        `next_unfinished` skips the messages from an offset on that have been cancelled in the meantime.
+        `next_unfinished(offset)` returns the first unfinished offset from `offset` on. It skips the messages that were
+        cancelled while they waited.
         """
         blocked = self._blocked.get(key)
         while blocked:
             first, end = blocked[0]
             first = next_unfinished(first)
+            # Remove everything up to and including `first` from the range.
             if first + 1 < end:
                 blocked[0] = first + 1, end
             else:
                 del blocked[0]
                 self.ranges -= 1
-            if first < end:
+            if first < end:  # Otherwise the whole range was cancelled, so try the next one.
                 return first
         self._blocked.pop(key, None)
         return None
@@ -135,10 +137,12 @@ class KeyOrder:
 
     @staticmethod
     def unpack(packed: Iterable[tuple[str, int, Sequence[Stored]]]) -> KeyOrder:
+        """Rebuild a `KeyOrder` from the result of `pack`, which lists (key, owner's offset, blocked messages)."""
         order = KeyOrder()
         for key, owner, blocked in packed:
             order._assign_key(key, owner)
             if blocked:
+                # A single blocked message is stored as its offset, and several are stored as a range.
                 order._blocked[key] = sorted(
                     (stored, stored + 1) if isinstance(stored, int) else stored for stored in blocked
                 )

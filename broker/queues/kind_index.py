@@ -81,8 +81,8 @@ class KindIndex:
     __slots__ = ("_numbers", "blocks", "names", "searched", "unfinished", "users")
 
     def __init__(self, store: RowStore, queue_id: int) -> None:
-        self.names: list[JobKinds] = [UNKNOWN]
-        self.users = [0]
+        self.names: list[JobKinds] = [UNKNOWN]  # The job kinds. A kind's index in this list is its number.
+        self.users = [0]  # The id of the user who added each kind.
         # The number of each message's job kind, one byte per message, in blocks keyed by offset >> BLOCK_BITS.
         self.blocks: PersistentMap[bytearray] = PersistentMap(
             store, JOB_KINDS + queue_id.to_bytes(4, "big"), 1, bytearray
@@ -120,6 +120,7 @@ class KindIndex:
         Rounding makes similar jobs share a kind. The primary puts the result into the command that it logs.
         """
         existing = {*self.names}
+        # Map each new kind to its rounded form. Round more and more coarsely until few enough kinds result.
         replacements = {name: name for name in _as_sequence(kinds) if name not in existing}
         for kinds_limit, steps in ROUNDING_STEPS:
             if len(existing) + len({*replacements.values()} - existing) <= kinds_limit:
@@ -127,12 +128,17 @@ class KindIndex:
             replacements = {
                 name: name if isinstance(name, tuple) else with_round_memory(name, steps) for name in replacements
             }
+
+        # A non-empty tuple has one kind per message. Anything else is a single kind for the whole batch.
         if isinstance(kinds, tuple) and kinds:
             return tuple([replacements.get(name, name) for name in kinds])  # type: ignore[misc]  # no kind of a batch is a tuple
         return replacements.get(kinds, kinds)
 
     def check_room(self, kinds: JobKinds, unfinished: Ranges, user: int, protocol: int) -> None:
-        """Raise InvalidArgument if new jobs would exceed the number of job kinds allowed per queue or per user."""
+        """Raise InvalidArgument if new jobs would exceed the number of job kinds allowed per queue or per user.
+
+        `unfinished` gives the offset ranges of the queue's unfinished jobs.
+        """
         queue_max, user_max = kinds_max(protocol)
         batch_kinds = {*_as_sequence(kinds)}
         new_count = len(batch_kinds.difference(self.names))
@@ -140,6 +146,7 @@ class KindIndex:
         if not new_count or (len(self.names) + new_count <= queue_max and user_count + new_count <= user_max):
             return
 
+        # A limit seems to be exceeded. But kinds without unfinished jobs can be replaced, so count again without them.
         unused = self._find_unused(unfinished, batch_kinds)
         used = len(self.names) - len(unused)
         if used + new_count > queue_max:
@@ -175,6 +182,8 @@ class KindIndex:
             self._numbers.clear()
 
         unused = self._find_unused(unfinished, {*batch_kinds}) if len(self.names) + len(new_kinds) > queue_max else []
+        # Reuse the number of a kind that has no unfinished job, or else take a new number. If the queue has no number
+        # left, the new kind counts as UNKNOWN.
         for name in new_kinds:
             if unused:
                 number = unused.pop()
@@ -213,6 +222,7 @@ class KindIndex:
             if len(batch_kinds) > 1
             else bytes([number_by_kind[batch_kinds[0]]]) * count
         )
+        # A message without a block has the number 0, so zeros need not be stored.
         if any(number_by_kind.values()):
             for index in range(0, count, BLOCK):
                 self._write(first + index, numbers[index : index + BLOCK])
@@ -220,16 +230,14 @@ class KindIndex:
             self.unfinished.update(numbers)
 
     def _write(self, first: int, numbers: bytes) -> None:
-        """Store the job kind numbers of at most BLOCK messages from offset `first` on.
-
-        They may fall into two blocks.
-        """
-        position = first & BLOCK - 1
+        """Store the job kind numbers of at most BLOCK messages from offset `first` on."""
+        position = first & BLOCK - 1  # The position of `first` within its block.
+        # Fill the rest of that block, and put the remaining numbers at the start of the next block.
         for key, start, chunk in (
             (first >> BLOCK_BITS, position, numbers[: BLOCK - position]),
             ((first >> BLOCK_BITS) + 1, 0, numbers[BLOCK - position :]),
         ):
-            if chunk.strip(b"\0"):
+            if chunk.strip(b"\0"):  # Zeros need not be stored, because 0 is the default.
                 block = self.blocks.values.get((key,)) or bytearray(BLOCK)
                 block[start : start + len(chunk)] = chunk
                 self.blocks.put((key,), block)
@@ -255,11 +263,12 @@ class KindIndex:
         if not blocks:
             return {0: sum([end - first for first, end in ranges])}
 
+        # Collect the kind number of each message, block by block. A missing block stands for zeros.
         numbers = bytearray()
         for first, end in ranges:
             while first < end:
-                position = first & BLOCK - 1
-                stop = min(end, (first & -BLOCK) + BLOCK)
+                position = first & BLOCK - 1  # The position of `first` within its block.
+                stop = min(end, (first & -BLOCK) + BLOCK)  # `first & -BLOCK` is the block's first offset.
                 block = blocks.get((first >> BLOCK_BITS,))
                 numbers += bytes(stop - first) if block is None else block[position : position + stop - first]
                 first = stop
@@ -280,15 +289,15 @@ class KindIndex:
         blocks = self.blocks.values
         pattern = _pattern(tuple(numbers))
         while first < end:
-            start = first & -BLOCK
-            stop = min(end, start + BLOCK)
+            block_start = first & -BLOCK
+            stop = min(end, block_start + BLOCK)
             block = blocks.get((first >> BLOCK_BITS,))
-            if block is None:
+            if block is None:  # Without a block, all messages have the number 0.
                 if 0 in numbers:
                     yield first, stop
             else:
-                for match in pattern.finditer(block, first - start, stop - start):
-                    yield start + match.start(), start + match.end()
+                for match in pattern.finditer(block, first - block_start, stop - block_start):
+                    yield block_start + match.start(), block_start + match.end()
             first = stop
 
     def drop_below(self, floor: int, next_offset: int) -> None:

@@ -49,7 +49,7 @@ class Lease:
         self.running: frozenset[int] = frozenset()  # The offsets of the jobs that the consumer has reported as started.
 
     def take(self, ranges: tuple[tuple[int, int], ...]) -> list[Span] | None:
-        """Remove the messages in `ranges` from the lease and return them.
+        """Remove the messages in `ranges`, given as (first, count), from the lease and return them.
 
         If any are not in it, change nothing and return None.
         """
@@ -64,9 +64,10 @@ class Lease:
     def split(self, ranges: tuple[tuple[int, int], ...]) -> tuple[list[Span], list[Span]] | None:
         """Divide the leased messages into two lists: those in `ranges` and the rest. The lease itself is not changed.
 
-        Returns None if the lease lacks any message in `ranges`.
+        Each range is (first, count). Returns None if the lease lacks any message in `ranges`.
         """
         spans = self.spans
+        # Take a shortcut if the ranges are exactly the whole lease.
         if len(ranges) == 1 and len(spans) == 1 and ranges[0] == (spans[0].first, spans[0].end - spans[0].first):
             return spans, []
 
@@ -75,9 +76,13 @@ class Lease:
         for first, count in ranges:
             end = first + count
             while first < end:
+                # Find the span that contains `first`. Spans are sorted by their first field, which is their first
+                # offset.
                 index = bisect_right(remaining, first, key=itemgetter(0)) - 1
                 if index < 0 or remaining[index].end <= first:
                     return None
+
+                # Cut [first, stop) out of the span, and keep what is before and after it.
                 span = remaining[index]
                 stop = min(end, span.end)
                 remainders = [span._replace(end=first)] if span.first < first else []
@@ -93,12 +98,15 @@ class Lease:
         spans = self.spans
         for first, count in ranges:
             end = first + count
+            # Start at the last span that begins at or before `first`.
             index = max(0, bisect_right(spans, first, key=itemgetter(0)) - 1)
             while first < end:
+                # Skip the messages that this span holds.
                 if index < len(spans) and spans[index].first <= first:
                     first = max(first, spans[index].end)
                     index += 1
                     continue
+                # The messages up to the next span are missing.
                 stop = end if index == len(spans) else min(end, spans[index].first)
                 yield first, stop - first
                 first = stop

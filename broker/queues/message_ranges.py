@@ -134,6 +134,8 @@ class Outcome(NamedTuple):
 
     def part(self, first: int, end: int) -> Outcome:
         """Return the part of this outcome that covers the jobs [first, end)."""
+        # Everything that points at the first job moves by `shift`: its result, its dead letter, and the index of its
+        # body, which is the second field of `message`.
         shift = first - self.first
         return self._replace(
             first=first,

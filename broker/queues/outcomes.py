@@ -114,21 +114,22 @@ class Outcomes:
     __slots__ = ("_locators", "_steps", "acked", "counts", "floor", "forgotten", "retained")
 
     def __init__(self, queue_id: int, store: RowStore) -> None:
-        self.floor = 0
+        self.floor = 0  # The outcomes from log entries up to this index have been forgotten.
         # For each log entry of which only some outcomes were forgotten, the offsets of the forgotten jobs.
         self.forgotten: dict[int, RangeSet] = {}
         self.counts = OutcomeCounts()
         self.acked = RangeSet()  # Jobs that were acked. They are done but have no stored outcome.
-        self.retained = (
-            RangeSet()
-        )  # Jobs that a user has forgotten, but whose outcomes stay for their unfinished children.
+        # Jobs that a user has forgotten, but whose outcomes stay for their unfinished children.
+        self.retained = RangeSet()
         # The outcomes of the jobs that each log entry finished, keyed by log index.
         self._steps = Rows(store, STEPS, queue_id)
+        # For each range of offsets, the log entry that finished those jobs.
         self._locators = Ranges(store, LOCATORS, queue_id)
 
     def add(self, outcome: Outcome) -> bool:
         """Store an outcome, and return whether it is the first one from its log entry."""
         key = number(outcome.entry_index)
+        # The outcome's log entry is being applied, so its step can only be among the rows that are still in memory.
         step = self._steps.recent.get(key)
         if is_first := step is None:
             self._steps.put(key, step := {})
@@ -188,6 +189,7 @@ class Outcomes:
     def _remembered_between(self, locator: Locator, first: int, end: int) -> Iterator[Outcome]:
         """Yield the parts of an outcome that are within [first, end) and have not been forgotten."""
         outcome = self._outcome_of(locator)
+        # Take a shortcut if the whole outcome is wanted.
         if locator.first >= first and locator.end <= end and locator.entry_index not in self.forgotten:
             yield outcome
             return
@@ -219,18 +221,19 @@ class Outcomes:
 
         The index is close to the first of those entries, so a reader of these jobs can skip most older outcomes.
         """
-        lowest = next(self.between(offset), None)
-        if lowest is None:
+        first_outcome = next(self.between(offset), None)
+        if first_outcome is None:
             return self.floor
         # Use binary search: the log entries are ordered by time, and none of these jobs finished before the first of
         # them was submitted. Imported outcomes are not ordered by time, but they come before all others, in offset
         # order.
         low = self.floor
-        high = lowest.entry_index
+        high = first_outcome.entry_index
         while high - low > 1:
             middle = (low + high) // 2
+            # Look at the first step from `middle` on. All outcomes of a step have the same time.
             key, step = next(self._steps.scan(number(middle), limit=1))
-            if next(iter(step.values())).stamp_ms >= lowest.submitted_ms:
+            if next(iter(step.values())).stamp_ms >= first_outcome.submitted_ms:
                 high = middle
             else:
                 low = min(int.from_bytes(key, "big"), high - 1)
@@ -262,7 +265,10 @@ class Outcomes:
         self.forgotten.pop(entry_index, None)
 
     def forget(self, outcomes: Iterable[Outcome]) -> list[int]:
-        """Forget these outcomes, and return the log indexes to which the steps that became empty referred."""
+        """Forget these outcomes, and delete each step (the outcomes of one log entry) that has none left.
+
+        Return the indexes of the log entries that the deleted steps referred to, once per reference.
+        """
         changed: dict[int, RangeSet] = {}
         for outcome in outcomes:
             changed[outcome.entry_index] = forgotten = self.forgotten.setdefault(outcome.entry_index, RangeSet())
@@ -302,6 +308,7 @@ class Outcomes:
         if has_counts(packed):
             self.counts = OutcomeCounts.unpack(packed[2])
             return
+        # An early release did not store the counts, so compute them from the outcomes.
         for _, step in self.after(0):
             for outcome in step:
                 self.counts.add(outcome)

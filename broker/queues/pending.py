@@ -96,8 +96,8 @@ class PendingMessages:
         # delayed messages among them, keyed by time bucket << NUMBER_BITS | job kind number.
         self._unready_counts: Counter[int] = Counter()
         self._unready_by_bucket: dict[int, int] = {}
-        self.expiries = TimerQueue()
-        self._range_count = 0
+        self.expiries = TimerQueue()  # The ranges with a TTL, by the time at which they expire.
+        self._range_count = 0  # The number of pending ranges.
         # The number of pending messages in all, and how many of them are ready, wait for parent jobs, or wait for their
         # ordering key. The rest have a due time.
         self.total = self.ready = self.awaiting_parents = self.blocked = 0
@@ -112,12 +112,13 @@ class PendingMessages:
             self.shares.on_pending(item)
 
     def _put(self, item: PendingRange) -> None:
+        """Store and index a range of messages, split into parts that each have one job kind and fit into one chunk."""
         first = item.first
         end = item.end
         # Split the range at every multiple of 1024 offsets, because `PendingChunks` stores each such block separately.
         while first < end:
             stop = min(end, ((first >> CHUNK_BITS) + 1) << CHUNK_BITS)
-            if len(self.kinds.names) > 1:
+            if len(self.kinds.names) > 1:  # End the part where the job kind changes.
                 _, stop = next(self.kinds.within(first, stop, (self.kinds.number_at(first),)))
             part = item._replace(first=first, end=stop)
             self.chunks.add(part)
@@ -125,16 +126,23 @@ class PendingMessages:
             first = stop
 
     def _index(self, item: PendingRange) -> None:
+        """Count a stored range, and add it to its lane's heap or timers.
+
+        A range with a TTL also gets an expiry timer.
+        """
         first = item.first
         due_ms = item.due_ms
         lane = self._lane_of(item)
         self._range_count += 1
         self._count(item, item.end - first)
 
+        # Timers are pruned once there are more than this, since most of them must then be stale.
         stale_max = 2 * self._range_count + STALE_MAX
+        # Ranges that wait for parents or for a key have a negative `due_ms`, and are not indexed by lane.
         if due_ms == READY:
             heappush(self._ready_heaps.setdefault(lane, []), first)
         elif due_ms > 0:
+            # A due time from MOMENT on is a wall-clock time.
             by_lane = self._timers if due_ms < MOMENT else self._moments
             timers = by_lane.get(lane)
             if timers is None:
@@ -160,6 +168,7 @@ class PendingMessages:
         return lanes
 
     def _count(self, item: PendingRange, count: int) -> None:
+        """Add `count` messages in the state of `item` to all counters. `count` is negative when they are removed."""
         self.total += count
         if item.failures:
             self.failed += count
@@ -170,7 +179,7 @@ class PendingMessages:
             self._count_unready(item, count)
         elif item.due_ms == BLOCKED:
             self.blocked += count
-        else:
+        else:  # The messages are delayed. They are counted per second of their due time.
             self._count_unready(item, count)
             bucket = item.due_ms >> BUCKET_BITS
             for counts in (self._delayed_counts, self._failed_counts) if item.failures else (self._delayed_counts,):
@@ -180,6 +189,7 @@ class PendingMessages:
                     del counts[bucket]
 
     def _count_unready(self, item: PendingRange, count: int) -> None:
+        """Add `count` messages to the counters of `count_unready_by_kind`. Job kind number 0 is not counted."""
         if len(self.kinds.names) > 1 and (number := self.kinds.number_at(item.first)):
             self._unready_counts[number] += count
             if item.due_ms != AWAITING_PARENTS:
@@ -216,6 +226,7 @@ class PendingMessages:
             self._put(item._replace(first=end))
 
     def clear(self) -> None:
+        """Remove all pending messages, and reset the indexes and counters."""
         self.shares = None
         self.chunks.clear()
         self._ready_heaps.clear()
@@ -251,6 +262,7 @@ class PendingMessages:
         return earliest
 
     def _next_undelayed(self, lane: int) -> PendingRange | None:
+        """Return the ready range with the lowest offset in a lane, or None. Discard stale heap entries on the way."""
         heap = self._ready_heaps.get(lane)
         while heap:
             item = self._if_ready(heap[0], lane)
@@ -274,6 +286,10 @@ class PendingMessages:
     def _earliest(
         self, by_lane: dict[int, TimerQueue], priority: int, now_ms: int, numbers: Numbers
     ) -> PendingRange | None:
+        """Return the range that became due first among the timers `by_lane`, or None if none is due.
+
+        Only ranges with this priority and one of the job kinds in `numbers` count. The lower offset wins a tie.
+        """
         earliest = None
         if by_lane:
             for lane in self._lanes(priority, numbers):
@@ -285,6 +301,7 @@ class PendingMessages:
         return earliest
 
     def _next_due(self, by_lane: dict[int, TimerQueue], lane: int, now_ms: int) -> PendingRange | None:
+        """Return the range in a lane that became due first, or None if none is due. Discard stale timers on the way."""
         timers = by_lane.get(lane)
         if timers is None:
             return None
@@ -406,20 +423,27 @@ class PendingMessages:
         """
         count = 0
         counts = self._failed_counts if only_failed else self._delayed_counts
+        # Count for each clock. Due times in log time start at 0, and wall-clock times start at MOMENT.
         for (by_lane, present_ms), first_ms in zip(self._clocks(now_ms), (0, MOMENT), strict=True):
             first_bucket = first_ms >> BUCKET_BITS
-            bucket = present_ms >> BUCKET_BITS
-            count += sum(bucket_size for number, bucket_size in counts.items() if first_bucket <= number < bucket)
-            if bucket in counts:
-                count += sum(self._due_in(timers, bucket, present_ms, only_failed) for timers in by_lane.values())
+            current_bucket = present_ms >> BUCKET_BITS
+            # All messages in earlier one-second buckets are due. In the current bucket, each timer has to be checked.
+            count += sum(
+                bucket_size for number, bucket_size in counts.items() if first_bucket <= number < current_bucket
+            )
+            if current_bucket in counts:
+                count += sum(
+                    self._due_in(timers, current_bucket, present_ms, only_failed) for timers in by_lane.values()
+                )
         return count
 
     def _due_in(self, timers: TimerQueue, bucket: int, present_ms: int, only_failed: bool) -> int:
         """Count the delayed messages that have become due within the current one-second interval (`bucket`)."""
         count = 0
-        seen = set[int]()
+        seen = set[int]()  # A range that was removed and put back has two timers, but must count once.
         for due_ms, first in timers.due(present_ms):
             item = self._beginning_at(first) if due_ms >> BUCKET_BITS == bucket and first not in seen else None
+            # Skip a stale timer, whose range is gone or has another due time.
             if item is not None and item.due_ms == due_ms and (item.failures or not only_failed):
                 seen.add(first)
                 count += item.end - item.first
@@ -430,10 +454,14 @@ class PendingMessages:
 
         A message may still be counted for up to a second after it becomes due.
         """
-        first_moment = MOMENT >> BUCKET_BITS
-        stamp, moment = (present_ms >> BUCKET_BITS for _, present_ms in self._clocks(now_ms))
+        # Find the one-second buckets that are not entirely in the past. Buckets in wall-clock time start at MOMENT,
+        # above all buckets in log time.
+        first_wall_bucket = MOMENT >> BUCKET_BITS
+        log_bucket, wall_bucket = (present_ms >> BUCKET_BITS for _, present_ms in self._clocks(now_ms))
         future_buckets = {
-            bucket for bucket in self._delayed_counts if not (bucket < stamp or first_moment <= bucket < moment)
+            bucket
+            for bucket in self._delayed_counts
+            if not (bucket < log_bucket or first_wall_bucket <= bucket < wall_bucket)
         }
         for key in [key for key in self._unready_by_bucket if key >> NUMBER_BITS not in future_buckets]:
             # Stop counting messages that have become due. When they are delivered later, their entry in
@@ -441,6 +469,7 @@ class PendingMessages:
             self._unready_counts[key & NUMBER_MASK] -= self._unready_by_bucket.pop(key)
 
         counts = Counter(self._unready_counts)
+        # Job kind number 0 has no counter, so it gets the remainder.
         counts[0] = (
             self.awaiting_parents + sum([self._delayed_counts[bucket] for bucket in future_buckets]) - counts.total()
         )
@@ -462,6 +491,8 @@ class PendingMessages:
         blocked = blocked and self.blocked > 0
         if not blocked and not self.has_ready(now_ms):
             return
+        # BLOCKED < AWAITING_PARENTS < READY, so the jobs that wait for parents may be in this interval and must be
+        # filtered out.
         for item in self.chunks.due_between(BLOCKED if blocked else READY, now_ms, self.clock.moment(now_ms)):
             if item.due_ms != AWAITING_PARENTS and not item.is_over(now_ms):
                 yield item
@@ -474,17 +505,17 @@ class PendingMessages:
         """
         for lane in [lane for priority in self.priorities() for lane in self._lanes(priority, numbers)]:
             self._next_undelayed(lane)  # This call is made only to discard stale entries.
-            heap = ascending(self._ready_heaps.get(lane, []))
-            ready = (item for first in heap if (item := self._if_ready(first, lane)) is not None)
+            ready_offsets = ascending(self._ready_heaps.get(lane, []))
+            ready = (item for first in ready_offsets if (item := self._if_ready(first, lane)) is not None)
             due = [
                 self._in_order(by_lane[lane], lane, present_ms)
                 for by_lane, present_ms in self._clocks(now_ms)
                 if lane in by_lane
             ]
+
             for items in (ready, *due):
-                distinct = (
-                    item for item, _ in groupby(items)
-                )  # A range that was removed and put back is listed twice.
+                # A range that was removed and put back is listed twice.
+                distinct = (item for item, _ in groupby(items))
                 yield from islice((item for item in distinct if not item.is_over(now_ms)), count)
 
     def _in_order(self, timers: TimerQueue, lane: int, present_ms: int) -> Iterator[PendingRange]:

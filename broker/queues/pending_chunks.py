@@ -55,6 +55,7 @@ class PendingChunks:
 
     def __init__(self, store: RowStore, queue_id: int, group_id: int) -> None:
         self._store = store
+        # The start of the keys of this group's chunks on disk.
         self._prefix = PENDING + queue_id.to_bytes(4, "big") + group_id.to_bytes(4, "big")
         self._chunks: dict[int, Chunk] = {}  # The chunks of pending ranges, keyed by offset >> CHUNK_BITS.
         # `_changed` and `_shrunk` track which chunks have changed since the last checkpoint.
@@ -65,6 +66,7 @@ class PendingChunks:
         self._removed: dict[int, bytearray] = {}
 
     def add(self, item: PendingRange) -> None:
+        """Insert a range into its chunk, keeping the chunk sorted by offset, and mark the chunk as changed."""
         number = item.first >> CHUNK_BITS
         chunk = self._chunks.get(number)
         if chunk is None:
@@ -81,7 +83,7 @@ class PendingChunks:
         self._mark_changed(number)
 
     def remove(self, first: int) -> None:
-        """Remove the range that starts at `first`."""
+        """Remove the range that starts at `first`, and record the removal for the next checkpoint."""
         number = first >> CHUNK_BITS
         firsts, fields = self._chunks[number]
         index = bisect_left(firsts, first)
@@ -90,6 +92,8 @@ class PendingChunks:
         if not firsts:
             del self._chunks[number]
 
+        # If the chunk will be rewritten anyway, nothing more is needed. Otherwise set the range's bit in the chunk's
+        # bitmap, which has one bit per offset.
         if number in self._changed:
             return
         removed = self._removed.get(number)
@@ -119,6 +123,7 @@ class PendingChunks:
             return None
 
         firsts, fields = chunk
+        # Find the fields of the last range that starts at or before `offset`. A range's second field is its end.
         start = (bisect_right(firsts, offset) - 1) * FIELD_COUNT
         if start < 0 or offset >= fields[start + 1]:
             return None
@@ -159,12 +164,13 @@ class PendingChunks:
     # -- disk --------------------------------------------------------------------------------------------------------
 
     def save(self, changes: Changes) -> None:
-        """Add the changed chunks to a checkpoint's `changes`."""
+        """Add the changed chunks to a checkpoint's `changes`. A value of None deletes a row."""
         cells = changes["cells"]
         for number in sorted(self._changed | self._shrunk):
             key = self._prefix + number.to_bytes(NUMBER_BYTES, "big")
             chunk = self._chunks.get(number)
             removed = self._removed.get(number)
+            # If the chunk has only lost ranges and enough are left, write just the bitmap of the removed ones.
             if (
                 removed is not None
                 and number not in self._changed
@@ -174,6 +180,7 @@ class PendingChunks:
                 cells[key + REMOVED_SUFFIX] = bytes(removed)
                 continue
 
+            # Otherwise rewrite or delete the chunk, which makes its bitmap obsolete.
             cells[key] = None if chunk is None else chunk.fields.tobytes()
             if removed is not None:
                 cells[key + REMOVED_SUFFIX] = None
@@ -186,17 +193,19 @@ class PendingChunks:
         # Keys are sorted, so each chunk comes before its bitmap of removed ranges.
         for key, value in read_cells(self._store, self._prefix):
             number = int.from_bytes(key[:NUMBER_BYTES], "big")
-            if len(key) == NUMBER_BYTES:
+            if len(key) == NUMBER_BYTES:  # This row is a chunk.
                 fields = array("q", value)
                 self._chunks[number] = Chunk(fields[::FIELD_COUNT], fields)
                 continue
 
+            # This row is a bitmap, so drop the ranges whose bit is set from the chunk.
             self._removed[number] = bytearray(value)
             firsts, fields = self._chunks[number]
             remaining = array("q")
             for index, first in enumerate(firsts):
                 bit = first & CHUNK_MASK
-                if not value[bit >> 3] >> (bit & 7) & 1:
+                is_removed = value[bit >> 3] >> (bit & 7) & 1
+                if not is_removed:
                     remaining.extend(fields[index * FIELD_COUNT : (index + 1) * FIELD_COUNT])
             self._chunks[number] = Chunk(remaining[::FIELD_COUNT], remaining)
 

@@ -1,7 +1,7 @@
 """A queue or topic, with its extents, groups, options and other stored data.
 
-A queue delivers each message to one consumer, and has a single unnamed group. A topic delivers each message to every
-group, and keeps it for the retention period. Both use the `Queue` class, and `kind` tells them apart.
+A queue delivers each message to one consumer, and has a single unnamed group, `groups[""]`. A topic delivers each
+message to every group, and keeps it for the retention period. Both use the `Queue` class, and `kind` tells them apart.
 
 The messages themselves stay in the log. For each batch, the queue has an extent that says which log entry holds it
 (`extents.py`). An extent is dropped when its messages are no longer needed, and the log entry can then be deleted. In a
@@ -101,9 +101,9 @@ class Queue:
     ) -> None:
         self.store = store
         self.id = id
-        self.incarnation = ""  # See `protocol/incarnations.py`.
+        self.incarnation = ""  # Tells this queue from earlier queues of the same name (`protocol/incarnations.py`).
         self.name = name
-        self.kind = kind
+        self.kind = kind  # QUEUE or TOPIC.
         self.options = options
         self.created_ms = created_ms
         # The id of the user who created the queue, or 0 if there were no users. Dead-letter and result queues inherit
@@ -114,12 +114,12 @@ class Queue:
         self.rate_limiter = RateLimiter()
         self.clock = clock
 
-        self.next = 0
+        self.next = 0  # The offset that the next published message gets.
         self.bytes = 0  # The size of the extents, without the finished messages of those that `sizes` has measured.
         self.extents = Extents(id, store)
         self.sizes = MessageSizes(self.extents, store)
-        self.dropped = 0
-        self.holes = RangeSet()
+        self.dropped = 0  # The extents below this offset have been dropped.
+        self.holes = RangeSet()  # The offsets of later extents that were dropped out of order.
         self.trimmed = 0  # In a topic, messages below this offset are past the retention.
         # Whether any message has ever had properties, such as a priority or retry options. If not, they need not be
         # looked up.
@@ -174,6 +174,7 @@ class Queue:
             return True
         if name == "max_failures" and self.has_inherited_limit():
             return False
+        # The option is set if it was recorded as set, or if it differs from its default.
         return name in self.set_options or getattr(self.options, name) != OPTIONS[name].default
 
     def has_inherited_limit(self) -> bool:
@@ -231,11 +232,13 @@ class Queue:
         first_needed = self.first_needed
         dropped: list[Extent] = []
         work = 0
+
+        # Also forget the job kinds of the finished messages.
         if self.kind == QUEUE and (kinds := self.groups[""].kinds).blocks.values:
             kinds.drop_below(first_needed, self.next)
 
         while self.dropped < first_needed:
-            if self.holes.total and self.holes.start == self.dropped:
+            if self.holes.total and self.holes.start == self.dropped:  # Skip extents that were dropped out of order.
                 self.dropped = self.holes.pop_first()[1]
                 continue
 
@@ -253,6 +256,7 @@ class Queue:
 
             dropped.append(extent)
             self.extents.drop(extent)
+            # If the extent's messages were measured one by one, the finished ones have been subtracted already.
             self.bytes -= self.sizes.drop(extent) if extent.first < self.sizes.end else extent.size
             self.dropped = end
         return dropped, False
@@ -264,11 +268,14 @@ class Queue:
         """
         ended = self.groups[""].ended
         self.groups[""].kinds.drop_between(first, end, ended)
+
         dropped: list[Extent] = []
         for extent, _, _ in list(self.extents.between(first, end)):
+            # Drop the extent if one range of finished messages covers all of it.
             if (stop := ended.end_at(extent.first)) is not None and extent.end <= stop:
                 dropped.append(extent)
                 self.extents.drop(extent)
+                # If the extent's messages were measured one by one, the finished ones have been subtracted already.
                 self.bytes -= self.sizes.drop(extent) if extent.first < self.sizes.end else extent.size
                 self.holes.add(extent.first, extent.end)
         return dropped
@@ -325,10 +332,13 @@ class Queue:
 def queues_with_cells(store: RowStore) -> set[int]:
     """Return the ids of the queues with pending messages, job dependencies or a job kind index on disk."""
     queue_ids: set[int] = set()
-    for kind in (PENDING, WAITING_BATCH, AWAITED, JOB_KINDS):
-        start = kind
-        while rows := store.disk.rows("cells", start, kind + END, 1):
-            queue_id = int.from_bytes(rows[0][0][len(kind) :][:4], "big")
+    # Each key consists of one of these prefixes, a 4-byte queue id, and more. Read one row per queue, and then skip to
+    # the next queue id.
+    for prefix in (PENDING, WAITING_BATCH, AWAITED, JOB_KINDS):
+        start = prefix
+        while rows := store.disk.rows("cells", start, prefix + END, 1):
+            first_key = rows[0][0]
+            queue_id = int.from_bytes(first_key[len(prefix) :][:4], "big")
             queue_ids.add(queue_id)
-            start = kind + (queue_id + 1).to_bytes(4, "big")
+            start = prefix + (queue_id + 1).to_bytes(4, "big")
     return queue_ids

@@ -80,20 +80,21 @@ class QueueRow(NamedTuple):
         """Return whether the queue has no leases and no data waiting to be deleted or measured."""
         if not self.next:  # The queue has never had a message.
             return not self.deleted
+        # With `max_bytes`, each message must be measured. `sizes` starts with the bytes that have been measured.
         if self.options.get("max_bytes") and self.size > (self.sizes[0] if self.sizes else 0):
             return False
 
         groups = [GroupRow(*fields) for fields in self.groups]
         first_needed = groups[0].floor if self.kind == QUEUE else self.trimmed
+        # `job_records[1]` lists the job records that wait to be dropped.
         needs_cleanup = self.deleted or self.dropped < first_needed or self.job_records[1] or self.held
         return not needs_cleanup and not any(group.leases for group in groups)
 
 
 def row_of(queue: Queue, leases: list[Lease]) -> tuple[Any, ...]:
     """Build the checkpoint row for a queue and its leases."""
-    leases_by_group: dict[
-        str, list[Lease]
-    ] = {}  # Group the leases in one pass, because a topic may have a thousand groups.
+    # Group the leases in one pass, because a topic may have a thousand groups.
+    leases_by_group: dict[str, list[Lease]] = {}
     for lease in leases:
         leases_by_group.setdefault(lease.group.name, []).append(lease)
 
@@ -120,6 +121,7 @@ def row_of(queue: Queue, leases: list[Lease]) -> tuple[Any, ...]:
 
 
 def _group_row(group: Group, leases: list[Lease]) -> tuple[Any, ...]:
+    """Build the fields of a `GroupRow` for a group and its leases."""
     kind_users = group.kinds.users if any(group.kinds.users) else []
     row = GroupRow(
         group.name, group.id, group.floor, group.cursor, group.done, group.dead, group.ended.pack(),
@@ -134,6 +136,7 @@ def _group_row(group: Group, leases: list[Lease]) -> tuple[Any, ...]:
         [] if group.suspects is None else group.suspects.pack(), group.kinds.names, group.user, kind_users,
     )  # fmt: skip
 
+    # Omit `kind_users` and `user`, the last two fields, if they are unused.
     if kind_users:
         return row
     if group.user:
@@ -188,6 +191,7 @@ def queue_of(row: QueueRow, store: RowStore, clock: WallClock) -> Queue:
 
 
 def _group_of(row: GroupRow, queue: Queue) -> Group:
+    """Build a `Group` of `queue` from its checkpoint row, without its leases and pending messages."""
     keys = None if row.keys is None else KeyOrder.unpack(row.keys)
     group = Group(queue.store, queue.id, row.name, row.floor, queue.clock, row.id, keys)
     group.cursor = row.cursor

@@ -40,11 +40,14 @@ class IdleQueue:
         self.name = row.name
         self.kind = row.kind
         self.user = row.user
+
+        # A job's parents are among its properties, so a queue without properties has no children.
         self.may_have_children = row.kind != TOPIC and row.has_properties
+        # If all jobs have finished, only cancelled ones matter. `outcomes[2]` has the job counts by status.
         if self.may_have_children and row.next <= GroupRow(*row.groups[0]).floor:
             counts = row.outcomes[2] if has_counts(row.outcomes) else ()
             self.may_have_children = any(status == JobStatus.CANCELLED for status, *_ in counts)
-        self._next_expiry_ms: int | None = None
+        self._next_expiry_ms: int | None = None  # The cached result of `next_expiry_ms`.
 
     def next_expiry_ms(self, store: RowStore) -> int:
         """Return the earliest time at which one of the queue's outcomes, deduplication ids or messages can expire."""
@@ -53,12 +56,18 @@ class IdleQueue:
         return self._next_expiry_ms
 
     def _expiry_times(self, store: RowStore) -> Iterator[int]:
+        """Yield the next expiry time of the queue's job arrays, outcomes, deduplication ids and retained messages.
+
+        The times are read from disk without loading the queue. 0 means that something may be due already.
+        """
         row = read_row(store, self.id)
         options = Options(**row.options)
 
         if row.arrays:
             (arrays := JobArrays(self.id, store)).restore(row.arrays)
+            # No array has finished by the time -1, so `find_ended_by` returns the earliest end as its second result.
             yield 0 if arrays.purged else arrays.find_ended_by(-1, 1)[1] + options.result_ttl_ms
+        # The oldest outcomes expire first.
         for _, step in islice(Outcomes(self.id, store).steps_after(0), 1):
             yield step[0].stamp_ms + options.result_ttl_ms
         yield MessageIds(self.id, store).next_recheck_ms()
@@ -143,7 +152,7 @@ class Queues(Mapping[str, Queue]):
             self.idle[queue.id] = queue
         else:
             self.loaded[queue.id] = queue
-            if queue.deleted:
+            if queue.deleted:  # A deleted queue no longer has a name.
                 return
         self.named[queue.name] = queue
         self.topic_count += queue.kind == TOPIC

@@ -35,6 +35,7 @@ class RangeIndex:
         matches = set[Range]()
         for bits, buckets in self._buckets.items():
             numbers = _bucket_numbers(first, end, bits)
+            # Visit the buckets that [first, end) touches. If fewer buckets exist than that, filter the existing ones.
             candidates = numbers if len(numbers) < len(buckets) else [number for number in buckets if number in numbers]
             matches.update(
                 item for number in candidates for item in buckets.get(number, ()) if item[0] < end and first < item[1]

@@ -22,7 +22,7 @@ class RangeSet:
         self._lows: list[int] = []
         self._starts: list[array[int]] = []
         self._ends: list[array[int]] = []
-        self.total = 0
+        self.total = 0  # The number of offsets in the set.
         for start, end in ranges:
             self.add(start, end)
 
@@ -54,6 +54,7 @@ class RangeSet:
         ends = self._ends[chunk]
         index = bisect_left(starts, start)
 
+        # Find the neighbouring ranges. The following one may be the first of the next chunk.
         previous_end = ends[index - 1] if index else None
         if index < len(starts):
             next_start = starts[index]
@@ -64,6 +65,7 @@ class RangeSet:
         assert previous_end is None or previous_end <= start, "overlaps the range before"
         assert next_start is None or end <= next_start, "overlaps the range behind"
 
+        # If the following range touches the new one, absorb it.
         if next_start == end:
             if index < len(starts):
                 end = ends[index]
@@ -72,6 +74,7 @@ class RangeSet:
                 end = self._ends[chunk + 1][0]
                 self._delete(chunk + 1, 0)
 
+        # Extend the previous range if it touches the new one. Otherwise insert the new range.
         if previous_end == start:
             ends[index - 1] = end
         elif chunk < len(self._lows) and self._starts[chunk] is starts:
@@ -80,6 +83,7 @@ class RangeSet:
             self._insert_chunk(chunk, array("q", (start,)), array("q", (end,)))
 
     def _insert(self, chunk: int, index: int, start: int, end: int) -> None:
+        """Insert a range at position `index` of a chunk, and split the chunk in half if it gets too large."""
         starts = self._starts[chunk]
         ends = self._ends[chunk]
         starts.insert(index, start)
@@ -148,6 +152,7 @@ class RangeSet:
         high = self._ends[chunk][index]
         assert low <= start < end <= high, (low, start, end, high)
 
+        # Remove the whole range that contains [start, end), and add back what is before and after the cut.
         self._delete(chunk, index)
         self.total -= high - low
         if low < start:
@@ -202,6 +207,7 @@ class RangeSet:
         range_set = RangeSet()
         starts = array("q", packed[0])
         ends = array("q", packed[1])
+        # Fill each chunk only halfway, which leaves room for new ranges.
         for index in range(0, len(starts), CHUNK_MAX // 2):
             range_set._insert_chunk(
                 len(range_set._lows), starts[index : index + CHUNK_MAX // 2], ends[index : index + CHUNK_MAX // 2]

@@ -91,6 +91,7 @@ class Submitters:
         Call this if they differ from the previous message's (`latest`).
         """
         truncated = submitter[:NAME_MAX] if isinstance(submitter, str) else submitter
+        # `kinds` is a tuple with one kind per message, or a single kind for all. Start a run wherever the kind changes.
         for kind, run in groupby(kinds if isinstance(kinds, tuple) and kinds else (kinds,)):
             self._firsts.append(first)
             # An unknown job kind arrives as an empty tuple, and is stored as None.
@@ -114,7 +115,7 @@ class Submitters:
         firsts = self._firsts
         origins = self._origins
         stop = None
-        if not firsts or offset < firsts[0]:
+        if not firsts or offset < firsts[0]:  # The run is on disk. It ends at the next row or the runs in memory.
             stop = firsts[0] if firsts else None
             firsts, origins = self._read_runs(offset)
             row_starts = self._load_row_starts()
@@ -122,7 +123,8 @@ class Submitters:
                 stop = row_starts[row_index]
 
         index = bisect_right(firsts, offset)
-        return origins[index - 1] if index else UNKNOWN_ORIGIN, firsts[index] if index < len(firsts) else stop
+        origin = origins[index - 1] if index else UNKNOWN_ORIGIN
+        return origin, firsts[index] if index < len(firsts) else stop
 
     def start_of_run(self, offset: int) -> int:
         """Return an offset from which the submitter and job kind stay the same up to the message at `offset`."""
@@ -131,6 +133,10 @@ class Submitters:
         return firsts[index - 1] if index else 0
 
     def _read_runs(self, offset: int) -> tuple[list[int], list[Origin]]:
+        """Return the first offset and the origin of each run in the row on disk that covers `offset`.
+
+        Both lists are empty if no row covers it. The last row that was read is cached.
+        """
         row_starts = self._load_row_starts()
         index = bisect_right(row_starts, offset)
         if not index:
@@ -140,6 +146,8 @@ class Submitters:
         if self._cached_row[0] != first:
             raw = self._store.disk.row("cells", self._key(first))
             assert raw is not None, (self._prefix, first)
+            # A row has the distances between the starts of its runs, each run's index into the distinct origins, and
+            # those origins.
             deltas, numbers, packed = msgpack.unpackb(raw)
             origins = [_unpack_origin(item) for item in packed]
             self._cached_row = first, list(accumulate(deltas, initial=first)), [origins[number] for number in numbers]
@@ -158,13 +166,16 @@ class Submitters:
     def save(self, first_known: Callable[[], int], is_forgotten: Callable[[int, int], bool] | None = None) -> None:
         """Add the new submitter records to the checkpoint, and delete those below the offset `first_known()`.
 
-        With `is_forgotten`, which judges a range of offsets, also delete a few of the later records.
+        `is_forgotten(first, end)` returns whether nothing is known about these messages any more. If it is given, also
+        delete a few of the later records for which it is true.
         """
         row_starts = self._load_row_starts()
         write = self._store.write
         if is_forgotten is not None and len(row_starts) > 2:
             self._sweep(is_forgotten, SWEPT_ROWS * (1 + len(self._firsts) // RUNS_MAX))
 
+        # Write each row as the distances between the starts of its runs, each run's index into the distinct origins,
+        # and those origins.
         for index in range(0, len(self._firsts), RUNS_MAX):
             firsts = self._firsts[index : index + RUNS_MAX]
             origins = self._origins[index : index + RUNS_MAX]
@@ -184,7 +195,10 @@ class Submitters:
             del row_starts[:obsolete_count]
 
     def _sweep(self, is_forgotten: Callable[[int, int], bool], count: int) -> None:
-        """Look at the next `count` rows on disk. `save` deletes the first row, and the last row has no end yet."""
+        """Check the next `count` rows on disk, and replace those whose messages are all forgotten with gaps.
+
+        The first row is skipped because `save` deletes it, and the last row because it has no end yet.
+        """
         row_starts = self._load_row_starts()
         write = self._store.write
         index = max(1, bisect_right(row_starts, self._sweep_offset))
@@ -192,7 +206,7 @@ class Submitters:
 
         for _ in range(min(count, len(row_starts) - 1 - index)):
             is_gap = is_forgotten(row_starts[index], row_starts[index + 1])
-            if is_gap and follows_gap:
+            if is_gap and follows_gap:  # Delete the row, so that the previous gap covers its messages too.
                 write("cells", self._key(row_starts.pop(index)), None)
                 continue
             if is_gap:
@@ -200,6 +214,7 @@ class Submitters:
             index = index + 1
             follows_gap = is_gap
 
+        # Continue here next time, or start again at the beginning. The cached row may have changed.
         self._sweep_offset = row_starts[index - 1] if index < len(row_starts) - 1 else 0
         self._cached_row = (-1, [], [])
 

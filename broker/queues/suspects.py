@@ -34,6 +34,8 @@ class Suspects:
 
     def add(self, first: int, end: int) -> None:
         """Record that the messages [first, end) were leased to yet another consumer that crashed."""
+        # Move each message up one level: all of them enter the first set, and those that were in a set already also
+        # enter the next one.
         to_add = [(first, end)]
         for suspects in self._sets:
             already_in_set = list(suspects.within(first, end))

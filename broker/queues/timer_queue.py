@@ -40,15 +40,16 @@ class TimerQueue:
         # A heap of the (due_ms, offset) pairs whose time bucket is at most `_near_bucket`.
         self._near: list[tuple[int, int]] = []
         self._near_bucket = 0  # The latest time bucket that was moved into the heap `_near`. It is never in the future.
+        # The later pairs by time bucket, each bucket as a flat array: due_ms, offset, due_ms, offset, and so on.
         self._far: dict[int, array[int]] = {}
         self._earliest: dict[int, int] = {}  # The earliest due time in each future time bucket, keyed like `_far`.
         self._far_buckets: list[int] = []  # A heap of the keys of `_far`. It may contain keys that have been removed.
         self._listed: set[int] = set()  # The contents of `_far_buckets`, as a set.
-        self._unpruned_buckets: list[
-            int
-        ] = []  # The future time buckets that `prune` has yet to visit, in descending order.
+        # The future time buckets that `prune` has yet to visit, in descending order.
+        self._unpruned_buckets: list[int] = []
 
     def add(self, due_ms: int, offset: int) -> None:
+        """Add a timer to the heap, or to its time bucket if that bucket has not been moved into the heap yet."""
         self.count += 1
         bucket = due_ms >> BUCKET_BITS
         if bucket <= self._near_bucket:
@@ -71,12 +72,14 @@ class TimerQueue:
     def first(self, now_ms: int) -> tuple[int, int] | None:
         """Return the earliest (due_ms, offset) pair without removing it, or None if none is due at `now_ms`."""
         current_bucket = now_ms >> BUCKET_BITS
+        # Move the buckets whose time has come into the heap.
         while (bucket := self._next_bucket()) is not None and bucket <= current_bucket:
             self._near_bucket = bucket
             packed = self._far.pop(bucket)
             del self._earliest[bucket]
             for pair in zip(packed[::2], packed[1::2], strict=True):
                 heappush(self._near, pair)
+
         return self._near[0] if self._near and self._near[0][0] <= now_ms else None
 
     def _next_bucket(self) -> int | None:
@@ -99,6 +102,8 @@ class TimerQueue:
         if near and near[0][0] > now_ms:
             return near[0][0]
 
+        # The earliest timer in the heap is due already. If the heap includes the current bucket, it may also have
+        # timers that are not.
         if near and self._near_bucket >= now_ms >> BUCKET_BITS:
             # Searching a large heap is slow, so return the start of the next one-second time bucket instead.
             if len(near) > SEARCHED_MAX:
@@ -110,7 +115,7 @@ class TimerQueue:
         return None if bucket is None else self._earliest[bucket]
 
     def prune(self, is_valid: Callable[[int, int], bool]) -> None:
-        """Discard the stale timers in one future time bucket. A timer is stale if `holds(due_ms, offset)` is false.
+        """Discard the timers in one future time bucket for which `is_valid(due_ms, offset)` is false.
 
         Each call moves on to the next bucket.
         """

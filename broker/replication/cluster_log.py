@@ -33,15 +33,17 @@ class ClusterLog:
         self._raft = raft
         self._refusals = refusals
         self._addresses = addresses
+        # The primary that was last logged, or 0 if there is none, and its term.
         self._primary = 0
         self._term = 0
         self._lost_ms = now_ms  # The time at which the last primary was lost.
+        # The time of the next warning if there is still no primary.
         self._warn_ms = now_ms + GRACE_ELECTIONS * raft.timing.election_ms
         self._reachable: dict[int, bool] = {}  # Whether each other node was reachable when it was last logged.
-        self._checked_ms = now_ms
+        self._checked_ms = now_ms  # The time of the last call of `log_changes`.
         self._pause = (0, -LOG_INTERVAL_MS)  # The (duration, end time) of this process's most recent stall.
         self._disconnected_ms: dict[int, int] = {}  # The time at which the connection to each node was lost.
-        self._members = raft.members
+        self._members = raft.members  # The members that were last logged.
         # Whether this node is still joining. It counts itself as a non-voting member until it has the log, which may
         # not list it yet.
         self._is_joining = raft.member_history[-1][0] == 0 and raft.node in raft.members.learners
@@ -60,12 +62,14 @@ class ClusterLog:
             self._pause = (now_ms - self._checked_ms, now_ms)
         self._checked_ms = now_ms
 
+        # Log new members only once the change is committed. `member_history` has (log index, members) pairs.
         if raft.members != self._members and raft.member_history[-1][0] <= raft.log.commit:
             self._log_members()
 
         for node in raft.members.everyone:
             if node in connected:
                 self._disconnected_ms.pop(node, None)
+            # Log each other node whose reachability differs from what was last logged, or has never been logged.
             if node != raft.node and (node in connected) is not self._reachable.get(node):
                 self._log_reachability(node, node in connected, now_ms)
 
@@ -87,6 +91,7 @@ class ClusterLog:
         logger.info("node %d%s is primary of term %d%s", primary, self_suffix, self._term, gap)
 
     def _log_lost(self, now_ms: int) -> None:
+        """Record and log that the cluster has lost its primary. Mention a recent stall of this process as the cause."""
         old_primary = self._primary
         self._primary = 0
         self._lost_ms = now_ms
@@ -105,6 +110,10 @@ class ClusterLog:
         )
 
     def _warn_no_primary(self, now_ms: int, connected: Collection[int], awaited: Collection[int]) -> None:
+        """Log why there is still no primary, and schedule the next warning.
+
+        `awaited` lists the nodes that a new cluster is still waiting for.
+        """
         self._warn_ms = now_ms + LOG_INTERVAL_MS
         raft = self._raft
         waited_s = (now_ms - self._lost_ms) // 1000
@@ -130,6 +139,7 @@ class ClusterLog:
             logger.warning("no primary for %d s, so no client is served; %s", waited_s, reason)
 
     def _log_reachability(self, node: int, is_reachable: bool, now_ms: int) -> None:
+        """Log that a node is connected, or that it has been unreachable for longer than a grace period."""
         # Allow a grace period. A node that has just started or joined is still connecting. And if this process was
         # frozen, the other nodes have closed their connections but will reconnect in a moment.
         grace_ms = self._raft.timing.election_ms * (1 if node in self._reachable else GRACE_ELECTIONS)
@@ -145,6 +155,7 @@ class ClusterLog:
             logger.warning("node %d is unreachable%s: %s", node, location, reason)
 
     def _log_members(self) -> None:
+        """Log the new list of members, and warn if this node has been removed. Forget the nodes that have left."""
         raft = self._raft
         old_members = self._members
         self._members = members = raft.members

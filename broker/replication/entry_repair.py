@@ -4,8 +4,8 @@ Committed entries are identical on all nodes, so any node can provide a copy. `D
 entries. The node asks one other node at a time (`RequestEntry`), verifies the checksum of the reply (`EntryCopy`), and
 overwrites its own entry. Uncommitted entries are never sent, because another primary may still replace them.
 
-The other node may have thinned its copy (`ThinnedCopy`). This node then first catches up and writes a checkpoint,
-so that it never needs the missing bodies, and asks again.
+The other node may have thinned its copy (`ThinnedCopy`), which means that it has removed the bodies that are no longer
+needed. This node then first catches up and writes a checkpoint, so that it never needs those bodies, and asks again.
 
 Until all entries are repaired, this node must not become the primary (`Raft.may_campaign`), because it would have to
 deliver messages and send log entries that it cannot read. It still votes and acknowledges entries, which needs only
@@ -34,14 +34,17 @@ class EntryRepair:
     """Requests copies of this node's damaged entries, and sends copies to other nodes that ask."""
 
     def __init__(self, raft: Raft, log: DamagedEntries, admits: Callable[[int, int], bool]) -> None:
-        """Start the repair. `admits` is `Node.admits_copy`."""
+        """Load the list of damaged entries, and warn if there are any.
+
+        `admits` is `Node.admits_copy`, which returns whether this node can use a copy that may have been thinned.
+        """
         self._admits_copy = admits
         self.raft = raft
         self.log = log
-        self._damaged: list[int] = []
-        self._copies: list[tuple[int, RepairMessage]] = []
+        self._damaged: list[int] = []  # The indexes of the entries that are still to be repaired.
+        self._copies: list[tuple[int, RepairMessage]] = []  # The copies to send, as (node id, message).
         self._next_request_ms = 0
-        self._tries = 0
+        self._tries = 0  # The number of rounds of requests, which selects the next node to ask.
         self._asked_node = 0  # The node that has the latest requests.
         self._reload_damaged()
         if self._damaged:
@@ -75,37 +78,48 @@ class EntryRepair:
             self._next_request_ms = now_ms + RETRY_MS
 
     def _queue_copy(self, request: RequestEntry) -> None:
+        """Queue a copy of the requested entry for sending.
+
+        Ignore the request unless the entry is committed and intact.
+        """
         raw = self.log.read_if_sound(request.index) if request.index <= self.raft.log.commit else None
         if raw is None:
             return
 
         header = (self.raft.term, self.raft.node, request.index)
         log = self.raft.log
-        if get_thinning_index(decode(request.index, raw)):
+        if get_thinning_index(decode(request.index, raw)):  # This is 0 unless the entry has been thinned.
             self._copies.append((request.sender, ThinnedCopy(*header, log.commit, log.term_at(log.commit) or 0, raw)))
         else:
             self._copies.append((request.sender, EntryCopy(*header, raw)))
 
     def _repair(self, copy: EntryCopy | ThinnedCopy) -> None:
+        """Overwrite a damaged entry with another node's copy, if the copy is intact and this node can use it."""
         if not is_sound(copy.index, copy.raw):
             logger.warning("node %d sent a damaged copy of log entry %d: asking another node", copy.sender, copy.index)
             return
         if copy.index not in self.log.list_damaged():
             return  # The entry was deleted after the request, and must not be brought back.
 
+        # Adopt the sender's commit index if both logs agree up to it.
         # There may be no primary to announce the commit, because this node has the longest log and cannot campaign.
         if isinstance(copy, ThinnedCopy) and self.raft.log.term_at(copy.commit) == copy.commit_term:
             self.raft.log.commit = max(self.raft.log.commit, copy.commit)
+        # A thinned copy is refused until this node no longer needs the missing bodies. It is requested again later.
         if not self._admits_copy(copy.index, get_thinning_index(decode(copy.index, copy.raw))):
             return
 
         self.log.replace_entry(copy.index, copy.raw)
         logger.warning("log entry %d was damaged, and is repaired with the copy of node %d", copy.index, copy.sender)
-        self._next_request_ms = self._asked_node = 0
+        self._next_request_ms = self._asked_node = 0  # Ask for the remaining entries at once.
         self._reload_damaged()
 
     def next_messages(self, now_ms: int) -> list[tuple[int, RepairMessage]]:
-        """Return the messages to send now, as (node id, message) pairs."""
+        """Return the messages to send now, as (node id, message) pairs.
+
+        They are the copies that other nodes have asked for and, every RETRY_MS, this node's requests to the next node
+        in turn.
+        """
         messages = self._copies
         self._copies = []
         if not self._damaged or now_ms < self._next_request_ms:

@@ -60,16 +60,16 @@ class SnapshotService:
         self.raft = raft
         self.store = store
         # State for sending snapshots.
-        self._export: SnapshotExport | None = None
-        self._senders: dict[int, SnapshotSender] = {}
+        self._export: SnapshotExport | None = None  # The snapshot that is being sent.
+        self._senders: dict[int, SnapshotSender] = {}  # The transfers in progress, by receiving node.
         # Nodes that have received the snapshot being sent, or have stopped answering. If they need one again, they get
         # a newer one.
         self._finished: set[int] = set()
-        self._kept_entries: dict[int, _KeptEntries] = {}
+        self._kept_entries: dict[int, _KeptEntries] = {}  # The log entries that each receiving node still needs.
         # State for receiving snapshots.
         self._import: SnapshotImport | None = None  # The snapshot that is being received, or was received last.
         self._receiver = SnapshotReceiver(FORMATS, self._open_import)
-        self._acks: dict[int, SnapshotChunkAck] = {}
+        self._acks: dict[int, SnapshotChunkAck] = {}  # The acknowledgement to send to each sending node.
 
     @property
     def is_busy(self) -> bool:
@@ -88,7 +88,10 @@ class SnapshotService:
         self._receiver.discard_outdated(self.raft.log.commit)
 
     def start(self, nodes: Sequence[int], now_ms: int) -> None:
-        """Start sending a snapshot to each of these nodes, unless it is already receiving one."""
+        """Start sending a snapshot to each of these nodes, unless it is receiving or has finished the current one.
+
+        Only the primary sends snapshots. All nodes share one export, which is opened if needed.
+        """
         if not self.raft.is_primary:
             return
         if self._export is not None and not self._export.is_open:
@@ -100,6 +103,7 @@ class SnapshotService:
             if self._export is None:
                 self._export = self.store.export()
             self._senders[node] = SnapshotSender(self._export, now_ms)
+            # Keep the log entries after the snapshot for this node, and restart their timeout.
             self._kept_entries.setdefault(node, _KeptEntries(self._export.index, now_ms)).progress_ms = now_ms
             logger.info("sending a snapshot up to entry %d to node %d, which lags behind", self._export.index, node)
 
@@ -112,6 +116,9 @@ class SnapshotService:
 
     def install(self, now_ms: int) -> StateMachine | None:
         """If a snapshot has arrived completely, replace the log and the stored data with it and return the new state.
+
+        Returns None if no snapshot is complete, or if the snapshot was discarded because it is bad or Raft has refused
+        it.
 
         Raises OSError or lmdb.Error if the disk fails. The node must then stop, and its next start finds either the old
         or the new data.
@@ -139,7 +146,7 @@ class SnapshotService:
         return load_state_machine(self.store)
 
     def next_messages(self, now_ms: int) -> list[tuple[int, SnapshotMessage]]:
-        """Return the messages to send now, as (node id, message) pairs."""
+        """Return the acknowledgements and snapshot pieces to send now, as (node id, message) pairs."""
         assert self._receiver.arrived is None, "a snapshot is acknowledged when it is installed, not before"
         peer_messages: list[tuple[int, SnapshotMessage]] = list(self._acks.items())
         self._acks = {}
@@ -159,23 +166,31 @@ class SnapshotService:
         return max(0, min([sender.next_ms(now_ms) for sender in self._senders.values()], default=FOREVER_MS) - now_ms)
 
     def floor_max(self, now_ms: int) -> int:
-        """Return the highest index up to which the log may be deleted. Nodes need the entries after their snapshots."""
+        """Return the highest index up to which the log may be deleted. Nodes need the entries after their snapshots.
+
+        Also stop keeping entries for nodes that have caught up or made no progress for CATCH_UP_MS. If no entries are
+        kept, the result is FOREVER_MS, which means no limit.
+        """
         peers = self.raft.peers
         commit = self.raft.log.commit
-        for node, entries in list(self._kept_entries.items()):
-            match = peers[node].match if node in peers else 0
+        for node, kept in list(self._kept_entries.items()):
+            replicated_index = peers[node].match if node in peers else 0
             if node in self._senders:
-                entries.progress_ms = now_ms
-            elif match > entries.index:
-                entries.index = match
-                entries.progress_ms = now_ms
-            if match >= commit or now_ms >= entries.progress_ms + CATCH_UP_MS or not self.raft.is_primary:
+                kept.progress_ms = now_ms
+            elif replicated_index > kept.index:  # The node has its snapshot, and is catching up with the log.
+                kept.index = replicated_index
+                kept.progress_ms = now_ms
+            if replicated_index >= commit or now_ms >= kept.progress_ms + CATCH_UP_MS or not self.raft.is_primary:
                 del self._kept_entries[node]
-        return min([entries.index for entries in self._kept_entries.values()], default=FOREVER_MS)
+        return min([kept.index for kept in self._kept_entries.values()], default=FOREVER_MS)
 
     # -- sending ------------------------------------------------------------------------------------------------------
 
     def _handle_ack(self, ack: SnapshotChunkAck, now_ms: int) -> None:
+        """Pass an acknowledgement to the node's transfer, and end the transfer once the node has all pieces.
+
+        An acknowledgement from another term or for another snapshot is ignored.
+        """
         sender = self._senders.get(ack.sender)
         export = self._export
         if sender is None or export is None or ack.term != self.raft.term:
@@ -187,7 +202,10 @@ class SnapshotService:
                 logger.info("node %d has the snapshot up to entry %d", ack.sender, export.index)
 
     def _check_export(self, now_ms: int) -> None:
-        """Close the snapshot being sent once no node needs it, because the data file grows while a snapshot is open."""
+        """Stop the transfers that are stuck, and close the snapshot being sent once no node needs it.
+
+        It is closed early because the data file grows while a snapshot is open.
+        """
         if self._export is None:
             return
 
@@ -220,6 +238,7 @@ class SnapshotService:
         return self._import
 
     def _handle_chunk(self, chunk: SnapshotChunk, now_ms: int) -> None:
+        """Store a received piece, and queue its acknowledgement. Log a warning if the snapshot had to be discarded."""
         try:
             next_piece = self._receiver.handle(chunk, self.raft.log.commit, now_ms)
         except (BadSnapshot, NoRoom) as error:

@@ -82,8 +82,8 @@ class SnapshotSender:
         self._count: int | None = None  # The total number of pieces, once the last piece has been read.
         self._unacked: deque[tuple[int, int]] = deque()  # The (number, size in bytes) of each unacknowledged piece.
         self._unacked_bytes = 0
-        self._progress_ms = now_ms
-        self._sent_ms = now_ms
+        self._progress_ms = now_ms  # When the transfer last made progress. GIVE_UP_MS counts from here.
+        self._sent_ms = now_ms  # When a piece was last sent or acknowledged. RESEND_MS counts from here.
 
     @property
     def is_done(self) -> bool:
@@ -100,11 +100,12 @@ class SnapshotSender:
             self._acked = next_piece
             self._next = max(self._next, next_piece)
             self._progress_ms = self._sent_ms = now_ms
+            # Take the acknowledged pieces, each stored as (number, size), out of the window.
             while self._unacked and self._unacked[0][0] < next_piece:
                 self._unacked_bytes -= self._unacked.popleft()[1]
         # A request for piece 0 means that the receiver has restarted. A request for any other acknowledged piece may
         # just be a delayed message.
-        elif next_piece == 0 < self._acked:
+        elif next_piece == 0 and self._acked > 0:
             self._acked = 0
             self._rewind()
 
@@ -184,7 +185,7 @@ class SnapshotReceiver:
         """
         self._formats = formats
         self._open_sink = open_sink
-        self.sink: Sink | None = None
+        self.sink: Sink | None = None  # Stores the snapshot being received, or is None if there is none.
         self.arrived: Arrived | None = None  # Set when the snapshot is complete.
         # Identifies the snapshot being received, as (sender, sender's term, index of its last entry, term of that
         # entry).
@@ -192,10 +193,11 @@ class SnapshotReceiver:
         self._first_checksum = 0  # The checksum of the current snapshot's first piece.
         # The (term, last log index) of the snapshot being received. A snapshot with a higher pair replaces it.
         self._version = (0, 0)
-        self._next = 0
+        self._next = 0  # The number of the next piece that is needed.
+        # The number of records received so far and a digest of the pieces. The last piece must agree with both.
         self._record_count = 0
         self._digest = b""
-        self._progress_ms = 0
+        self._progress_ms = 0  # When a piece was last accepted.
         self._rejected = (0, 0, 0, 0)  # Identifies the most recent bad snapshot, in the same form as `_stream`.
         self._rejected_ms = 0
 
@@ -205,25 +207,28 @@ class SnapshotReceiver:
         `commit` is this node's commit index. Raises BadSnapshot or NoRoom if the snapshot had to be discarded.
         """
         self.discard_outdated(commit)
-        if chunk.index <= commit:
+        if chunk.index <= commit:  # This node already has everything that the snapshot contains.
             return NO_PIECE
 
+        # `stream` identifies the piece's snapshot. Ignore a damaged piece, and a snapshot that was just rejected.
         stream = (chunk.sender, chunk.term, chunk.index, chunk.index_term)
         if not chunk.is_sound or (stream == self._rejected and now_ms < self._rejected_ms + REJECT_MS):
             return None
         if stream == self._stream and chunk.number == 0 and chunk.checksum != self._first_checksum:
             self.discard()  # The sender has exported the snapshot again, and the pieces have changed.
+        # Switch to another snapshot only if it may replace the current one, and only from its first piece.
         if stream != self._stream:
             if not self._is_replaced_by(chunk, now_ms):
                 return None
             if chunk.number:
                 return 0
 
+        # Accept the next piece of the current snapshot, or the first piece of a new one.
         if (self.arrived is None and chunk.number == self._next) or stream != self._stream:
             try:
                 self._accept(chunk, stream, now_ms)
             except (BadSnapshot, NoRoom):
-                self._stream = stream
+                self._stream = stream  # `reject` remembers the snapshot that `_stream` identifies.
                 self.reject(now_ms)
                 raise
         return self._next
@@ -234,7 +239,7 @@ class SnapshotReceiver:
             self.discard()
 
     def discard(self) -> None:
-        """Delete the pieces received so far."""
+        """Delete the pieces received so far, and forget which snapshot they belonged to."""
         sink = self.sink
         self.sink = None
         self.arrived = None
@@ -260,6 +265,11 @@ class SnapshotReceiver:
         return self.sink is None or is_newer or now_ms >= self._progress_ms + STALE_MS
 
     def _accept(self, chunk: SnapshotChunk, stream: tuple[int, int, int, int], now_ms: int) -> None:
+        """Store the next piece of a snapshot. Raises BadSnapshot or NoRoom.
+
+        The first piece starts the snapshot. The last piece has the record count and the digest, and completes the
+        snapshot if they match what has arrived.
+        """
         self._progress_ms = now_ms
         if chunk.number == 0:
             self._begin(chunk, stream)
@@ -274,6 +284,10 @@ class SnapshotReceiver:
         self._next = chunk.number + 1
 
     def _begin(self, chunk: SnapshotChunk, stream: tuple[int, int, int, int]) -> None:
+        """Discard the current snapshot, and start a new one from its first piece, which has its disk format and size.
+
+        Raises BadSnapshot if this node cannot read that format.
+        """
         self.discard()
         disk_format, size = _unpack(chunk.payload)
         if disk_format not in self._formats:

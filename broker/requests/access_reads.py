@@ -28,7 +28,7 @@ def _format_scope(scope: Scope) -> list[str] | None:
 
 def whoami(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
     """Describe the caller. In the reply, `user` is None for a node's key or if there are no users."""
-    if caller is None:
+    if caller is None:  # There are no users.
         return ReadResult({"user": None, "realm": "", "kind": None, "passwords": False})
     user = state.access.users.get(caller.user)
     return ReadResult(
@@ -69,7 +69,7 @@ def list_keys(state: State, args: Args, now_ms: int, payload: PayloadReader, cal
     The public key of a password is omitted, because it could be used to test guesses.
     """
     access = table_of(state)
-    state.work += len(access.keys)
+    state.work += len(access.keys)  # Charge the scan to this loop iteration's work budget.
     owner = user_of(state, args["user"]).id if "user" in args else None
     visible_keys = access.keys.keys() if caller is None or caller.is_admin else list_visible_keys(access, caller)
 
@@ -89,7 +89,7 @@ def list_keys(state: State, args: Args, now_ms: int, payload: PayloadReader, cal
 
 def audit(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
     """Scan up to `limit` audit records, and return those that match the request's filters, as they are stored."""
-    table_of(state)
+    table_of(state)  # This raises InvalidArgument if the broker has no users.
     log = state.audit
     user = args.get("user")
     ops = args.get("ops")
@@ -100,11 +100,12 @@ def audit(state: State, args: Args, now_ms: int, payload: PayloadReader, caller:
             raise InvalidArgument(f"there is no operation {shown(op)}", "`penstock audit list` shows them")
 
     first = log.first
-    if "since_ms" in args:
+    if "since_ms" in args:  # Convert the wall-clock time to the log's clock.
         first = log.first_since(args["since_ms"] - state.clock.offset_ms)
 
     lines: list[str] = []
     for line in islice(log.lines(max(first, args["first"])), args["limit"]):
+        # Parse the record only if there is a filter. A key matches by its name or by its fingerprint.
         if (user, ops, key) != (None, None, None):
             record = json.loads(line)
             if user not in (None, record["user"]) or (ops is not None and record["op"] not in ops):

@@ -39,7 +39,7 @@ class Calendar:
 
     def next_ms(self, timing: Timing, after_ms: int) -> int | None:
         """Return the first due time after `after_ms`, or None if there is none within 50 years."""
-        if timing.cron is None:
+        if timing.cron is None:  # The schedule is an interval that starts at `first_ms`.
             periods = max(0, (after_ms - timing.first_ms) // timing.every_ms + 1)
             return timing.first_ms + periods * timing.every_ms
         for at_ms in _iter_due_times(timing.cron, timing.tz, after_ms):
@@ -50,7 +50,7 @@ class Calendar:
 
     def latest_ms(self, timing: Timing, due_ms: int, now_ms: int) -> int:
         """Return the last due time up to `now_ms`, using binary search. `due_ms` is a known earlier due time."""
-        if timing.cron is None:
+        if timing.cron is None:  # The schedule is an interval that starts at `first_ms`.
             return now_ms - (now_ms - timing.first_ms) % timing.every_ms
 
         latest_ms = due_ms
@@ -102,8 +102,11 @@ def _invalid_cron_error(cron: str, expression: str, reason: str) -> InvalidArgum
     if len(fields) not in (5, 6):
         return InvalidArgument(f"cron is {shown(cron)}, which has {len(fields)} fields instead of five", SYNTAX_HINT)
 
+    # CronSim's `reason` is "Bad " followed by a key of FIELD_HINTS. With five fields, there is no field for the second,
+    # so each index is one lower.
     field = reason.removeprefix("Bad ")
     index = list(FIELD_HINTS).index(field) - 6 + len(fields)
+    # If the day is valid with `*` as the month, it just does not exist in the given months, like February 30.
     if field == "day-of-month" and _is_valid([*fields[: index + 1], "*", fields[index + 2]]):
         return _never_due_error(cron)
     return InvalidArgument(

@@ -26,10 +26,13 @@ def demand(state: State, args: Args, now_ms: int, payload: PayloadReader, caller
 
 def _describe_kinds(state: State, queue: Queue, now_ms: int) -> Iterator[dict[str, Any]]:
     """Yield one row for each kind of job (task and resource needs) in the queue that is leased or ready to run."""
-    group = queue.groups[""]
+    group = queue.groups[""]  # A queue has a single group, whose name is "".
     figures = state.job_figures.of(queue.id)
     spans = [(first, end) for lease in state.leases_of(queue) for first, end, _, _ in lease.spans]
     state.work += len(state.leases) + len(spans) + len(group.kinds.names)
+
+    # All counts are keyed by the kind's number, which is its index in `kinds.names`. `blocked` counts the jobs that
+    # wait for parents or a due time.
     leased = group.kinds.count(spans)
     blocked = group.pending.count_unready_by_kind(now_ms)
 
@@ -38,6 +41,7 @@ def _describe_kinds(state: State, queue: Queue, now_ms: int) -> Iterator[dict[st
         leased_count = leased.get(number, 0)
         ready = 0 if queue.paused else count - leased_count - blocked[number]
         if ready or leased_count:
+            # A tuple as the name means that the kind is unknown.
             kind = JobKind(None) if isinstance(name, tuple) else kind_of(name)
             yield {
                 "queue": queue.name, "task": kind.task, **kind.needs._asdict(), "time_ms": kind.time_ms,

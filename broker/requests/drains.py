@@ -1,4 +1,8 @@
-"""Finds the pools and the queues that the requests `pool_drain` and `pool_resume` mean."""
+"""Finds the pools and the queues that the requests `pool_drain` and `pool_resume` mean.
+
+A *drain* keeps the jobs of one queue from one pool, or from all pools of a host if its `name` is empty. A *period* is a
+time during which a pool ran.
+"""
 
 from __future__ import annotations
 
@@ -30,13 +34,14 @@ def find_drains(state: State, op: str, args: Args) -> list[Drain]:
         # A host that is switched off can be drained too. Its last pool then says which queues it serves.
         periods = [*pools.periods.values.values()]
         latest = {period.host: period for period in periods}
-        running = [period for period in periods if not period.how]
+        running = [period for period in periods if not period.how]  # `how` says how a period has ended.
         for candidates in running, latest.values():
             drains = _select(
                 target, [Drain(queue, period.host, period.name) for period in candidates for queue in period.queues]
             )
             if drains:
                 break
+        # If the target is a host, drain all of its pools.
         drains = [drain._replace(name="") if is_same_host(target, drain.host) else drain for drain in drains]
         not_found = NotFound(f"there is no host or pool {shown(target)}", "`penstock pool list` shows hosts and names")
 
@@ -46,7 +51,10 @@ def find_drains(state: State, op: str, args: Args) -> list[Drain]:
 
 
 def _select(target: str, drains: list[Drain]) -> list[Drain]:
-    """Return the drains of the host `target`, or else those of the pool with that name."""
+    """Return the drains of the host `target`, or else those of the pool with that name.
+
+    An exact host name takes precedence. Raises InvalidArgument if the matches are on several hosts.
+    """
     matches = (
         [drain for drain in drains if drain.host == target]
         or [drain for drain in drains if is_same_host(target, drain.host)]

@@ -11,9 +11,11 @@ from ..state.state import State
 
 
 def list_due_bodies(state: State, entry: Entry) -> list[tuple[range, int]]:
-    """Return the positions of the entry's bodies that have parents and are not due yet, with their wall-clock times."""
+    """Return (body positions, wall-clock due time) for each batch in an entry that has parents and is not due yet."""
     command = entry.command
     position = 0
+    # Find the batches that the command publishes. In a transaction's payload, row values and job results come before
+    # the messages.
     if isinstance(command, cmd.Transact):
         batches = [cmd.AppendMessages(*fields) for fields in command.sends]
         position = len(command.puts) + sum(count for _, ranges, _ in command.completes for _, count in ranges)
@@ -24,7 +26,8 @@ def list_due_bodies(state: State, entry: Entry) -> list[tuple[range, int]]:
 
     due_bodies = []
     for batch in batches:
-        if "after" in (properties := batch.properties or {}):
+        properties = batch.properties or {}
+        if "after" in properties:  # `after` lists the batch's parents.
             due_ms = properties.get("due_ms", state.clock.at(entry.stamp_ms + properties.get("delay_ms", 0)))
             if due_ms > state.clock.at(state.stamp_ms):
                 due_bodies.append((range(position, position + batch.count), due_ms))

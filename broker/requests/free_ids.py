@@ -29,11 +29,13 @@ def build_free_command(state: State, name: str, ids: Iterable[str]) -> cmd.Resto
     if queue is None or queue.kind != QUEUE:
         return None
 
+    # Find the job that holds each id, and keep those that have finished. A queue's only group has the name "".
     holders = [(id, offset) for id in ids if (offset := holder_of(state, queue, id)) is not None]
     freed = tuple([(id, offset, LONG_AGO_MS) for id, offset in holders if queue.groups[""].has_ended(offset)])
     if not freed:
         return None
 
     check_protocol(state, "can free the ids of jobs that have ended")
+    # Apart from the freed ids, the command restores nothing: its range of offsets and its other lists are empty.
     next_offset = queue.next
     return cmd.Restore(name, next_offset, next_offset, (), (), (), (), freed, (), total=0, plain=True)

@@ -60,7 +60,8 @@ def pool_code(state: State, args: Args, now_ms: int, payload: PayloadReader, cal
 def group_by_code(queue: Queue, outcomes: Iterable[tuple[str, int, int]]) -> dict[str, Any]:
     """Return the field `codes` for a reply, given the owner, first offset and end of each outcome in it.
 
-    It groups the jobs by task and version of the code. Versions that `pool_code` does not know are left out.
+    The owner is the client name of the pool that ran the jobs. `codes` lists (task, version of the code, ranges of
+    jobs). Versions that no pool has declared are left out, and the result is empty if nothing remains.
     """
     ranges_by_code: dict[tuple[str, str], list[list[int]]] = {}
     # The jobs [start, stop) are known to have this task.
@@ -76,26 +77,30 @@ def group_by_code(queue: Queue, outcomes: Iterable[tuple[str, int, int]]) -> dic
                     task = origin.task or ""
                     start = first
                     stop = run_end or max(end, queue.next)
+                # Add the jobs up to the end of this task's run as a range, and continue after them.
                 ranges_by_code.setdefault((task, version), []).append([first, first := min(stop, end)])
     return {"codes": [(*key, ranges) for key, ranges in ranges_by_code.items()]} if ranges_by_code else {}
 
 
 def code_of(outcome: Outcome | None, offset: int, message: tuple[Extent, int] | None, payloads: PayloadReader) -> str:
-    """Return the version of the code that ran a job, or "". `message` is the location of its dead letter."""
+    """Return the version of the code that ran a job, or "" if it is unknown.
+
+    `message` is the location of the job's dead letter, as (extent, index of the body in its log entry).
+    """
     if outcome is None:
         return ""
     if outcome.status == JobStatus.DONE:
         return next((code for code, _ in _count_result_codes(outcome.part(offset, offset + 1), payloads)), "")
 
+    # The job has no result. If its pool also runs bundles, the dead letter's headers say whether the job had one.
     pool_version, runs_bundles = code_of_owner(outcome.owner)
     if not runs_bundles:
         return pool_version or ""
     if message is None:
         return ""
 
-    reference = reference_in(
-        unpackb(next(_read_headers(payloads, message[0].entry_index, message[1], 1)), strict_map_key=False)
-    )
+    packed_headers = next(_read_headers(payloads, message[0].entry_index, message[1], 1))
+    reference = reference_in(unpackb(packed_headers, strict_map_key=False))
     return (reference and reference.version) or pool_version or ""
 
 
@@ -105,10 +110,12 @@ def bundle_versions(payloads: PayloadReader, extent: Extent, start: int, stop: i
     The item is b"" for a job that was submitted without a bundle of code. If no job has one, the list may be empty.
     """
     code_headers: list[bytes] = []
+    # Locate the jobs' messages, as (log index, index of the first body, count). A `plain` entry has no headers.
     messages = extent.entry_index, extent.start + start - extent.first, stop - start
     if extent.plain or not _may_have_key(_BUNDLE_KEY, payloads, *messages):
         return code_headers
 
+    # Adjacent jobs often have identical headers, so unpack each run of them only once.
     for header, run in groupby(_read_headers(payloads, *messages)):
         reference = reference_in(unpackb(header, strict_map_key=False)) if _BUNDLE_KEY in header else None
         code_headers += [_CODE_KEY + packb(reference.version) if reference and reference.version else b""] * len([*run])
@@ -116,13 +123,18 @@ def bundle_versions(payloads: PayloadReader, extent: Extent, start: int, stop: i
 
 
 def _count_result_codes(outcome: Outcome, payloads: PayloadReader) -> Iterator[tuple[str, int]]:
+    """Yield (version of the code, number of jobs) for the completed jobs of an outcome.
+
+    Yields nothing if the client that ran them has no version in its name.
+    """
     pool_version, runs_bundles = code_of_owner(outcome.owner)
     if pool_version is None:
         return
-    if not runs_bundles or outcome.start < 0:
+    if not runs_bundles or outcome.start < 0:  # A negative `start` means that no results are stored.
         yield pool_version, outcome.count
         return
 
+    # The result of a job that ran a bundle has the header CODE. All other jobs ran the pool's own code.
     payloads.state.work += outcome.count // 4
     results = outcome.entry_index, outcome.start, outcome.count
     if not _may_have_key(_CODE_KEY, payloads, *results):

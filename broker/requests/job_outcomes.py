@@ -2,7 +2,8 @@
 
 Results are stored in the log entries that finished the jobs, and a pool finishes adjacent jobs in any order. So the
 stream follows the order in which jobs finished, and reads each log entry once for all the requested jobs in it. The
-results are copied out of the entry without being unpacked.
+results are copied out of the entry without being unpacked. The outcomes of one log entry are called a *step*, and
+`groups[""]` is a queue's only consumer group.
 """
 
 from __future__ import annotations
@@ -56,21 +57,28 @@ def job_result(
     info = Jobs(state, queue, now_ms).describe(offset)
     outcome = queue.outcomes.at(offset)
     raw = None
+
+    # Read the result or error, if one is stored. Each job has its own body, or all jobs of the outcome share one.
     if outcome is not None and outcome.start >= 0:
         body_index = outcome.start + (offset - outcome.first if outcome.is_per_job else 0)
+        # `messages` returns (bodies, headers), so [0][0] is the one body.
         raw = pack_single_body(
             payload, outcome.entry_index, payload.messages(outcome.entry_index, body_index, 1)[0][0], args
         )
+
     acked = {"acked": True} if "acked" in info else {}
     codes = {} if outcome is None else group_by_code(queue, [(outcome.owner, offset, offset + 1)])
     return ReadResult({"status": info["status"], "reason": info.get("reason", ""), **acked, **codes}, raw)
 
 
 def pack_single_body(payloads: PayloadReader, entry_index: int, body: bytes, args: Args) -> bytes:
-    """Return a payload with a result or saved value. Raises TooLarge if an older client cannot get it inline."""
-    if (inline_max := args.get("inline_max")) is None and (size := inline_size(body)) > max(
-        payloads.max_message, len(body)
-    ):
+    """Return a payload with one result or saved value. Raises TooLarge if an older client cannot get it inline.
+
+    A body may refer to large values that are stored separately. *Inline* means with those values filled in.
+    """
+    # An older client sends no `inline_max`, and needs the whole value within one message.
+    inline_max = args.get("inline_max")
+    if inline_max is None and (size := inline_size(body)) > max(payloads.max_message, len(body)):
         raise TooLarge(
             f"the value has {size} bytes, and a message may have {payloads.max_message}",
             "read it with Penstock 0.5.0 or later",
@@ -87,9 +95,10 @@ def call(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: 
 def outcomes(
     state: State, args: dict[str, Any], now_ms: int, payload: PayloadReader, caller: Caller | None
 ) -> ReadResult | None:
-    """Return the outcomes since the cursor `args["after"]`, or None if there are none yet.
+    """Return the outcomes since the cursor `args["after"]`, which is a log index, or None if there are none yet.
 
-    `args` is updated in place, so that a waiting request does not repeat its work.
+    If the scan reaches its limit without a match, the reply is empty and has `more`. `args` is updated in place, so
+    that a waiting request does not repeat its work.
     """
     queue = job_queue(state, args["queue"])
     after = args["after"]
@@ -104,10 +113,11 @@ def outcomes(
     user = only_visible_user(caller, queue.name)
     work_max = state.work + READ_WORK
     skipped_steps = 0
-    rows: list[list[Any]] = []
-    parts: list[Part] = []
-    sent: list[Outcome] = []
+    rows: list[list[Any]] = []  # The outcomes in the reply.
+    parts: list[Part] = []  # Their results or errors, if the client has asked for bodies.
+    sent: list[Outcome] = []  # The outcomes that `parts` belong to.
 
+    # Collect the outcomes one log entry at a time, until a limit on count, size or work is reached.
     for entry_index, step in queue.outcomes.after(after):
         after = entry_index
         state.work += OUTCOME_WORK * len(step)
@@ -121,6 +131,7 @@ def outcomes(
             sent += step
             parts += (added := list(_body_parts(step, payload)))
             size_max -= sum([part.bounds.size(part.start, part.end) for part in added if part.bounds is not None])
+            # MARK shows that a body may refer to large values, which also count towards the size.
             if state.values.count and added and MARK in added[0].payload:
                 size_max -= sum(map(inline_size, unpack_payload(join_payload(added))[0]))
 
@@ -130,7 +141,7 @@ def outcomes(
         size_max -= ROW_BYTES * len(step)
 
         if limit <= 0 or size_max <= 0 or skipped_steps >= SCAN_MAX or state.work >= work_max:
-            limit = 0
+            limit = 0  # This records that the scan has stopped early.
             break
 
     # Advance the cursor, so that a request that has to wait does not scan the same outcomes again.
@@ -198,9 +209,10 @@ def _body_parts(step: list[Outcome], payload: PayloadReader) -> Iterator[Part]:
 
     remaining_bytes = SHARED_MAX
     for outcome in step:
-        if outcome.start >= 0 and outcome.is_per_job:
+        if outcome.start >= 0 and outcome.is_per_job:  # Each job has its own result, so pass on a slice.
             yield Part(raw, outcome.start, outcome.start + outcome.count, False, bounds)
             continue
+        # The jobs share one body, or have none if `start` is negative. Repeat it for each job.
         error = payload.messages(index, outcome.start, 1)[0][0] if outcome.start >= 0 else b""
         remaining_bytes -= len(error) * outcome.count
         # Errors beyond SHARED_MAX are sent empty. The client can still get them with `job_result`.

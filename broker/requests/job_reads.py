@@ -29,10 +29,17 @@ Stretch = tuple[int, int, str, bool]
 
 
 def job_status(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
+    """Describe each job in `offsets`, in the order of the request.
+
+    With `term_ms`, the start time of a Raft term, `is_later` says whether a job was submitted since then, if that is
+    known.
+    """
     queue = job_queue(state, args["queue"])
     jobs = Jobs(state, queue, now_ms)
     offsets = args["offsets"]
     state.work += 2 * len(offsets)
+    # Read the jobs in the order of the log entries that finished them, so that each entry's outcomes are read only
+    # once.
     unique_offsets = sorted({*offsets} - {-1}, key=queue.outcomes.step_of)  # -1 is never the offset of a job.
     infos = {offset: _truncate_reason(jobs.describe(offset)) for offset in [*unique_offsets, -1]}
 
@@ -45,7 +52,10 @@ def job_status(state: State, args: Args, now_ms: int, payload: PayloadReader, ca
 
 
 def job_ranges(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
-    """Return the statuses of consecutive jobs as ranges. `next` in the reply is the offset to continue from."""
+    """Return the statuses of consecutive jobs as ranges. `next` in the reply is the offset to continue from.
+
+    Each range is [first, count, status, whether the outcomes are stored].
+    """
     jobs = Jobs(state, job_queue(state, args["queue"]), now_ms)
     end = args["offset"] + args["count"]
     work_max = state.work + RANGES_WORK
@@ -55,7 +65,7 @@ def job_ranges(state: State, args: Args, now_ms: int, payload: PayloadReader, ca
     for first, stop, status, is_kept in _status_ranges(jobs, next_offset, end):
         state.work += 1
         next_offset = stop
-        if ranges and ranges[-1][2:] == [status, is_kept]:
+        if ranges and ranges[-1][2:] == [status, is_kept]:  # Extend the previous range.
             ranges[-1][1] += stop - first
         else:
             ranges.append([first, stop - first, status, is_kept])
@@ -71,6 +81,7 @@ def _status_ranges(jobs: Jobs, first: int, end: int) -> Iterator[Stretch]:
     """
     existing_end = min(end, jobs.queue.next)
     if first < existing_end:
+        # `live` yields the ranges of unfinished jobs. The jobs between these ranges have finished.
         for start, stop, status, _ in jobs.live(first, existing_end):
             start = max(first, start)
             stop = min(stop, existing_end)
@@ -79,7 +90,9 @@ def _status_ranges(jobs: Jobs, first: int, end: int) -> Iterator[Stretch]:
                 yield start, stop, status, False
                 first = stop
     yield from _finished_ranges(jobs, first, existing_end)
-    if (first := max(first, existing_end)) < end:
+    # Offsets beyond the queue's last job are unknown.
+    first = max(first, existing_end)
+    if first < end:
         yield first, end, JobStatus.UNKNOWN, False
 
 
@@ -95,6 +108,7 @@ def _finished_ranges(jobs: Jobs, first: int, end: int) -> Iterator[Stretch]:
         start = block * BLOCK
         stop = (block + 1) * BLOCK
         existing_end = min(stop, queue.next)
+        # The second argument is the number of finished jobs in the block.
         status = queue.outcomes.common_status(
             block, existing_end - start - group.count_unfinished_between(start, existing_end)
         )
@@ -102,6 +116,7 @@ def _finished_ranges(jobs: Jobs, first: int, end: int) -> Iterator[Stretch]:
         if status is not None:
             yield first, stop, status, True
         else:
+            # Read the outcomes. The jobs between them have finished without a stored outcome.
             for outcome in queue.outcomes.between(first, stop):
                 yield from _ranges_without_outcome(jobs, first, outcome.first)
                 first = outcome.first + outcome.count
@@ -122,13 +137,17 @@ def _truncate_reason(info: dict[str, Any]) -> dict[str, Any]:
 
 
 def find_jobs(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
+    """Return the offset of the job that holds each deduplication id, or None if the caller can see no such job.
+
+    With `reuse_ms`, report instead which jobs have results that are recent enough to reuse.
+    """
     queue = job_queue(state, args["queue"])
     if (age_ms := args.get("reuse_ms")) is not None:
         return ReadResult(find_reusable(state, queue, args["ids"], age_ms, now_ms, payload, caller))
 
     offsets = [holder_of(state, queue, id) for id in args["ids"]]
     user = only_visible_user(caller, queue.name)
-    if user is not None:
+    if user is not None:  # The caller may see only its own jobs.
         # Sort the offsets, because adjacent jobs are read from disk together.
         existing = sorted({offset for offset in offsets if offset is not None})
         user_offsets = {offset for offset in existing if is_submitted_by(queue, user, offset)}
@@ -147,11 +166,16 @@ def job_info(state: State, args: Args, now_ms: int, payload: PayloadReader, call
 def read_saved_value(
     state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None
 ) -> ReadResult:
+    """Return the value that a job has saved under `name`, as the payload. `found` says whether it exists.
+
+    Raises NotFound if the job does not exist.
+    """
     queue = job_queue(state, args["queue"])
     offset = args["offset"]
     if offset >= queue.next:
         raise NotFound(f"job {queue.name}/{offset} does not exist", "look at the list of jobs for its id")
     row = state.get_saved_row(queue, offset, args["name"])
+    # A row's version is the index of the log entry that wrote it.
     return ReadResult(
         {"found": row is not None}, None if row is None else pack_single_body(payload, row.version, row.value, args)
     )

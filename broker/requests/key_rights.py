@@ -16,11 +16,15 @@ from .proposals import Args
 
 
 def check_keys(state: State, caller: Caller, op: str, args: Args) -> None:
-    """Check a request about keys. Users may manage their own keys, and only admins may manage other users' keys."""
+    """Check a request about keys. Users may manage their own keys, and only admins may manage other users' keys.
+
+    Raises PermissionDenied, InvalidArgument or AlreadyExists.
+    """
     access = state.access
     kind = args.get("kind")
     existing = access.keys.get(args.get("public", b""))
 
+    # These rules apply to everyone, including admins.
     if op == "key_add" and kind == TOKEN and not args.get("name"):
         raise InvalidArgument("the token has no name", "give one: it is needed to revoke the token")
     # An existing token must not change, because other tokens that it has issued depend on its scope and expiry.
@@ -29,12 +33,14 @@ def check_keys(state: State, caller: Caller, op: str, args: Args) -> None:
     if kind == PASSWORD and not access.has_passwords:
         raise PermissionDenied("passwords are switched off", "make a token for the user")
 
+    # An admin may do everything else, unless the admin is connected with only a password.
     if caller.is_admin and caller.kind != PASSWORD:
         return
     if args.get("user", caller.name) != caller.name or (existing is not None and existing.user != caller.user):
         message = f"{caller.name} has no right to the keys of other users"
         raise PermissionDenied(message, caller.explain_denial([ADMIN], EVERYTHING, "ask an admin"))
 
+    # What users may do with their own keys depends on the kind of key with which they are connected.
     if caller.kind == TOKEN:
         _check_issuer(access, caller, op, args)
     if kind == PASSWORD and caller.kind != PASSWORD:
@@ -63,6 +69,7 @@ def _check_issuer(access: AccessTable, caller: Caller, op: str, args: Args) -> N
     if op == "key_add" and args["kind"] != TOKEN:
         raise PermissionDenied(f"a token cannot add a {args['kind']}, but only further tokens", "log in as the user")
     if op == "key_remove":
+        # The request names keys by their name, as all logins of the user, or by a public key.
         named_keys = access.find_keys(caller.user, args.get("name"), args["logins"]) | (
             {args.get("public")} & access.keys.keys()
         )
@@ -81,7 +88,7 @@ def restrict_issued_token(caller: Caller, args: Args) -> Args:
     """Return the `key_add` arguments to override when a token issues another token. Raises PermissionDenied.
 
     The new token has no more rights than its issuer, expires no later, and is revoked with it. An omitted scope or
-    expiry is inherited from the issuer.
+    expiry is inherited from the issuer. Nothing is overridden if the caller is an admin or not a token.
     """
     if caller.kind != TOKEN or caller.is_admin:
         return {}
@@ -97,6 +104,7 @@ def restrict_issued_token(caller: Caller, args: Args) -> Args:
                     f"this token may not hand on {requested}", f"its scope is {', '.join(issuer_scope)}"
                 )
 
+    # If the issuer expires, the new token must not outlive it.
     if caller.expires_ms is not None and expires_ms > caller.expires_ms:
         raise PermissionDenied(
             f"the new token would last until {moment_text(expires_ms)}",

@@ -42,6 +42,7 @@ def cluster_info(
     for node in members.everyone:
         peer = raft.peers.get(node) if raft.is_primary else None
         address = state.addresses.get(node, NO_ADDRESS)
+        # Only the primary knows how far each node has copied the log (`match`), and how long it has been silent.
         match = silent_ms = None
         if raft.is_primary and node == raft.node:
             match = log.last
@@ -77,7 +78,10 @@ def cluster_info(
 
 
 def explain_ignored_peers(raft: Raft, state: State, listed: Mapping[int, Address]) -> str:
-    """Return a warning if this node is the only member, but its configuration lists nodes that never were members."""
+    """Return a warning if this node is the only member, but its configuration lists nodes that never were members.
+
+    Otherwise return "". `listed` has the nodes in the configuration.
+    """
     others = sorted(listed.keys() - {raft.node, *state.addresses, *raft.addresses})
     if not others or tuple(raft.members.everyone) != (raft.node,):
         return ""
@@ -96,12 +100,16 @@ def _silence_ms(received_ms: int, now_ms: int) -> int | None:
 
 
 def add(raft: Raft, state: State, disks: Disks, args: Args, now_ms: int) -> Proposal:
-    """Build the command that adds a node as a learner, which copies the log but cannot vote yet."""
+    """Build the command that adds a node as a learner, which copies the log but cannot vote yet.
+
+    Raises InvalidArgument if the node's id, key or addresses are taken, or if the members cannot be changed now.
+    """
     node = args["node"]
     key = _check_key(args, any(address.key for address in state.addresses.values()))
     client, listen, publish = (to_connect(args[name], name) for name in ("client", "listen", "publish"))
     address = Address(client, listen, publish, key)
 
+    # `state.addresses` also lists former members, whose ids are never reused.
     if node in raft.members.everyone:
         raise InvalidArgument(f"node {node} belongs to the cluster already", _free_id_hint(raft, state))
     member_keys = [
@@ -111,6 +119,7 @@ def add(raft: Raft, state: State, disks: Disks, args: Args, now_ms: int) -> Prop
         raise InvalidArgument(f"public_key of node {node} belongs to another node", "every node has a key of its own")
     if node in state.addresses:
         raise InvalidArgument(f"node {node} used to belong to the cluster", _free_id_hint(raft, state))
+    # The first three fields of an `Address` are its endpoints: client, listen and publish.
     for member, member_address in state.addresses.items():
         if member in raft.members.everyone and (duplicates := {*address[:3]} & {*member_address[:3]}):
             raise InvalidArgument(
@@ -141,7 +150,10 @@ def _free_id_hint(raft: Raft, state: State) -> str:
 
 
 def remove(raft: Raft, state: State, disks: Disks, args: Args, now_ms: int) -> Proposal:
-    """Remove a node. Its id is never reused. Raises InvalidArgument if too few of the remaining nodes are alive."""
+    """Build the command that removes a node. Its id is never reused.
+
+    Raises NotFound if the node is not a member, and InvalidArgument if too few of the remaining nodes are alive.
+    """
     node = args["node"]
     if node not in raft.members.everyone:
         raise NotFound(f"node {node} does not belong to the cluster", "look at `cluster status` for its id")
@@ -167,6 +179,7 @@ def propose_promotion(
             continue
         if learner not in connected:  # It can copy the log over its own connections, even if nobody can reach it.
             continue
+        # `match` is the last log entry that the learner is known to have.
         if peer is None or peer.match + PROMOTE_LAG < raft.log.last or peer.match == 0:
             continue
 
@@ -188,7 +201,10 @@ def check_transfer(raft: Raft, args: Args) -> int:
 
 
 def _check_key(args: Args, is_encrypted: bool) -> str:
-    """Check and return the public key of a new node. `is_encrypted` says whether the existing nodes have keys."""
+    """Check and return the public key of a new node, or "" if the cluster uses no keys. Raises InvalidArgument.
+
+    `is_encrypted` says whether the existing nodes have keys.
+    """
     if is_encrypted != ("public_key" in args):
         raise InvalidArgument(
             "the nodes of this cluster have keys, and public_key is missing"
@@ -209,6 +225,10 @@ def _check_key(args: Args, is_encrypted: bool) -> str:
 def _propose_members(
     raft: Raft, state: State, disks: Disks, members: Members, new_addresses: dict[int, Address], now_ms: int
 ) -> Proposal:
+    """Build the proposal that makes `members` the members of the cluster.
+
+    Raises InvalidArgument if Raft allows no change now, or if a majority of the new voters would not be alive.
+    """
     reason = raft.member_change_error(members)
     if reason:
         raise InvalidArgument(f"the members cannot be changed now: {reason}", "try again in a moment")

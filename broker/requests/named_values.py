@@ -2,6 +2,9 @@
 
 The primary lists those values in the log entry, so that the state machine never parses a body. It also counts their
 sizes in the command, so that the limits of queues and of deliveries apply to them.
+
+A *stub* is a body that has references (`Ref`) to large values in their place. Its *inline* form has the values filled
+in. A log entry *holds* the values that it names. Until then, the session or job that writes a value *claims* it.
 """
 
 from __future__ import annotations
@@ -45,7 +48,11 @@ UNHELD_MAX: Final = 200_000  # The most values without a holder, whose ids are k
 
 
 def put(args: Args, payload: bytes | None, bounds: Bounds, room_bytes: int, has_files: bool) -> Proposal:
-    """Build the command for `value_put`. `room_bytes` is the free storage, and `has_files` means a private broker."""
+    """Build the command for `value_put`, which stores one part of a large value and claims the value.
+
+    `room_bytes` is the free storage. `has_files` is true in a private broker, whose clients may keep values in files.
+    Raises LimitReached, TooLarge, StorageFull, InvalidArgument or LeaseLost.
+    """
     state = bounds.state
     id = args["id"]
     size = args["size"]
@@ -67,8 +74,10 @@ def put(args: Args, payload: bytes | None, bounds: Bounds, room_bytes: int, has_
             "delete results with `penstock job forget`, free some of its disk, or give a larger [storage] map_size",
         )
 
+    # These are the command's last three fields: the queue in whose code table older pools look for the value, whether
+    # the value is code, and the claim of a job.
     claim = args["queue"] if args["shared"] or args["code"] else "", args["code"], _check_job_claim(state, args)
-    if payload is None or is_file:
+    if payload is None or is_file:  # No bytes are stored. A value in a file is complete already.
         return Proposal(cmd.PutValue(id, size, 0, size if is_file else 0, *claim), NO_PAYLOAD)
 
     raw, (part,), _ = check_payload(payload, 1, bounds)
@@ -77,20 +86,25 @@ def put(args: Args, payload: bytes | None, bounds: Bounds, room_bytes: int, has_
         raise InvalidArgument(
             f"the part has the bytes {start} to {end} of {size}", f"send parts of at most {PART_BYTES} bytes, in order"
         )
-    if start < stored_bytes:  # Another client of this user is writing the same value.
+    if start < stored_bytes:  # Another client of this user is writing the same value, so keep only the new bytes.
         raw = pack_payload([part[stored_bytes - start :]]) if end > stored_bytes else NO_PAYLOAD
         start = stored_bytes
     return Proposal(cmd.PutValue(id, size, start, end, *claim), raw)
 
 
 def _check_job_claim(state: State, args: Args) -> tuple[int, int, int] | None:
-    """Return the claim of the job that writes a value, or None if the session claims it."""
+    """Return the claim of the job that writes a value, as (queue id, offset, lease), or None if the session claims it.
+
+    Raises LeaseLost if the job has finished or its queue was deleted.
+    """
     if "job" not in args:
         return None
     queue = job_queue(state, args["queue"])
     (offset, lease) = args["job"]
+    # A queue has a single group, whose name is "".
     if offset >= queue.next or queue.groups[""].has_ended(offset):
         raise LeaseLost(f"job {queue.name}/{offset} has finished", "it was cancelled, or another consumer has run it")
+    # A lease's id is a log index. A job that is newer than the lease belongs to a new queue with the same name.
     if queue.extents.at(offset).entry_index > lease:
         raise LeaseLost(f"the queue of job {queue.name}/{offset} was deleted", "submit the job to the new queue")
     return queue.id, offset, lease
@@ -108,18 +122,22 @@ def with_values(op: str, proposal: Proposal, bounds: Bounds, caller: Caller | No
     """
     state = bounds.state
     (all_bodies, headers) = unpack_payload(proposal.payload)
+
+    # Values are named in two ways: by references in stubs, which give their sizes, and by the header VALUES, which
+    # lists only ids. The dictionaries serve as ordered sets.
     refs = [ref for body in filter(is_stub, all_bodies) for ref in _check_refs(body, bounds, op == "restore")]
     id_lists = {header[VALUES]: None for header in headers or () if header and type(header.get(VALUES)) is str}
-    sizes: dict[str, int | None] = {id: None for text in id_lists for id in text.split()}
+    listed_sizes: dict[str, int | None] = {id: None for text in id_lists for id in text.split()}
 
-    if len(sizes) + len(refs) > NAMED_MAX:
-        raise TooLarge(f"the request names {len(sizes) + len(refs)} large values", f"name at most {NAMED_MAX}")
+    if len(listed_sizes) + len(refs) > NAMED_MAX:
+        raise TooLarge(f"the request names {len(listed_sizes) + len(refs)} large values", f"name at most {NAMED_MAX}")
     if caller is not None and op != "job_rerun":  # The broker itself has copied those jobs, whose owner it has checked.
-        check_owner(caller, [*sizes, *(ref.id for ref in refs)])
+        check_owner(caller, [*listed_sizes, *(ref.id for ref in refs)])
 
+    # Each value must be stored completely, and with the size that its reference gives.
     value_ids = dict[str, None]()
     new_bytes = 0
-    for id, size in (*sizes.items(), *refs):
+    for id, size in (*listed_sizes.items(), *refs):
         check_id(id)
         value = state.values.get(id)
         if value is not None and value.stored == value.size and size in (None, value.size):
@@ -149,6 +167,7 @@ def _add_value_sizes(
     command: Any, all_bodies: Sequence[bytes], headers: Headers, bounds: Bounds, extra_bytes: int
 ) -> Command:
     """Return a command whose sizes include the values that its bodies name, and `extra_bytes` bytes."""
+    # These commands wrap the fields of an `AppendMessages`.
     if isinstance(command, cmd.Call | cmd.Replace | cmd.Rerun):
         return command._replace(
             append=tuple(
@@ -156,6 +175,7 @@ def _add_value_sizes(
             )
         )
 
+    # New messages must also fit the queue's `max_message` in their inline form.
     if isinstance(command, cmd.AppendMessages | cmd.AddSchedule):
         queue = bounds.state.queues.get(command.queue)
         largest = max(map(inline_size, all_bodies))
@@ -169,11 +189,13 @@ def _add_value_sizes(
             kinds=_mark_large_kinds(command.kinds, all_bodies, bounds),
         )
 
+    # The results come first in the payload, one for each completed job.
     if isinstance(command, cmd.Complete):
         return command._replace(
             size=command.size + _value_bytes(all_bodies[: sum([count for _, count in command.ranges])])
         )
 
+    # An import has several batches, whose bodies follow each other in the payload.
     if isinstance(command, cmd.Restore):
         messages = []
         position = 0
@@ -197,7 +219,10 @@ def _value_bytes(stub_bodies: Sequence[bytes]) -> int:
 
 
 def _mark_large_kinds(kinds: JobKinds, job_bodies: Sequence[bytes], bounds: Bounds) -> JobKinds:
-    """Mark the kinds of the jobs that have no inline form, so that older pools leave them alone."""
+    """Mark the kinds (task and resource needs) of jobs that are too large to inline, so that older pools skip them.
+
+    `kinds` and the result are either one kind for all jobs, or a tuple with one kind per job. `()` means unknown.
+    """
     are_large = [inline_size(body) > bounds.max_message for body in job_bodies]
     if not any(are_large) or kinds == ():
         return kinds

@@ -1,4 +1,9 @@
-"""Builds the commands with which users ask to be told about jobs, and lists the watches and unsent notices."""
+"""Builds the commands with which users ask to be told about jobs, and lists the watches and unsent notices.
+
+A *watch* is a request to send a *notice* to a destination, such as an email address, when some jobs have finished or a
+queue has dead jobs. Watches and unsent notices are rows of the table NOTICES, with keys that start with WATCHES and
+OUTBOX.
+"""
 
 from __future__ import annotations
 
@@ -34,6 +39,7 @@ def watch(state: State, args: Args, user: int, destinations: Collection[str]) ->
     jobs = args.get("jobs")
     destination = args["to"]
     prefix = f"{WATCHES}{user if jobs else 'queues'}/"  # Anyone who manages a queue may remove the queue's watch.
+    # The same request always gives the same key, so that `off` can find the watch.
     key = f"{prefix}{destination}/{hashlib.sha256(packb([queue.id, jobs])).hexdigest()[:32]}"
     table = state.tables.get(NOTICES)
 
@@ -48,8 +54,10 @@ def watch(state: State, args: Args, user: int, destinations: Collection[str]) ->
     check_destination(destination, destinations)
     if jobs and len(jobs) > RANGES_MAX:
         raise TooLarge(f"jobs has {len(jobs)} ranges", f"give at most {RANGES_MAX}")
+    # Each range is (first, count), so its sum is its end.
     if jobs and (end := max(map(sum, jobs))) > queue.next:
         raise NotFound(f"job {queue.name}/{end - 1} does not exist", "submit the jobs first")
+    # The limits apply only to a new watch.
     if table is not None and table.get_stored(key) is None:
         watch_count = sum(1 for _ in islice(table.scan(prefix, ""), USER_WATCHES_MAX))
         if watch_count >= USER_WATCHES_MAX or table.rows >= ROWS_MAX:
@@ -64,6 +72,7 @@ def watch(state: State, args: Args, user: int, destinations: Collection[str]) ->
         "to": destination,
         "asked_ms": state.clock.at(state.stamp_ms),
     }
+    # A watch for dead jobs starts from the queue's current number of dead jobs.
     value |= {"jobs": jobs} if jobs else {"dead": queue.groups[""].dead}
     return Proposal(cmd.SetWatch(key, True), pack_payload([packb(value)]))
 
@@ -106,7 +115,9 @@ def _describe_watch(state: State, key: str, value: Args, caller: Caller | None) 
 
 
 def _describe_notice(state: State, value: list[Any], now_ms: int) -> dict[str, Any]:
+    """Describe an unsent notice, given its row. `problem` is the errors of its recipients, a delay, or None."""
     id, destination, subject, _, written_s = value
+    # The row under TRIED maps each recipient to the error of the attempt to send the notice, if any.
     attempts_row = state.tables[NOTICES].get_stored(TRIED + id)
     since_ms = round(1000 * written_s)
     errors = {} if attempts_row is None else unpackb(attempts_row.value)

@@ -62,11 +62,12 @@ class Overview:
         self._reset()
 
     def _reset(self) -> None:
+        """Drop the cached statistics, and stop recording which queues are touched."""
         self._state.unseen_queues = None
-        self._cache_id = ""
+        self._cache_id = ""  # A random id, by which cursors from another cache are recognized.
         # The cached statistics, keyed by queue id and ordered by when they last changed.
         self._rows: dict[int, _Row] = {}
-        self._version = 0
+        self._version = 0  # The version of the most recently changed row.
         self._deleted_count = 0  # The number of rows for deleted queues.
         # The version up to which deleted queues have been forgotten. A client with an older cursor must start from
         # scratch.
@@ -77,7 +78,7 @@ class Overview:
         # For each queue id, when its next delayed message becomes due, which changes its statistics without any
         # command.
         self._due_ms: dict[int, int] = {}
-        self._clock_offset_ms = 0
+        self._clock_offset_ms = 0  # The wall clock's offset from log time at the last refresh.
 
     def forget_old(self, now_ms: int) -> None:
         """Drop the cached statistics if no client has asked for them for FORGET_MS."""
@@ -96,9 +97,11 @@ class Overview:
             state.unseen_queues = set(state.queues.ids())
         self._last_request_ms = now_ms
 
+        # The cursor includes the caller's rights, so that a client starts from scratch when they change.
         cache_id = self._cache_id if caller is None else f"{self._cache_id}-{caller.fingerprint()}"
         client_version = self._version_of(args["after"], cache_id)
         until = args["until"] if client_version else 0
+        # Start a new refresh, unless the client continues one with a valid `until`.
         if not 0 < until <= self._examined_count + len(self._to_examine):
             until = self._begin_refresh(now_ms)
         self._examine_until(until, now_ms)
@@ -106,6 +109,7 @@ class Overview:
         changed = self._list_changes_after(client_version)
         page = changed[: args["limit"]]
         is_last_page = len(page) == len(changed)
+        # A row's `figures` start with the queue's name. `reset` tells the client to discard its copy.
         return {
             "items": [row.figures for row in page if caller is None or SEE in caller.on(row.figures[0])],
             "next": f"{cache_id}.{self._version if is_last_page else page[-1].version}",
@@ -171,7 +175,7 @@ class Overview:
         """Update the cached statistics of one queue, and return the cost in the units of `State.work`."""
         self._due_ms.pop(queue_id, None)
         queues = self._state.queues
-        if queue_id in queues.idle:
+        if queue_id in queues.idle:  # The queue exists only on disk, and is not loaded for this.
             self._update_row(queue_id, read_stored_figures(self._state, queue_id))
             return STORED_WORK
 
@@ -180,6 +184,7 @@ class Overview:
             return self._remove(queue_id, now_ms)
 
         self._update_row(queue_id, figures_of(queue, now_ms))
+        # Remember when the next delayed message becomes due, because that changes the statistics.
         for pending in [group.pending for group in queue.groups.values() if group.pending.total]:
             if pending.delayed and (due_ms := pending.next_due_ms(now_ms)) is not None:
                 self._due_ms[queue_id] = min(due_ms, self._due_ms.get(queue_id, due_ms))
@@ -194,7 +199,7 @@ class Overview:
     def _remove(self, queue_id: int, now_ms: int) -> int:
         """Mark a queue as deleted in the cached statistics, and return the cost in the units of `State.work`."""
         row = self._rows.get(queue_id)
-        if row is None or len(row.figures) == 1:
+        if row is None or len(row.figures) == 1:  # A row with only a name is marked as deleted already.
             return 1
 
         name = row.figures[0]
@@ -202,6 +207,7 @@ class Overview:
         self._deleted_count += 1
         if self._deleted_count > DELETED_MAX:
             self._forget_deleted()
+
         successor = self._state.queues.named.get(name)
         # A new queue has the same name. Report it after the deletion, or clients would remove the new queue from their
         # copy.

@@ -39,6 +39,7 @@ from .scheduled_jobs import find_former_queue, may_have_acked_jobs
 
 
 def list_queues(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
+    """List a page of the queues and topics, or of the tables, that the caller may see, by name after `after`."""
     kind = args.get("kind")
     if kind == TABLE:
         return _list_tables(state, args, caller)
@@ -69,6 +70,10 @@ def _list_tables(state: State, args: Args, caller: Caller | None) -> ReadResult:
 
 
 def describe(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
+    """Describe a queue, topic or table. With `group`, describe only that consumer group.
+
+    A caller who may see all jobs also gets the tenants of a fair queue, and the ordering key that blocks a group.
+    """
     if args["name"] in state.tables:
         return ReadResult(table_info(state.tables[args["name"]], state.clock))
 
@@ -103,6 +108,7 @@ def describe_schedule(
     schedule = schedule_of(state, args["name"])
     job = payload.inline_values(payload(schedule.entry_index), [schedule.entry_index])
 
+    # Add the fields that a client needs to find the due times for which the schedule has no job.
     is_owner = schedule.user == (NODE_USER if caller is None else caller.user)
     gap_fields: dict[str, Any] = {"now_ms": state.clock.at(now_ms), "is_owner": is_owner}
     if may_have_acked_jobs(state, schedule):
@@ -114,6 +120,10 @@ def describe_schedule(
 
 
 def peek(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
+    """Return the next `limit` messages that a group would deliver after the first `skip`, without leasing them.
+
+    `more` in the reply is true if some of these messages did not fit into it.
+    """
     queue = state.queue(args["name"])
     group = state.group(queue, args["group"])
     skip = args["skip"]
@@ -156,12 +166,15 @@ def read(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: 
 
     first = offset = start_offset(topic, OFFSET, args["offset"])
     pieces: list[Piece] = []
+    # Take messages one extent (stored batch) at a time, estimating their sizes from the extent's average.
     while offset < topic.next and limit > 0 and size_max > 0 and len(pieces) < RANGES_MAX:
         extent = topic.extents.at(offset)
         average_size = max(1, extent.size // extent.count)
+        # Take as many as fit, but at least one message if the reply is still empty.
         end = offset + min(extent.end - offset, limit, max(size_max // average_size, 0 if pieces else 1))
         if end == offset:
             break
+        # Reading without a group counts no attempts and no failures.
         pieces.append((extent, Span(offset, end, 0, 0)))
         limit -= end - offset
         size_max -= (end - offset) * average_size
@@ -176,12 +189,16 @@ def read(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: 
 
 
 def job_status_runs(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
+    """Return consecutive jobs as runs of [first, count, status, run time]. The run time is given only with `times`.
+
+    `next` in the reply is the offset to continue from.
+    """
     jobs = Jobs(state, job_queue(state, args["queue"]), now_ms)
-    end = args["offset"]
+    end = args["offset"]  # The loop moves this to the end of the last run.
     runs: list[list[Any]] = []
     work_max = state.work + job_search.SEARCH_WORK
     for first, end, status, time_ms in status_runs(jobs, end, end + args["count"], args["times"]):  # noqa: B020  # behind the last
-        if runs and runs[-1][2:] == [status, time_ms]:
+        if runs and runs[-1][2:] == [status, time_ms]:  # Extend the previous run.
             runs[-1][1] += end - first
         else:
             runs.append([first, end - first, status, time_ms])
@@ -191,6 +208,10 @@ def job_status_runs(state: State, args: Args, now_ms: int, payload: PayloadReade
 
 
 def job_parts(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
+    """Count a range of jobs by status, in parts of `blocks` * BLOCK offsets.
+
+    Each part is [first, count, counts by status]. `next` in the reply is the offset to continue from, or None.
+    """
     jobs = Jobs(state, job_queue(state, args["queue"]), now_ms)
     offset = args["offset"]
     part_size = args["blocks"] * BLOCK
@@ -199,6 +220,7 @@ def job_parts(state: State, args: Args, now_ms: int, payload: PayloadReader, cal
 
     parts: list[tuple[int, int, Counter[str]]] = []
     while offset < end and state.work < work_max:
+        # Count one block at a time. A whole block has stored counts.
         stop = min(end, (offset // BLOCK + 1) * BLOCK)
         counts = Counter[str]()
         if stop - offset == BLOCK:
@@ -207,6 +229,7 @@ def job_parts(state: State, args: Args, now_ms: int, payload: PayloadReader, cal
             for first, run_end, status, _ in status_runs(jobs, offset, stop, has_times=False):
                 counts[status] += run_end - first
 
+        # Add the block to the current part, unless a new part starts here.
         if parts and offset % part_size:
             first, count, earlier_counts = parts.pop()
             parts.append((first, count + stop - offset, earlier_counts + counts))
@@ -269,6 +292,7 @@ def empty_answer(op: str, args: Args, state: State, now_ms: int) -> dict[str, An
     if op == "read":
         topic = topic_of(state, args["topic"])
         return {"lease": None, "ranges": [], "first": topic.next, "next": topic.next, "end": topic.next}
+    # The request waited for a job's result (`job_result` or `call`), so report the job's current status.
     queue = job_queue(state, args["queue"])
     body = {"status": Jobs(state, queue, now_ms).describe(args["offset"])["status"], "reason": ""}
     return {"offset": args["offset"], **body} if op == "call" else body

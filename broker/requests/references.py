@@ -1,4 +1,7 @@
-"""Keeps a request about the jobs of a deleted queue away from a new queue with the same name."""
+"""Keeps a request about the jobs of a deleted queue away from a new queue with the same name.
+
+A queue's *incarnation* is a string that tells it from earlier queues with the same name.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,8 @@ PARENT_READS: Final = ("job_result", "job_ranges")  # A worker starts to read it
 def take_incarnations(state: State, request: Request, caller: Caller | None) -> Args:
     """Remove the argument `incarnations` from a request, and raise NotFound if one of its queues was deleted.
 
-    Returns the fields to add to the reply to a read, which tell a client the incarnation that it has left open.
+    The argument lists (queue name, incarnation) pairs. A client passes None as the incarnation to ask for it. The
+    result has the fields that answer this in the reply to a read, and is otherwise empty.
     """
     pairs = request.args.pop(INCARNATIONS)
     reply_fields = NO_FIELDS
@@ -46,7 +50,10 @@ def check_incarnation(state: State, op: str, name: str, incarnation: str) -> Non
 
 
 def mark_deleted(state: State, command: cmd.Command, answer: Answer, first_ms: int) -> Answer:
-    """Add to a repeated reply the name of a queue that was deleted after the first request at `first_ms`."""
+    """Return the stored reply to a repeated request, adding `deleted` if a queue that it published to is gone.
+
+    `first_ms` is the time of the original request. A queue that was created again counts as deleted.
+    """
     if type(command) is cmd.AppendMessages:
         deleted_names = [] if state.queues.find(command.queue, answer.body.get(INCARNATION, "")) else [command.queue]
     elif type(command) is cmd.Transact:  # Its reply has no incarnations, but they end with the time of the creation.
@@ -70,6 +77,7 @@ def check_read_of_task(state: State, args: dict[str, Any]) -> None:
         return
 
     end = first + args.get("count", 1)
+    # Check the parents of every leased job, since any of them may be the reader.
     for lease in state.leases.values():
         lease_queue = state.queues.of(lease)
         if lease_queue.has_properties:

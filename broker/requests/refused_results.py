@@ -23,7 +23,10 @@ class RefusedResults:
         self._codes: OrderedDict[tuple[int, int, int], str] = OrderedDict()  # The keys are (lease, first, end).
 
     def record(self, state: State, session: int, lease_id: int, ranges: Ranges, code: str) -> None:
-        """Record that the outcomes of these jobs were refused with the error `code`."""
+        """Record that the outcomes of the jobs in `ranges`, given as (first, count), were refused with error `code`.
+
+        Nothing is recorded unless `session` holds the lease. Only the latest RANGES_KEPT ranges are kept.
+        """
         if (lease := state.leases.get(lease_id)) is None or lease.session != session:
             return
         for first, count in ranges:
@@ -40,7 +43,7 @@ class RefusedResults:
         # A worker has another session than its pool, but the same user.
         if lease is None or state.user_in(lease.session) != state.user_in(session):
             return False
-        if is_refused and lease.split(ranges) is not None:
+        if is_refused and lease.split(ranges) is not None:  # `split` returns None if the lease lacks the job.
             self.record(state, lease.session, lease_id, ranges, VALUE_WAITS)
             return True
         self._codes.pop((lease_id, offset, offset + 1), None)

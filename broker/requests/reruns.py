@@ -41,9 +41,10 @@ def rerun(args: Args, bounds: Bounds, payloads: PayloadReader) -> Proposal:
     queue = job_queue(state, args["queue"])
     first = args["offset"]
 
+    # Collect jobs until one has no kept message, needs other options than the first, or makes the batch too large.
     bodies: list[bytes] = []
     headers: list[dict[str, Any] | None] = []
-    shared_options: tuple[Any, Any] = None, None
+    shared_options: tuple[Any, Any] = None, None  # The (properties, parents) that all jobs of the batch share.
     size = 0
     for message in _read_rerun_messages(state, queue, first, min(args["count"], bounds.max_batch), payloads):
         header = _apply_overrides(unpackb(message.headers, strict_map_key=False) or {}, args) if message else {}
@@ -65,7 +66,7 @@ def rerun(args: Args, bounds: Bounds, payloads: PayloadReader) -> Proposal:
         )
 
     append_args = {"queue": queue.name, "count": len(bodies), **(shared_options[0] or {})}
-    if shared_options[1]:
+    if shared_options[1]:  # The jobs have parents. Their queues must still exist, and their latest retries are used.
         for name in state.queues.find_deleted_parents(*shared_options) or _find_replacing_queues(
             state, queue, first, shared_options[1]
         ):
@@ -84,7 +85,10 @@ def rerun(args: Args, bounds: Bounds, payloads: PayloadReader) -> Proposal:
 
 
 def _find_replacing_queues(state: State, queue: Queue, offset: int, parents: Any) -> list[str]:
-    """Return the queues that have replaced those of a finished job's parents before protocol 6."""
+    """Return the queues of a finished job's parents that were deleted and created again after its submission.
+
+    This covers queues from before protocol 6, which have no incarnation (id) and are recognized by their creation time.
+    """
     outcome = queue.outcomes.at(offset)
     if outcome is None or outcome.submitted_ms < queue.created_ms:  # An imported job is older than all queues.
         return []
@@ -99,18 +103,27 @@ def _find_replacing_queues(state: State, queue: Queue, offset: int, parents: Any
 def _read_rerun_messages(
     state: State, queue: Queue, first: int, count: int, payloads: PayloadReader
 ) -> Iterator[Message | None]:
-    """Yield the messages of the jobs from `first` on, as long as the jobs can be in one `Rerun` command."""
-    if (letter := check_rerun(state, queue, first, 1)) is not None:
+    """Yield the messages of the jobs from `first` on, as long as the jobs can be in one `Rerun` command.
+
+    None stands for a job whose message was not kept. Raises InvalidArgument or NotFound if the first job cannot run
+    again.
+    """
+    # A dead job runs again by itself, from its dead letter.
+    letter = check_rerun(state, queue, first, 1)
+    if letter is not None:
         extent = letter.queue.extents.at(letter.first)
         start = extent.start + letter.first - extent.first
         yield from read_messages(payloads, extent.entry_index, start, 1, select_lasting_properties(extent))
         return
 
+    # Stop where the submitter or the job kind changes, and at the first job that has been retried already.
     end = min(first + count, queue.submitters.run_at(first)[1] or queue.next)
     end = next(
         (start for start, _, record in queue.job_records.along(first, end) if record and record.again is not None), end
     )
     has_schedule = is_scheduled(queue, first)
+
+    # The jobs must be consecutive, and either done or cancelled.
     for outcome in queue.outcomes.between(first, end):
         if outcome.first != first or outcome.status not in (JobStatus.DONE, JobStatus.CANCELLED):
             return

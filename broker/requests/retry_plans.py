@@ -33,10 +33,12 @@ def plan_retry(state: State, args: Args, *_: Any) -> ReadResult:
     runs = list[list[int]]()
     forgotten = None
     command = cmd.Retry(**args) if "offset" in args else cmd.RetryDead(**args)
+    # `origin` is a dead job's offset. The job is stale if its parents are out of date, so that it needs `job_rerun`.
     for origin, count, is_stale in _put_parents_first(state, queue, letters_of(state, queue, command)):
         if is_stale and queue.outcomes.at(origin) is None:
             is_stale = False
             forgotten = origin
+        # Extend the previous run if it ends at this job and is equally stale.
         if runs and (runs[-1][0] + runs[-1][1], runs[-1][2]) == (origin, is_stale):
             runs[-1][1] += count
         else:
@@ -45,9 +47,15 @@ def plan_retry(state: State, args: Args, *_: Any) -> ReadResult:
 
 
 def _put_parents_first(state: State, queue: Queue, letters: list[DeadLetters]) -> Iterator[tuple[int, int, bool]]:
-    """Yield the first job and the count of each run. A parent's retry may have died later than the child."""
+    """Yield (offset, 1, whether it needs `job_rerun`) for each dead job, with dead parents before their children.
+
+    The dead letters may be in another order, because a parent's retry may have died later than the child.
+    """
     has_changed = cache(partial(_has_changed, state, queue))
     stale: dict[int, tuple[Range, ...] | None] = {}  # The parents of each dead job, if they are out of date.
+
+    # Find the jobs whose parents are out of date, because a parent was retried or is dead. `origin` is the offset that
+    # a dead letter had as a job.
     for letter_range in letters:
         for extent, first, end in letter_range.queue.extents.between(letter_range.first, letter_range.end):
             state.work += 1
@@ -59,6 +67,8 @@ def _put_parents_first(state: State, queue: Queue, letters: list[DeadLetters]) -
             )
             stale |= dict.fromkeys(range(origin, origin + end - first), parents if is_stale else None)
 
+    # Before each such job, yield the latest retries of its parents that are among the dead jobs. Each distinct list of
+    # parents is examined only once.
     ordered = sorted(stale)
     yielded = set[int]()
     examined = set[tuple[Range, ...] | None]([None])

@@ -55,6 +55,7 @@ class ScheduleRunner:
                 )
 
         existing = self.state.schedules.by_name.get(name)
+        # If the cron expression, the time zone and the interval are unchanged, keep the next due time.
         if existing is not None and existing.timing[:3] == timing[:3] and "first_ms" not in args:
             timing = timing._replace(first_ms=existing.next_ms)  # Otherwise frequent edits would postpone it forever.
 
@@ -86,6 +87,10 @@ class ScheduleRunner:
         return Proposal(cmd.PauseSchedule(schedule.name, schedule.paused and not schedule.reason, ""), b"")
 
     def _parse_timing(self, args: Args, now_ms: int) -> Timing:
+        """Return the `Timing` of a `schedule_add` request, which must have either `cron` or `every_ms`.
+
+        Raises InvalidArgument. The first due time is computed unless the request gives `first_ms`.
+        """
         cron = args.get("cron")
         every_ms = args.get("every_ms")
         if (cron is None) == (every_ms is None):
@@ -107,9 +112,12 @@ class ScheduleRunner:
         return max(first.next_ms - self.state.clock.offset_ms, self._limiter.next_ms((self.rate, 1_000)))
 
     def iter_due_commands(self, now_ms: int) -> Iterator[Command]:
-        """Yield the commands for schedules that are due. The caller must apply each one before taking the next."""
+        """Yield the commands for schedules that are due. The caller must apply each one before taking the next.
+
+        Each command creates a job, or pauses a schedule that is broken, has lost its right or has an unknown time zone.
+        """
         wall_ms = self.state.clock.at(now_ms)
-        rate = (self.rate, 1_000)
+        rate = (self.rate, 1_000)  # (jobs, period in milliseconds)
         for _ in range(min(FIRES_MAX, self._limiter.allowance(rate, now_ms))):
             schedule = self.state.schedules.first()
             if schedule is None or schedule.next_ms > wall_ms:
@@ -127,6 +135,10 @@ class ScheduleRunner:
                 yield cmd.PauseSchedule(schedule.name, True, error.message)
 
     def _build_fire_command(self, schedule: Schedule, wall_ms: int) -> cmd.FireSchedule:
+        """Build the command that handles a due schedule, and applies its `missed` option to overdue times.
+
+        The command has the due time that gets a job (`run_ms`, or None for no job), and the schedule's next due time.
+        """
         timing = schedule.timing
         due_ms = schedule.next_ms
         if timing.cron is None:
@@ -136,9 +148,11 @@ class ScheduleRunner:
         run_ms: int | None = due_ms
         next_ms = self._next_ms(timing, due_ms)
         if schedule.missed == "all":
+            # Each missed time gets a job, one command at a time. After ARREARS_MAX in a row, skip to the present.
             if next_ms <= wall_ms and schedule.arrears + 1 >= ARREARS_MAX:
                 next_ms = self._next_ms(timing, wall_ms)
         else:
+            # Only the latest missed time gets a job. With "skip", it gets none if it is too old.
             if next_ms <= wall_ms:
                 run_ms = self.calendar.latest_ms(timing, due_ms, wall_ms)
                 next_ms = self._next_ms(timing, wall_ms)
@@ -157,14 +171,14 @@ class ScheduleRunner:
         they are shifted by 1 ms, because consumers tell a schedule's jobs apart by their due times.
         """
         next_times: list[tuple[str, int]] = []
-        back_ms = self.state.clock.offset_ms - offset_ms
+        back_ms = self.state.clock.offset_ms - offset_ms  # How far the wall clock was set back.
         for schedule in self.state.schedules.by_name.values():
             if schedule.timing.cron is None:
                 moved_ms = schedule.next_ms - back_ms
                 if (next_ms := _find_unused_ms(schedule, moved_ms)) != moved_ms:
                     next_times.append((schedule.name, next_ms))
             elif back_ms > REPEAT_MS:
-                # This node does not know the time zone, so `iter_due_commands` will pause the schedule.
+                # If this node does not know the time zone, `iter_due_commands` will pause the schedule.
                 with suppress(InvalidArgument):
                     next_ms = self._next_ms(schedule.timing, now_ms + offset_ms)
                     if next_ms < schedule.next_ms:

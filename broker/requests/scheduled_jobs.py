@@ -53,8 +53,8 @@ def pack_cancelled_times(command: cmd.Cancel, payloads: PayloadReader) -> bytes:
 
 
 def _iterate_unfinished(queue: Queue, first: int, end: int, payloads: PayloadReader) -> Iterator[tuple[int, Scheduled]]:
-    """Yield the unfinished jobs in [first, end) that a schedule has created."""
-    group = queue.groups[""]
+    """Yield the offset, with the schedule and due time, of each unfinished scheduled job in [first, end)."""
+    group = queue.groups[""]  # The queue's only group. All jobs below its `floor` have finished.
     first = max(first, group.floor)
     end = min(end, queue.next)
     if first >= end:
@@ -94,7 +94,10 @@ def _iterate_acked_submitters(queue: Queue) -> Iterator[str]:
 
 
 def find_former_queue(state: State, schedule: Schedule) -> str | None:
-    """Return the queue from which a replacement has moved a schedule, as long as that queue has its last job."""
+    """Return the name of the queue that a schedule used before it was replaced, or None.
+
+    The result is also None once that queue is deleted or has forgotten the schedule's last job in it.
+    """
     last_run = schedule.former
     if last_run is None:
         return None
@@ -122,10 +125,12 @@ class ScheduledJobs:
         if not submitter.startswith(SUBMITTER_PREFIX):
             return None
 
+        # Use the stored name and due time only if the name agrees with the submitter.
         scheduled = self._read(offset, location, outcome)
         if scheduled is not None and _name_submitter(scheduled.name) == submitter:
             return scheduled
 
+        # Otherwise the due time is unknown, and the job counts as scheduled only if the schedule still uses this queue.
         schedule = _find_schedule(self._payloads.state, submitter)
         is_of_this_queue = schedule is not None and schedule.queue == self._queue.name
         return Scheduled(schedule.name) if schedule and is_of_this_queue else None

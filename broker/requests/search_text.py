@@ -50,10 +50,11 @@ class SearchText:
             return self._text in body.lower()
 
     def _is_in_value(self, value: Any) -> bool:
+        """Return whether a decoded value, or anything nested in it, equals the number or contains the string."""
         stack = [value]
         while stack:
             match item := stack.pop():
-                case bool():
+                case bool():  # A bool is an int, but True must not match the number 1.
                     pass
                 case int() | float() if item == self._number:
                     return True

@@ -1,4 +1,8 @@
-"""Read requests for the statistics of studies: the runs of many jobs, the history of pools, and recent job arrays."""
+"""Read requests for the statistics of studies: the runs of many jobs, the history of pools, and recent job arrays.
+
+A *run* is the record of one attempt to execute a job. A *period* is a time during which a pool ran with a constant
+number of ranks.
+"""
 
 from __future__ import annotations
 
@@ -31,14 +35,14 @@ def job_runs(state: State, args: Args, now_ms: int, payload: PayloadReader, call
     `saved` lists the attempts that have saved their work, as (offset, attempt, microseconds until the last save).
     """
     jobs = Jobs(state, job_queue(state, args["queue"]), now_ms)
-    end = args["offset"]
+    end = args["offset"]  # The loop moves this to the end of the last row.
     work_max = state.work + WORK_MAX
     rows = []
     saved = list[tuple[int, int, int]]()
     for first, end, status, outcome, record in _split_by_record(jobs, end, end + args["count"]):  # noqa: B020  # `end` is the end
         rows.append(_build_runs_row(jobs, first, end, status, outcome, record))
         saved += [(first, run.attempt, run.saved_us) for run in (record.runs if record else ()) if run.saved_us]
-        state.work += PART_WORK * (1 + len(rows[-1][-1]))
+        state.work += PART_WORK * (1 + len(rows[-1][-1]))  # A row's last field lists its attempts.
         if state.work >= work_max:
             break
     return ReadResult({"jobs": rows, "saved": saved, "next": end, "now_ms": state.clock.at(now_ms)})
@@ -47,6 +51,10 @@ def job_runs(state: State, args: Args, now_ms: int, payload: PayloadReader, call
 def _split_by_record(
     jobs: Jobs, first: int, end: int
 ) -> Iterator[tuple[int, int, str, Outcome | None, JobRecord | None]]:
+    """Split the jobs [first, end) into ranges with the same status, outcome and job record.
+
+    Yields (first, end, status, outcome, record). Offsets beyond the queue's last job have the status UNKNOWN.
+    """
     existing_end = min(end, jobs.queue.next)
     while first < existing_end:
         stop = min(existing_end, first + BLOCK)
@@ -73,6 +81,7 @@ def _build_runs_row(
         submitted_ms = outcome.submitted_ms
         ended_ms = outcome.stamp_ms
         reason = outcome.reason
+        # If no pool has reported a run for the last attempt, estimate one.
         is_unmeasured = status != JobStatus.CANCELLED and not (attempts and attempts[-1].attempt == outcome.attempt)
         if is_unmeasured and (run := estimate_run(jobs, first, end, outcome, record)) is not None:
             attempts.append(Attempt(outcome.attempt, outcome.owner, "failed" if status == "dead" else status, run))
@@ -82,21 +91,27 @@ def _build_runs_row(
     if record is not None:
         if record.failures and status in (JobStatus.DEAD, JobStatus.FAILED):
             reason = record.failures[-1].reason or reason
-        if record.again is not None:
+        if record.again is not None:  # This is (the retry's queue or None for this queue, the distance to the retry).
             retry = record.again[0] or queue.name, first + record.again[1]
-        # Progress that an earlier attempt reported says nothing about this attempt.
+        # Progress that an earlier attempt reported says nothing about this attempt. `progress` is (fraction, message,
+        # time), and `start` is (attempt, time).
         if record.progress is not None and record.start is not None and record.progress[2] >= record.start[1]:
             progress = record.progress[0]
 
+    # Convert the times to wall-clock time. An unknown time stays 0.
     times = [stamp_ms and jobs.clock.at(stamp_ms) for stamp_ms in (submitted_ms, ended_ms)]
     return [first, end - first, status, *times, reason[:REASON_LISTED_MAX], retry, progress, attempts]
 
 
 def pool_history(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
-    """List the periods of pools that had not ended by `since_ms`, oldest first."""
+    """List a page of the periods of pools that had not ended by `since_ms`, oldest first.
+
+    Only periods with a queue that the caller may see are listed, and with `queue`, only those that served that queue.
+    """
     items: list[dict[str, Any]] = []
     state.work += len(state.pools.periods.values) >> 2
     for (index,), period in state.pools.periods.values.items():
+        # `index` is the log index at which the period began, and `how` is empty until it has ended.
         if index <= args["after"] or (period.how and period.ended_ms < args["since_ms"]):
             continue
         queues = [name for name in period.queues if caller is None or SEE in caller.on(name)]
@@ -122,6 +137,7 @@ def job_arrays(state: State, args: Args, now_ms: int, payload: PayloadReader, ca
 
     arrays: list[dict[str, Any]] = []
     while end > lowest and len(arrays) < args["limit"] and state.work < work_max:
+        # Walk backwards to the first of the consecutive jobs that have this submitter.
         submitter = queue.submitters.run_at(end - 1)[0].submitter
         first = end
         while first > lowest and state.work < work_max and queue.submitters.run_at(first - 1)[0].submitter == submitter:
@@ -131,7 +147,7 @@ def job_arrays(state: State, args: Args, now_ms: int, payload: PayloadReader, ca
         end = _without_retries(jobs, first, end, work_max + WORK_MAX // 2)
         if end - first >= ARRAY_MIN and user in (None, user_of(submitter)):
             outcome = queue.outcomes.at(end - 1)
-            if outcome is not None or not jobs.group.has_ended(end - 1):
+            if outcome is not None or not jobs.group.has_ended(end - 1):  # The last job has not been forgotten.
                 stamp_ms = queue.extents.at(end - 1).stamp_ms if outcome is None else outcome.submitted_ms
                 arrays.append({
                     "first": first, "count": end - first, "submitter": jobs.submitter(first),
@@ -149,6 +165,8 @@ def _without_retries(jobs: Jobs, first: int, end: int, work_max: int) -> int:
         for start, _, record in records.along(first, end):
             if jobs.state.work >= work_max:
                 break
+            # `again` is (the retry's queue or None for this queue, the distance to the retry). End the range at the
+            # retry.
             if record is not None and record.again is not None and record.again[0] in (None, jobs.queue.name):
                 end = min(end, max(start + 1, start + record.again[1]))
     return end

@@ -19,6 +19,10 @@ EXPIRED_MAX: Final = 10_000
 
 
 def get_rows(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
+    """Describe each requested (table, key) row, or give None if it is missing. The payload has the rows' values.
+
+    Raises TooLarge if several values together exceed ANSWER_BYTES.
+    """
     infos: list[list[Any] | None] = []
     values: list[bytes] = []
     size = 0
@@ -39,8 +43,13 @@ def _describe_row(state: State, row: Row) -> list[Any]:
 
 
 def scan_rows(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
+    """Return a page of a table's rows whose keys start with `prefix`, after the key `after`, without expired rows.
+
+    The payload has the rows' values, unless `keys_only` is true.
+    """
     table = state.table(args["table"])
     limit = args["limit"]
+    # Read one row more than the limit, to find out whether there are more.
     rows = table.scan(args["prefix"], args["after"], args["reverse"], limit + 1)
 
     items: list[list[Any]] = []
@@ -51,11 +60,13 @@ def scan_rows(state: State, args: Args, now_ms: int, payload: PayloadReader, cal
     for key, row in rows:
         if row.is_expired(now_ms):
             expired_count += 1
-            if has_more := expired_count == EXPIRED_MAX:
+            has_more = expired_count == EXPIRED_MAX
+            if has_more:
                 break
             continue
         size += len(row.value)
-        if has_more := len(items) == limit or (bool(items) and size > ANSWER_BYTES):
+        has_more = len(items) == limit or (bool(items) and size > ANSWER_BYTES)
+        if has_more:
             break
         items.append([key, *_describe_row(state, row)])
         values.append(row.value)
@@ -71,10 +82,11 @@ def row_changes(
     table = state.table(args["table"])
     after = args["after"]
     changes = state.row_changes
+    # If the changes since `after` are no longer known, or the cursor is invalid, tell the client to start again.
     if not max(changes.floor(table.id), table.created) <= after <= state.applied:
         return ReadResult({"changes": [], "next": state.applied, "more": True, "reset": True}, pack_payload([]))
 
-    items: list[list[Any]] = []
+    items: list[list[Any]] = []  # Each item is [key, log index of the change, description or None if the row is gone].
     values: list[bytes] = []
     size = 0
     next_index = state.applied
@@ -83,7 +95,8 @@ def row_changes(
     state.work += len(changed)
 
     for key, index in changed:
-        if not (key == args["key"] if "key" in args else key.startswith(args["prefix"])):
+        is_requested = key == args["key"] if "key" in args else key.startswith(args["prefix"])
+        if not is_requested:
             continue
         # Keep the changes of one transaction together, because the client's cursor is a log index.
         if items and index != items[-1][1] and (len(items) >= args["limit"] or size > ANSWER_BYTES):

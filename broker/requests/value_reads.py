@@ -29,6 +29,7 @@ def read_value(state: State, args: Args, now_ms: int, payload: PayloadReader, ca
     offset = args["offset"]
     id = args["id"]
     holders = _iter_holders(state, queue, offset, payload, caller) if offset < queue.next else ()
+    # One of the job's bodies must name the value, and the log entry with that body must hold (keep) it.
     if not any(id in ids and id in state.values.get_held(entry_index).ids for entry_index, ids in holders):
         raise NotFound(
             f"job {queue.name}/{offset} does not have the large value {id}",
@@ -42,11 +43,13 @@ def _iter_holders(
     state: State, queue: Queue, offset: int, payloads: PayloadReader, caller: Caller | None
 ) -> Iterator[tuple[int, list[str]]]:
     """Yield the log index of a job's result, of its message and of each saved value, with the ids that each names."""
+    # The result. `messages` returns (bodies, headers), so [0][0] is the one body.
     outcome = queue.outcomes.at(offset)
     outcome = outcome and outcome.part(offset, offset + 1)
     if outcome is not None and outcome.start >= 0 and outcome.is_per_job:
         yield outcome.entry_index, ids_in(payloads.messages(outcome.entry_index, outcome.start, 1)[0][0])
 
+    # The message, which is in the queue or among the dead letters, or else was kept with the outcome.
     dead_offset = outcome.dead_offset if outcome is not None and outcome.dead_offset >= 0 else None
     if (location := locate_message(payloads, queue, offset, dead_offset)) is not None:
         entry_index = location[0].entry_index
@@ -55,6 +58,7 @@ def _iter_holders(
         entry_index = outcome.entry_index if outcome.message is None else outcome.message[0]
         yield entry_index, _value_ids_in(next(read_kept_messages(outcome, payloads)))
 
+    # The saved values. The right to push is enough only for the caller's own job.
     record = queue.job_records.at(offset)
     if record is None or record.saved is None:
         return
@@ -70,7 +74,10 @@ def _value_ids_in(message: Message | None) -> list[str]:
 
 
 def scan_rows(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
-    """Scan a table. An older pool that asks a code table for `USER/PROGRAM/DIGEST/` gets the parts of that value."""
+    """Scan a table. An older pool that asks a code table for `USER/PROGRAM/DIGEST/` gets the parts of that value.
+
+    Such code is now stored as the large value `USER/DIGEST`, so its parts are presented as if they were rows.
+    """
     table = args["table"]
     prefix = args["prefix"]
     names = args["prefix"].split("/")
@@ -79,9 +86,11 @@ def scan_rows(state: State, args: Args, now_ms: int, payload: PayloadReader, cal
     if value is None or value.stored < value.size or table.removesuffix(TABLE_SUFFIX) not in value.queues:
         return table_reads.scan_rows(state, args, now_ms, payload, caller)
 
+    # Each row's key ends with the position of its part. Return at most two parts, after the key `after`.
     last_start = args["after"].removeprefix(prefix)
     start = int(last_start) + PART_BYTES if last_start.isascii() and last_start.isdecimal() else 0
     starts = [*islice(range(start, value.size, PART_BYTES), min(2, args["limit"]))]
+    # An item is [key, version, created, expires_ms]. The last three are placeholders.
     items = [[f"{prefix}{part_start:016d}", 1, 1, None] for part_start in starts]
     body = {"items": items, "more": bool(starts) and starts[-1] + PART_BYTES < value.size, "at": state.applied}
     parts = [] if args["keys_only"] else [packb(payload.value(id, part_start, PART_BYTES)[1]) for part_start in starts]

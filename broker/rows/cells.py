@@ -79,8 +79,8 @@ class PersistentMap(Generic[Value]):
         self._prefix = prefix
         self._make = make
         self._fields = fields or (lambda value: value)
-        self._packing = struct.Struct(f">{numbers}Q")
-        self._changed: set[Key] = set()
+        self._packing = struct.Struct(f">{numbers}Q")  # Encodes a key as the rest of its row's key after `prefix`.
+        self._changed: set[Key] = set()  # The keys that the next checkpoint must write or delete.
 
     def put(self, key: Key, value: Value) -> None:
         self.values[key] = value

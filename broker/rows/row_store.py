@@ -151,7 +151,7 @@ class Rows(Generic[Value]):
         # Maps the key of each row on disk that has been replaced or removed to that row's due time.
         self._superseded: dict[bytes, int | None] = {}
         self._kind = kind
-        self._owner = b"" if owner is None else owner.to_bytes(4, "big")
+        self._owner = b"" if owner is None else owner.to_bytes(4, "big")  # The id of the queue or table.
         self._prefix = kind.prefix + self._owner
         self._store = store
         self._cache = store.cache_of(kind)
@@ -161,9 +161,10 @@ class Rows(Generic[Value]):
     # -- reading ------------------------------------------------------------------------------------------------------
 
     def get(self, key: bytes) -> Value | None:
+        """Return the row with this key, or None. Look in the recent rows, then in the cache, and then on disk."""
         self._store.meter.work += READ_WORK
         recent_row = self.recent.get(key)
-        if recent_row is not None or key in self._superseded:
+        if recent_row is not None or key in self._superseded:  # A superseded row that is not recent was removed.
             return recent_row
         if self._cache is not None:
             cached = self._cache.at_or_below(self._prefix, key)
@@ -235,6 +236,8 @@ class Rows(Generic[Value]):
             elif due_ms is not None:
                 next_ms = min(next_ms, due_ms)
 
+        # On disk, read the index rows, which are sorted by due time. Each key has the prefix, the 8-byte due time and
+        # the row's key.
         prefix = self._kind.due_prefix + self._owner
         for full_key, _ in self._store.read(self._kind.table, prefix, prefix + END):
             due_ms = int.from_bytes(full_key[len(prefix) :][:8], "big")
@@ -253,6 +256,8 @@ class Rows(Generic[Value]):
         """Write a row. `old_row` must be what `get` currently returns for this key."""
         self._store.meter.work += WRITE_WORK * self._weight
         if key not in self.recent:
+            # If this is the key's first change since the last checkpoint, count it, and hide the row on disk if there
+            # is one.
             if key not in self._superseded:
                 # Register with the store only for the first changed row. Skipping the call matters, because this runs
                 # for every publish.
@@ -261,7 +266,7 @@ class Rows(Generic[Value]):
                 self._store.count += self._weight
                 if old_row is not None:
                     self._superseded[key] = self._kind.due_ms(old_row)
-            if self._keys:
+            if self._keys:  # Keep the sorted keys up to date once they have been built.
                 insort(self._keys, key)
         self.recent[key] = row
 
@@ -269,7 +274,7 @@ class Rows(Generic[Value]):
         """Remove a row. `old_row` must be what `get` currently returns for this key."""
         # Charge a removal as little as a read, because most rows are removed before they reach the disk.
         self._store.meter.work += READ_WORK
-        if self.recent.pop(key, None) is None:
+        if self.recent.pop(key, None) is None:  # The row is only on disk, so the next checkpoint must delete it.
             self._store.mark_changed(self, self._weight)
             self._superseded[key] = self._kind.due_ms(old_row)
             return
@@ -284,6 +289,7 @@ class Rows(Generic[Value]):
 
         Different nodes may remove different rows. That is harmless, because nothing reads them any more.
         """
+        # Remove the rows in memory first, and then continue on disk where the last call stopped.
         for key, row in list(islice(self.recent.items(), count)):
             self.remove(key, row)
             count -= 1
@@ -309,9 +315,11 @@ class Rows(Generic[Value]):
         prefix = self._prefix
         rows = changes[self._kind.table]
         due_prefix = kind.due_prefix + self._owner
+        # If a row on disk is being replaced, the cache may have its old value.
         if self._cache is not None and not self._superseded.keys().isdisjoint(self.recent):
             self._cache.forget(prefix)
 
+        # Delete the superseded rows and write the recent rows, each with its index row if it has a due time.
         for key, due_ms in self._superseded.items():
             rows[prefix + key] = None
             if due_ms is not None:
@@ -348,6 +356,7 @@ class Ranges(Rows[Range]):
         row = self.recent.get(key)
         if row is not None:
             return row
+        # Try the recent range that starts closest before the offset.
         if self.recent:
             keys = self._keys or self._get_sorted_keys()
             if (index := bisect_right(keys, key)) and offset < (row := self.recent[keys[index - 1]]).end:
@@ -355,11 +364,18 @@ class Ranges(Rows[Range]):
         return self._find_on_disk(key, offset)
 
     def _find_on_disk(self, key: bytes, offset: int) -> Range | None:
+        """Return the range in the last checkpoint that contains `offset`, or None if there is none or it is superseded.
+
+        `key` is the encoded offset.
+        """
         prefix = self._prefix
+        # `cached` is the (key, row) of the range that starts closest before the offset. If that range ends right at the
+        # offset, the ranges are being read in order, so read ahead.
         cached = None if self._cache is None else self._cache.at_or_below(prefix, key)
         if cached is not None and offset == cached[1].end and self._kind.read_ahead:
             cached = self._read_ahead(key) or cached
 
+        # On a cache miss, read the last row whose key is at most `key`: one row, in reverse order.
         if cached is None or offset >= cached[1].end:
             stored = self._store.disk.rows(self._kind.table, prefix, prefix + key + b"\0", 1, True)
             if not stored:
@@ -375,7 +391,10 @@ class Ranges(Rows[Range]):
         return None if first in self._superseded else row
 
     def _read_ahead(self, key: bytes) -> tuple[bytes, Range] | None:
-        """Cache the rows from `key` on, and return the row that has this key, if there is one."""
+        """Cache the rows from `key` on, and return the (key, row) pair for `key`.
+
+        If no row has exactly this key, cache nothing and return None.
+        """
         prefix = self._prefix
         match = None
         size = 0
@@ -443,6 +462,7 @@ class RowStore:
         """Yield the last checkpoint's rows with keys in [start, end), in descending order if `is_reverse` is true."""
         while rows := self.disk.rows(table, start, end, min(limit, READ_MAX), is_reverse):
             yield from rows
+            # Continue after the last row, with a larger batch. Appending a zero byte gives the next possible key.
             if is_reverse:
                 end = rows[-1][0]
             else:

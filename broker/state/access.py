@@ -72,11 +72,11 @@ class Caller:
         expires_ms: int | None = None,
         public: bytes = b"",
     ) -> None:
-        self.user = user
+        self.user = user  # The user's id.
         self.name = name
-        self.kind = kind
+        self.kind = kind  # The type of the key: a password, a login, a token or a node's key.
         self.grants = grants
-        self.scope = scope
+        self.scope = scope  # The grants to which a token is restricted, or None if it is not restricted.
         self.expires_ms = expires_ms
         self.public = public
         self._rights_cache: dict[str, frozenset[str]] = {}
@@ -227,6 +227,8 @@ class AccessTable:
 
     @classmethod
     def unpack(cls, fields: list[Any]) -> AccessTable:
+        """Rebuild a table from the result of `pack`."""
+        # The optional fields are `has_passwords` and `former_keys`, which older checkpoints lack.
         realm, next_user, users, roles, keys, *optional_fields = fields
         return cls(
             realm,
@@ -250,11 +252,14 @@ def _trim_former_keys(former: dict[int, tuple[bytes, ...]]) -> dict[int, tuple[b
     excess = sum(map(len, former.values())) - FORMER_KEYS_MAX
     if excess <= 0:
         return former
+    # Keep (-number of keys, user) in a heap, so that the user with the most keys is on top, and take one key from that
+    # user at a time.
     largest = [(-len(keys), user) for user, keys in former.items()]
     heapify(largest)
     for _ in range(excess):
         negative_count, user = largest[0]
         heapreplace(largest, (negative_count + 1, user))
+    # A negative slice start keeps each user's newest keys.
     return {user: former[user][negative_count:] for negative_count, user in largest if negative_count}
 
 
