@@ -133,6 +133,55 @@ class Callbacks:
                 log.exception("the callbacks of Celery results could not run")
 
 
+class _Wait:
+    """One call of `get_many`: its rows, its deadline, and the two steps that need the broker.
+
+    A step returns an outage of the broker instead of raising it if there is a `timeout`, so that the wait goes on.
+    """
+
+    def __init__(self, backend: Any, rows: Rows, timeout: float | None, interval_s: float) -> None:
+        self.deadline = Deadline(None if timeout is None else max(0, timeout))
+        self._backend = backend
+        self._rows = rows
+        self._has_timeout = timeout is not None
+        self._interval_s = interval_s
+        self._tick = Deadline(interval_s)
+
+    def read_changes(self) -> tuple[list[PackedRow], Unreachable | None]:
+        """Wait until the next tick at most, and return the changed rows and the outage, if there is one."""
+        try:
+            # Reading what is already there does not count as waiting, so each page gets its own short grace.
+            with limit_wait(self.deadline.remaining_s), as_operational_error():
+                table = self._backend._results
+                wait_ms = self.deadline.wait_ms(self._tick.wait_ms(round(self._interval_s * 1000)))
+                return table._run(self._rows.read_changes(table, wait_ms)), None
+        except Unreachable as error:
+            if not self._has_timeout:
+                raise
+            return [], error
+
+    def run_periodic_work(
+        self, on_interval: Callable[[], object] | None, outage: Unreachable | None
+    ) -> Unreachable | None:
+        """Do the work that is due between two reads, and return the latest outage, which may be the given one."""
+        rows = self._rows
+        try:
+            with limit_wait(self.deadline.remaining_s):
+                if outage is None:
+                    self._backend._callbacks.poll()
+                if rows.versions and self._tick.over:
+                    self._tick = Deadline(self._interval_s)
+                    with as_operational_error():
+                        self._backend._report_ended()
+                if on_interval and rows.versions:  # This callback raises if a parent task has failed.
+                    on_interval()
+        except Unreachable as error:
+            if not self._has_timeout and rows.versions:
+                raise
+            return error
+        return outage
+
+
 class Waiting:
     """The methods of `ResultBackend` that wait for results."""
 
@@ -191,25 +240,10 @@ class Waiting:
         self._ensure_not_eager()
         ids = {self.get_key_for_task(id): id for id in task_ids}
         rows = Rows(ids)
-        deadline = Deadline(None if timeout is None else max(0, timeout))
-        interval_s = interval or INTERVAL_S
-        tick = Deadline(interval_s)
+        wait = _Wait(self, rows, timeout, interval or INTERVAL_S)
 
         while rows.versions:
-            changed_rows: list[PackedRow] = []
-            outage = None
-            try:
-                # Reading what is already there does not count as waiting, so each page gets its own short grace.
-                with limit_wait(deadline.remaining_s), as_operational_error():
-                    table = self._results
-                    changed_rows = table._run(
-                        rows.read_changes(table, deadline.wait_ms(tick.wait_ms(round(interval_s * 1000))))
-                    )
-            except Unreachable as error:
-                if timeout is None:
-                    raise
-                outage = error
-
+            changed_rows, outage = wait.read_changes()
             for row in changed_rows:
                 meta = self.decode_result(row.unpacked().value)
                 if on_message is not None:
@@ -221,24 +255,10 @@ class Waiting:
                 continue
             if max_iterations and outage is None:
                 return
-            if rows.versions and deadline.over:
+            if rows.versions and wait.deadline.over:
                 raise TimeoutError("The operation timed out.") from outage
 
-            try:
-                with limit_wait(deadline.remaining_s):
-                    if outage is None:
-                        self._callbacks.poll()
-                    if rows.versions and tick.over:
-                        tick = Deadline(interval_s)
-                        with as_operational_error():
-                            self._report_ended()
-                    if on_interval and rows.versions:  # This callback raises if a parent task has failed.
-                        on_interval()
-            except Unreachable as error:
-                if timeout is None and rows.versions:
-                    raise
-                outage = error
-
+            outage = wait.run_periodic_work(on_interval, outage)
             if outage is not None:
                 log.debug("no results for Celery: %s", outage)
                 time.sleep(PAUSE_S)

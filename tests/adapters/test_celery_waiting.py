@@ -21,7 +21,7 @@ celery = pytest.importorskip("celery", reason="`make check` installs celery")
 from kombu.exceptions import OperationalError  # noqa: E402
 
 from penstock.adapters.celery.clients import close_clients  # noqa: E402
-from penstock.adapters.celery.patience import choose_timeout_s  # noqa: E402
+from penstock.adapters.celery.patience import Unreachable, choose_timeout_s  # noqa: E402
 
 pytestmark = pytest.mark.slow
 
@@ -132,6 +132,15 @@ def test_then_runs_while_the_application_waits(app: Any) -> None:
         app.backend.mark_as_done(id, id)
     assert group.get(LIMIT_S) == ["one", "two"]
     assert sorted(called) == ["dropped", "group"]
+
+
+def test_an_outage_after_the_last_result_is_no_error(app: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    def poll() -> None:
+        raise Unreachable("the broker is down")
+
+    app.backend.mark_as_done("last", 1)
+    monkeypatch.setattr(app.backend._callbacks, "poll", poll)
+    assert [id for id, _ in app.backend.get_many(["last"])] == ["last"]
 
 
 def test_a_group_that_nobody_reads_is_not_kept(app: Any) -> None:
