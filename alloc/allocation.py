@@ -129,9 +129,11 @@ def update_allocation(
     listed = None if listing is None else listing.get(previous.tag)
     current = previous
     if previous.state == ENDED:
-        if (listed is None and not (pools and previous.reason == UNKNOWN)) or (
-            listed is not None and listed.state == ENDED
-        ):
+        if listed is None:
+            has_reappeared = bool(pools) and previous.reason == UNKNOWN
+        else:
+            has_reappeared = listed.state != ENDED
+        if not has_reappeared:
             return previous
         if previous.reason == UNKNOWN:
             current = replace(previous, reason="")  # The allocation was presumed lost, but it has reappeared.
@@ -145,27 +147,36 @@ def update_allocation(
         return _enter_state(current, _infer_state(pools, current), now_ms) if pools else current
     if listed is None:
         return _update_missing(current, pools, now_ms)
+    return _update_listed(current, listed, pools, now_ms)
 
-    note = listed.note or current.note
-    if current.reason and listed.state == ENDED:
-        note = current.note  # Keep our reason for cancelling, which is more informative than the manager's "cancelled".
-    if current.missing_ms or listed.job != current.job or note != current.note:
-        current = replace(current, job=listed.job, note=note, missing_ms=0)
+
+def _update_listed(allocation: Allocation, listed: Listed, pools: Sequence[PoolInfo], now_ms: int) -> Allocation:
+    """Update an allocation that the batch manager lists."""
+    note = listed.note or allocation.note
+    if allocation.reason and listed.state == ENDED:
+        # Keep our reason for cancelling, which is more informative than the manager's "cancelled".
+        note = allocation.note
+    if allocation.missing_ms or listed.job != allocation.job or note != allocation.note:
+        allocation = replace(allocation, job=listed.job, note=note, missing_ms=0)
+
     if listed.state == ENDED:
-        is_unknown = listed.is_forgotten and not current.was_ready
-        return _mark_ended(
-            current,
-            UNKNOWN if is_unknown else listed.end_reason or _infer_end_reason(current, listed.failed, now_ms),
-            now_ms,
-        )
+        if listed.is_forgotten and not allocation.was_ready:
+            return _mark_ended(allocation, UNKNOWN, now_ms)
+        reason = listed.end_reason or _infer_end_reason(allocation, listed.failed, now_ms)
+        return _mark_ended(allocation, reason, now_ms)
 
-    has_waited = current.state == WAITING and now_ms - current.since_ms > DOUBT_MS
-    if (listed.is_hopeless or (listed.is_doubtful and has_waited)) and not current.reason:
-        current = replace(current, reason=REFUSED)
-    current = _enter_state(current, WAITING if listed.state == WAITING else _infer_state(pools, current), now_ms)
-    if current.state == STARTING and not current.reason and now_ms - current.started_ms > START_MS:
-        return replace(current, reason=FAILED_START, note=f"no pool was ready within {START_MS // 60_000} min")
-    return current
+    has_waited = allocation.state == WAITING and now_ms - allocation.since_ms > DOUBT_MS
+    would_wait_forever = listed.is_hopeless or (listed.is_doubtful and has_waited)
+    if would_wait_forever and not allocation.reason:
+        allocation = replace(allocation, reason=REFUSED)
+
+    state = WAITING if listed.state == WAITING else _infer_state(pools, allocation)
+    allocation = _enter_state(allocation, state, now_ms)
+
+    is_start_overdue = allocation.state == STARTING and now_ms - allocation.started_ms > START_MS
+    if is_start_overdue and not allocation.reason:
+        return replace(allocation, reason=FAILED_START, note=f"no pool was ready within {START_MS // 60_000} min")
+    return allocation
 
 
 def _infer_state(pools: Sequence[PoolInfo], allocation: Allocation) -> str:

@@ -393,6 +393,17 @@ def test_a_record_follows_the_manager_and_the_pools(
     assert update_allocation(now, listing, pools, NOW_MS + after_ms) is now or listing == {}
 
 
+@pytest.mark.parametrize(("reason", "note"), [("", "the manager's"), (CANCELLED, "ours")])
+def test_the_last_note_of_the_manager_counts_unless_we_have_cancelled(reason: str, note: str) -> None:
+    listing = {"t": Listed("job t", ENDED, "the manager's")}
+    assert update_allocation(allocation(reason=reason, note="ours"), listing, [], NOW_MS).note == note
+
+
+def test_an_allocation_that_is_listed_again_is_no_longer_missing() -> None:
+    listing = {"t": Listed("job t", STARTING)}
+    assert update_allocation(allocation(missing_ms=NOW_MS), listing, [], NOW_MS) == allocation()
+
+
 # -- before the first job has finished, and the allocations of Executor.cluster ----------------------------------------
 
 NODES = Nodes(Room(4, 4, 0), 3)
