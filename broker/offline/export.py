@@ -422,29 +422,34 @@ class Reader:
             bodies = self.payloads.messages(part.entry_index, part.start, count)[0] if count else []
 
             if part.is_per_job and bodies:
-                for position, body, header in zip(
-                    range(first, stop), bodies, build_export_headers(part, self.payloads), strict=True
-                ):
-                    fields = _non_empty(headers=header, runs=slice_runs(part.runs, position, position + 1))
-                    yield {"ended": f"{queue.name}/{position}", **shared, **origin, **fields, "body": body}
-                continue
+                headers = build_export_headers(part, self.payloads)
+                for offset, body, header in zip(range(first, stop), bodies, headers, strict=True):
+                    fields = _non_empty(headers=header, runs=slice_runs(part.runs, offset, offset + 1))
+                    yield {"ended": f"{queue.name}/{offset}", **shared, **origin, **fields, "body": body}
+            elif part.message is not None:
+                yield from self._export_cancelled(queue, part, shared | origin)
+            else:
+                record = {"ended": f"{queue.name}/{first}", "count": part.count, **shared, **origin}
+                if part.dead_offset >= 0:
+                    record["dead_offset"] = part.dead_offset
+                if bodies:
+                    record["body"] = bodies[0]
+                yield record
 
-            if part.message is not None:
-                bodies, headers = self.payloads.messages(*part.message[:2], part.count)
-                scheduled_jobs = ScheduledJobs(queue, self.payloads) if is_scheduled(queue, first) else None
-                for position, body in enumerate(bodies):
-                    fields = {
-                        "kept": part.message[2] or {},
-                        "headers": _filter_client_headers(headers[position] if headers else None),
-                    }
-                    if scheduled_jobs and (scheduled := scheduled_jobs.find(first + position, None, part)):
-                        fields["headers"][SCHEDULED] = scheduled.format_header()
-                    yield {"ended": f"{queue.name}/{first + position}", **shared, **origin, **fields, "body": body}
-                continue
+    def _export_cancelled(self, queue: Queue, outcome: Outcome, shared: Record) -> Iterator[Record]:
+        """Yield a record with the kept message and the `shared` fields for each cancelled job of an outcome."""
+        assert outcome.message is not None
+        entry_index, start, properties = outcome.message
+        bodies, headers = self.payloads.messages(entry_index, start, outcome.count)
+        scheduled_jobs = ScheduledJobs(queue, self.payloads) if is_scheduled(queue, outcome.first) else None
 
-            record = {"ended": f"{queue.name}/{first}", "count": part.count, **shared, **origin}
-            record |= {"dead_offset": part.dead_offset} if part.dead_offset >= 0 else {}
-            yield record | ({"body": bodies[0]} if bodies else {})
+        for index, body in enumerate(bodies):
+            offset = outcome.first + index
+            header = _filter_client_headers(headers[index] if headers else None)
+            if scheduled_jobs and (scheduled := scheduled_jobs.find(offset, None, outcome)):
+                header[SCHEDULED] = scheduled.format_header()
+            fields = {"kept": properties or {}, "headers": header, "body": body}
+            yield {"ended": f"{queue.name}/{offset}", **shared, **fields}
 
     def _export_history(self, queue: Queue, record: Any) -> Record:
         """Convert a `JobRecord` (failures, progress, log lines) to an export record, whose body is the last error."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from itertools import islice, pairwise
 from typing import Any, Final
 
@@ -20,7 +20,7 @@ from ...protocol.message_options import TASK_PROPERTIES
 from ...protocol.operations import INCARNATIONS_KIND, OPERATIONS
 from ...protocol.reuse import SAVED_VALUES
 from ...protocol.version import LONG_LIFE_PROTOCOL, RESULTS_PROTOCOL, TASKS_PROTOCOL
-from ...protocol.wire import pack_payload
+from ...protocol.wire import Headers, pack_payload
 from ..commands.publish import STORED_PROPERTIES
 from ..state.job_status import job_queue
 from ..state.once import check_answer
@@ -48,15 +48,37 @@ CODE_OPTIONS: Final = {"default": Text(), "modules": Text(DIGESTS_MAX), "number"
 def _propose_restore(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
     """Build a `Restore` command. The payload holds the messages, then results and errors, then saved values."""
     check_protocol(bounds.state, "can restore jobs")
-    counts = [row[1] for row in args["messages"]]
+    message_count = sum([row[1] for row in args["messages"]])
     ended = [cmd.EndedJobs(*row) for row in args["ended"]]
     details = _check_details(args, bounds.state)
-    kept_properties = dict(args["kept"])
+    _check_ended_jobs(ended, dict(args["kept"]))
+    if any(retry is not None and retry[0] is None for *_, retry, _, _, _ in args["records"]):
+        check_protocol(bounds.state, "can restore finished jobs that were run again", TASKS_PROTOCOL)
 
+    total = message_count + sum([jobs.bodies for jobs in ended]) + len(args["saved"])
+    raw, bodies, headers = unpack_within_limits(payload, total, bounds)
+    if headers is not None:
+        _check_payload_headers(args["queue"], headers, message_count, ended)
+
+    messages, parent_count = _build_stored_messages(args, bodies, headers, bounds.state)
+    range_count = parent_count + sum([len(done) + len(tried) for *_, done, tried in args["groups"]])
+    if range_count > PARENTS_MAX:
+        raise TooLarge(f"there are {range_count} parents and ranges of groups", f"give at most {PARENTS_MAX}")
+
+    fields = {name: value for name, value in args.items() if name not in (*DETAILS, INCARNATION)}
+    fields |= {"messages": tuple(messages), "ended": tuple(ended), "details": details}
+    command = cmd.Restore(**fields, total=total, plain=headers is None)
+    return Proposal(command, raw)
+
+
+def _check_ended_jobs(ended: Sequence[cmd.EndedJobs], kept_properties: Mapping[int, Any]) -> None:
+    """Check that the bodies, dead letters and kept properties of finished jobs agree with their statuses."""
     for jobs in ended:
         if jobs.first in kept_properties and (jobs.status, jobs.count, jobs.bodies) != (JobStatus.CANCELLED, 1, 1):
             raise InvalidArgument(f"kept has the finished job {jobs.first}", "name one cancelled job that has a body")
-        if jobs.bodies not in (0, jobs.count if jobs.status == JobStatus.DONE else int(jobs.status is not None)):
+
+        body_count = jobs.count if jobs.status == JobStatus.DONE else int(jobs.status is not None)
+        if jobs.bodies not in (0, body_count):
             raise InvalidArgument(
                 f"{jobs.count} jobs that are {jobs.status} have {jobs.bodies} bodies",
                 "give a result for each that is done, or one error, or none",
@@ -66,51 +88,53 @@ def _propose_restore(args: Args, payload: bytes | None, bounds: Bounds) -> Propo
                 f"dead_offset is {jobs.dead_offset} for a job that is {jobs.status}", "give it for dead jobs, else -1"
             )
 
-    if any(retry is not None and retry[0] is None for *_, retry, _, _, _ in args["records"]):
-        check_protocol(bounds.state, "can restore finished jobs that were run again", TASKS_PROTOCOL)
 
-    total = sum(counts) + sum([jobs.bodies for jobs in ended]) + len(args["saved"])
-    raw, all_bodies, headers = unpack_within_limits(payload, total, bounds)
-    if headers is not None:
-        remaining = iter(headers)
-        unchecked = [*islice(remaining, sum(counts))]
-        for jobs in ended:
-            for body_header in islice(remaining, jobs.bodies):
-                unchecked += (
-                    _check_result_header(args["queue"], body_header) if jobs.status == JobStatus.DONE else [body_header]
-                )
-        check_headers([*unchecked, *remaining], None)
+def _check_payload_headers(
+    queue: str, headers: list[dict[str, Any] | None], message_count: int, ended: Sequence[cmd.EndedJobs]
+) -> None:
+    """Check the headers of the messages, of the results and errors, and of the saved values."""
+    remaining = iter(headers)
+    unchecked = [*islice(remaining, message_count)]
+    for jobs in ended:
+        for header in islice(remaining, jobs.bodies):
+            if jobs.status == JobStatus.DONE:
+                unchecked += _check_result_header(queue, header)
+            else:
+                unchecked.append(header)
+    check_headers([*unchecked, *remaining], None)
 
+
+def _build_stored_messages(
+    args: Args, bodies: Sequence[bytes], headers: Headers, state: State
+) -> tuple[list[cmd.StoredMessages], int]:
+    """Check and return the batches of messages, and the number of ranges of parents that they name."""
     messages = []
+    parent_count = 0
     position = 0
-    queue = bounds.state.queues.get(args["queue"])
-    range_count = sum([len(done) + len(tried) for *_, done, tried in args["groups"]])
-    for row, count in zip(args["messages"], counts, strict=True):
+    queue = state.queues.get(args["queue"])
+
+    for row in args["messages"]:
+        count = row[1]
         added, properties = row[-2:]
         check_added_headers(added)
         if relative_times := {"ttl_ms", "delay_ms"} & properties.keys():
             raise InvalidArgument(
                 f"{min(relative_times)} is given for a stored message", "use absolute times: expires_ms, due_ms"
             )
-        checked_properties = (
-            properties_of(batch_args(args["queue"], count, properties), count, True) if properties else None
-        )
+
+        checked_properties = None
+        if properties:
+            checked_properties = properties_of(batch_args(args["queue"], count, properties), count, is_stored=True)
         if "tenant" in properties:
-            check_protocol(bounds.state, "has tenants", TASKS_PROTOCOL)
-        range_count += len((checked_properties or {}).get("after", ()))
-        size = sum(map(len, all_bodies[position : position + count]))
+            check_protocol(state, "has tenants", TASKS_PROTOCOL)
+        parent_count += len((checked_properties or {}).get("after", ()))
+
+        size = sum(map(len, bodies[position : position + count]))
         batch_headers = headers and headers[position : position + count]
-        keys, kinds = keys_and_kinds(bounds.state, queue, batch_headers)
+        keys, kinds = keys_and_kinds(state, queue, batch_headers)
         messages.append(cmd.StoredMessages._make((*row[:-1], checked_properties, size, keys, kinds)))
         position += count
-
-    if range_count > PARENTS_MAX:
-        raise TooLarge(f"there are {range_count} parents and ranges of groups", f"give at most {PARENTS_MAX}")
-
-    fields = {name: value for name, value in args.items() if name not in (*DETAILS, INCARNATION)}
-    fields |= {"messages": tuple(messages), "ended": tuple(ended), "details": details}
-    command = cmd.Restore(**fields, total=total, plain=headers is None)
-    return Proposal(command, raw)
+    return messages, parent_count
 
 
 def _propose_restore_answers(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:

@@ -12,6 +12,7 @@ from kit.world import Client, Reply, World
 from penstock.broker.node import checkpoint
 from penstock.broker.offline.export import Reader
 from penstock.broker.queues import outcomes
+from penstock.broker.requests import imports
 from penstock.broker.storage.recovery import load_state_machine
 from penstock.cli.commands.transfer import to_json_record
 from penstock.cli.files.stored import Line, build_restore_requests
@@ -279,6 +280,40 @@ def test_what_no_cluster_ever_had_is_refused_and_changes_nothing(
     refused = ana.do("restore", wire.pack_payload([b"x"] * bodies), queue=queue, **{"first": 0, **args})
     assert why in refused.body["message"], refused
     assert ana.do("describe", name=queue).ok == before
+
+
+@pytest.fixture
+def importer() -> Client:
+    client = Client(World(), "importer")
+    client.do("create", name="q", kind="queue")
+    return client
+
+
+def test_the_header_of_a_saved_value_is_checked(importer: Client) -> None:
+    payload = wire.pack_payload([b"job", b"value"], [None, {"penstock-forged": 1}])
+    refused = importer.do("restore", payload, queue="q", first=0, end=1, messages=[message(0)], saved=[[0, "step"]])
+    assert "which only the broker sets" in refused.body["message"]
+
+
+def test_the_parents_of_all_batches_count_towards_one_limit(importer: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(imports, "PARENTS_MAX", 1)
+    messages = [message(0), message(1, after=[["q", 0, 1]]), message(2, after=[["q", 0, 1]])]
+    refused = importer.do("restore", wire.pack_payload([b"x"] * 3), queue="q", first=0, end=3, messages=messages)
+    assert "there are 2 parents" in refused.body["message"]
+
+
+def test_each_restored_batch_has_its_own_size_and_task(importer: Client) -> None:
+    payload = wire.pack_payload([b"x", b"longer"], [None, TASK])
+    assert importer.do("restore", payload, queue="q", first=0, end=2, messages=[message(0), message(1)]).ok
+    assert importer.do("describe", name="q").ok["bytes"] == 7
+    assert importer.pull("q", 2, tasks=["sum"]).offsets == [1]
+
+
+def test_each_cancelled_job_of_a_batch_is_exported_with_its_own_id(importer: Client) -> None:
+    importer.append("q", b"a", b"b")
+    assert importer.do("job_cancel", queue="q", offset=0, count=2).ok
+    records = [record for record in Reader(importer.world.disk.copy()).records() if "ended" in record]
+    assert [(record["ended"], record["body"]) for record in records] == [("q/0", b"a"), ("q/1", b"b")]
 
 
 def test_only_admins_restore_and_jobs_go_to_the_users_of_these_names() -> None:
