@@ -72,13 +72,7 @@ def describe_job(state: State, queue: Queue, offset: int, now_ms: int, payloads:
     outcome = queue.outcomes.at(offset)
     info |= {"user": jobs.user(offset), **describe_run(jobs, info, outcome, record)}
     info["runs"] = attempts_of(jobs, offset, offset + 1, outcome, record)
-    if record is not None:
-        info |= {"lines": list(record.lines), "dropped": record.dropped, "error": record.error or None}
-        if record.saved is not None:
-            info["saved"] = list(record.saved.names)
-    if outcome is not None and outcome.status == JobStatus.DEAD and outcome.start >= 0:
-        error = payloads.messages(outcome.entry_index, outcome.start, 1)[0][0]
-        info["error"] = error if len(error) <= ERROR_KEPT_MAX else None
+    info |= _describe_output(outcome, record, payloads)
 
     location = locate_message(payloads, queue, offset, info.get("dead_offset"))
     info["code"] = code_of(outcome, offset, location, payloads)
@@ -87,21 +81,7 @@ def describe_job(state: State, queue: Queue, offset: int, now_ms: int, payloads:
     is_scheduled = SUBMITTER_PREFIX in info["submitter"]
     if is_scheduled and (scheduled := ScheduledJobs(queue, payloads).find(offset, location, outcome)):
         info["scheduled"] = scheduled.format_header()
-
-    if location is not None:
-        extent, body_index = location
-        info |= _describe_message(next(read_messages(payloads, extent.entry_index, body_index, 1, extent.properties)))
-        ids = (extent.properties or {}).get("ids", ())
-        info["own_id"] = ids[body_index - extent.start] if len(ids) == extent.count else None
-    elif (
-        outcome is not None
-        and (kept_message := next(read_kept_messages(outcome.part(offset, offset + 1), payloads))) is not None
-    ):
-        info |= _describe_message(kept_message)
-    else:
-        body, is_whole = read_kept_arguments(outcome, offset, payloads)
-        if body is not None and is_whole:
-            info |= {"size": len(body), "body": body if len(body) <= BODY_MAX else None}
+    info |= _describe_submission(offset, location, outcome, payloads)
 
     if info["status"] in (JobStatus.DEAD, JobStatus.CANCELLED):
         with suppress(InvalidArgument, NotFound):  # A retry would be refused, and would say why.
@@ -113,6 +93,42 @@ def describe_job(state: State, queue: Queue, offset: int, now_ms: int, payloads:
     for times in (info, *info["history"]):
         to_wall_clock(state, times)
     return info
+
+
+def _describe_output(outcome: Outcome | None, record: JobRecord | None, payloads: PayloadReader) -> dict[str, Any]:
+    """Return a job's log lines, the names of its saved values, and its last error."""
+    details: dict[str, Any] = {}
+    if record is not None:
+        details |= {"lines": list(record.lines), "dropped": record.dropped, "error": record.error or None}
+        if record.saved is not None:
+            details["saved"] = list(record.saved.names)
+
+    if outcome is not None and outcome.status == JobStatus.DEAD and outcome.start >= 0:
+        error = payloads.messages(outcome.entry_index, outcome.start, 1)[0][0]
+        details["error"] = error if len(error) <= ERROR_KEPT_MAX else None
+    return details
+
+
+def _describe_submission(
+    offset: int, location: tuple[Extent, int] | None, outcome: Outcome | None, payloads: PayloadReader
+) -> dict[str, Any]:
+    """Return what was submitted, from the job's message, or else from a kept copy, or else from its kept arguments."""
+    if location is not None:
+        extent, body_index = location
+        details = _describe_message(next(read_messages(payloads, extent.entry_index, body_index, 1, extent.properties)))
+        ids = (extent.properties or {}).get("ids", ())
+        details["own_id"] = ids[body_index - extent.start] if len(ids) == extent.count else None
+        return details
+
+    if outcome is not None:
+        kept_message = next(read_kept_messages(outcome.part(offset, offset + 1), payloads))
+        if kept_message is not None:
+            return _describe_message(kept_message)
+
+    body, is_whole = read_kept_arguments(outcome, offset, payloads)
+    if body is None or not is_whole:
+        return {}
+    return {"size": len(body), "body": body if len(body) <= BODY_MAX else None}
 
 
 def dependents_of(state: State, queue: Queue, offset: int, caller: Caller | None) -> list[tuple[str, int, int]]:

@@ -141,70 +141,94 @@ def _explain_leased(jobs: Jobs, offset: int, status: JobStatus, refusal: str | N
 def _explain_waiting(
     state: State, queue: Queue, jobs: Jobs, offset: int, consumers: Consumers
 ) -> Iterator[dict[str, Any]]:
+    """Yield the reasons why an unfinished job is not leased, most important first."""
     now_ms = jobs.now_ms
     if queue.paused:
         yield _reason("paused", f"queue {queue.name} is paused: resume it")
 
-    due_ms = jobs.due_ms(offset)
-    if due_ms is not None and due_ms > now_ms:
-        record = queue.job_records.at(offset)
-        last_failure = record.failures[-1] if record is not None and record.failures else None
-        event = "was interrupted" if last_failure is not None and last_failure.how == INTERRUPTED else "failed"
-        cause_text = (
-            f", after it {event}: {last_failure.reason or last_failure.how}" if last_failure is not None else ""
-        )
-        until = f"{moment_text(state.clock.at(due_ms))} ({_format_duration(due_ms - now_ms)} from now)"
-        yield _reason("delayed", f"it is delayed until {until}{cause_text}")
+    due_ms = jobs.due_ms(offset) or 0
+    is_delayed = due_ms > now_ms
+    if is_delayed:
+        yield _explain_delay(state, queue, offset, due_ms, now_ms)
 
     blockers = list(_explain_blockers(state, queue, offset, now_ms, consumers))
     yield from blockers
     yield from (_reason("pool_waiting", text) for text in consumers.waiting[:NAMED_MAX])
 
-    kinds = queue.groups[""].kinds
-    present = consumers.present
-    kind = kinds.between(offset, offset + 1)
-    acceptors = [selector for selector in present if selector.accepts(kind)]
+    kind = queue.groups[""].kinds.between(offset, offset + 1)
+    acceptors = [selector for selector in consumers.present if selector.accepts(kind)]
     if consumers.drained and not acceptors:
-        hosts = _join_names(iter(consumers.drained))
-        first_host = consumers.drained[0]
-        yield _reason("drained", f"the pools on {hosts} are drained: `penstock pool resume {first_host}` ends that")
+        yield _explain_drained(consumers.drained)
         return
     if consumers.other_host:
         yield _reason("other_host", consumers.other_host)
 
-    if not present:
-        last_ms = consumers.granted_ms
-        last_delivery_text = (
-            f", the last message was delivered at {moment_text(state.clock.at(last_ms))}" if last_ms else ""
-        )
-        remedy = "start a pool or a consumer, or see `penstock alloc explain` if an allocator starts its pools"
-        yield _reason("no_consumer", f"{queue.name} has no consumer{last_delivery_text}: {remedy}")
-    elif not acceptors and any(selector._replace(takes_large=True).accepts(kind) for selector in present):
-        yield _reason("no_taker", "its arguments exceed max_message: start a pool of Penstock 0.5.0 or later")
-        return
+    if not consumers.present:
+        yield _explain_no_consumer(state, queue.name, consumers.granted_ms)
     elif not acceptors:
-        rooms = [selector.room for selector in present if selector.room and JobFilter(selector.tasks).accepts(kind)]
-        yield (
-            _reason("no_room", _explain_no_room(queue.name, kind, rooms))
-            if rooms
-            else _reason("no_taker", _explain_no_taker(queue.name, kind, present))
-        )
+        yield _explain_unaccepted(queue.name, kind, consumers.present)
         return
 
     if any(reason["code"] == "jammed" for reason in blockers):
         return
-    if queue.options.fair_by is not None:
-        if not blockers and (due_ms or 0) <= now_ms:
-            yield from _explain_turn(
-                state, queue, offset, now_ms, consumers.may_read, bool(acceptors) and not queue.paused
-            )
-        return
 
+    is_ready = not blockers and not is_delayed
+    is_queue_served = bool(acceptors) and not queue.paused
+    if queue.options.fair_by is None:
+        yield from _explain_position(jobs, offset, acceptors, may_run=is_ready and is_queue_served)
+    elif is_ready:
+        yield from _explain_turn(state, queue, offset, now_ms, consumers.may_read, may_run=is_queue_served)
+
+
+def _explain_delay(state: State, queue: Queue, offset: int, due_ms: int, now_ms: int) -> dict[str, Any]:
+    """Say until when a job is delayed, and how its last attempt ended."""
+    record = queue.job_records.at(offset)
+    cause_text = ""
+    if record is not None and record.failures:
+        last_failure = record.failures[-1]
+        event = "was interrupted" if last_failure.how == INTERRUPTED else "failed"
+        cause_text = f", after it {event}: {last_failure.reason or last_failure.how}"
+
+    until = f"{moment_text(state.clock.at(due_ms))} ({_format_duration(due_ms - now_ms)} from now)"
+    return _reason("delayed", f"it is delayed until {until}{cause_text}")
+
+
+def _explain_drained(hosts: Sequence[str]) -> dict[str, Any]:
+    """Say that the pools on these hosts are drained, and how to resume them."""
+    names = _join_names(iter(hosts))
+    return _reason("drained", f"the pools on {names} are drained: `penstock pool resume {hosts[0]}` ends that")
+
+
+def _explain_no_consumer(state: State, name: str, granted_ms: int) -> dict[str, Any]:
+    """Say that a queue has no consumer, and when it last delivered a message."""
+    delivery_text = ""
+    if granted_ms:
+        delivery_text = f", the last message was delivered at {moment_text(state.clock.at(granted_ms))}"
+    remedy = "start a pool or a consumer, or see `penstock alloc explain` if an allocator starts its pools"
+    return _reason("no_consumer", f"{name} has no consumer{delivery_text}: {remedy}")
+
+
+def _explain_unaccepted(name: str, kind: JobKinds, present: AbstractSet[JobFilter]) -> dict[str, Any]:
+    """Say why none of the consumers accepts a job: because of its size, its needs or its task."""
+    if any(selector._replace(takes_large=True).accepts(kind) for selector in present):
+        return _reason("no_taker", "its arguments exceed max_message: start a pool of Penstock 0.5.0 or later")
+
+    rooms = [selector.room for selector in present if selector.room and JobFilter(selector.tasks).accepts(kind)]
+    if rooms:
+        return _reason("no_room", _explain_no_room(name, kind, rooms))
+    return _reason("no_taker", _explain_no_taker(name, kind, present))
+
+
+def _explain_position(
+    jobs: Jobs, offset: int, acceptors: Sequence[JobFilter], may_run: bool
+) -> Iterator[dict[str, Any]]:
+    """Yield what comes before a job in a queue that is not fair. `acceptors` are the consumers that accept the job."""
+    kinds = jobs.queue.groups[""].kinds
     numbers = {number for selector in acceptors for number in kinds.numbers_of(selector) or kinds.numbers}
     ahead, all_seen = jobs.count_ahead(offset, tuple(sorted(numbers)) or None)
     if ahead:
         yield _reason("behind", f"{'' if all_seen else 'at least '}{ahead} other jobs come first")
-    elif all_seen and not blockers and not queue.paused and (due_ms or 0) <= now_ms and acceptors:
+    elif all_seen and may_run:
         yield _reason("next", "it is the next job that a consumer gets")
 
 

@@ -211,3 +211,12 @@ def test_the_key_is_named_when_too_many_separate_messages_wait(monkeypatch):
         take(ana, 9)
     assert "most wait for 'big', behind q/0" in reasons(ana, 9)["jammed"]
     assert ana.do("describe", name="q").ok["blocking_key"] == "big"
+
+
+def test_no_job_of_a_paused_queue_is_called_the_next_one():
+    _, ana = fair()
+    send(ana, "a", 2)
+    take(ana)
+    assert [*reasons(ana, 1)] == ["next"]
+    ana.do("pause", name="q")
+    assert [*reasons(ana, 1)] == ["paused"]

@@ -467,6 +467,12 @@ def test_dead_letters_are_searched_only_in_dead_letter_queues(
     assert looked == {world.node.context.state.queues["jobs.dead"].id}
 
 
+def test_a_delayed_job_is_not_called_the_next_one(ana: Client) -> None:
+    ana.append("jobs", b"a")
+    ana.do("nack", lease=pulled(ana)["lease"], ranges=[[0, 1]], delay_ms=60_000)
+    assert codes(ana, 0) == ["delayed"]
+
+
 def test_job_explain_reads_a_bounded_number_of_messages(
     world: World, ana: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -584,3 +590,8 @@ def test_a_job_that_begins_emits_one_event_for_each_attempt(world: World, ana: C
     assert [(event["type"], event.get("attempt")) for event in events] == [
         ("job.leased", None), ("job.running", None), ("job.leased", 2), ("job.running", 2),
     ]  # fmt: skip
+
+
+def test_each_job_of_a_batch_shows_its_own_id(ana: Client) -> None:
+    ana.do("append", wire.pack_payload([b"a", b"b"]), queue="jobs", count=2, ids=["first", "second"])
+    assert [info(ana, offset)["own_id"] for offset in range(2)] == ["first", "second"]
