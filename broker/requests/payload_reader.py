@@ -246,9 +246,7 @@ def build_delivery(
     readable_bytes = READ_BYTES
 
     for extent, (start, end, attempt, failures) in pieces:
-        body_index = extent.start + start - extent.first
         entry_index = extent.entry_index
-        total = extent.total
         raw = raws.get(entry_index)
         if raw is None:
             if readable_bytes <= 0:
@@ -257,42 +255,81 @@ def build_delivery(
             readable_bytes -= len(raw)
 
         extra = extent.extra_headers
-        if extra is not None and is_leased and (scheduled := payloads.read_scheduled(extent)):
-            extra = {**extra, ZONE: scheduled.zone}
-        if is_leased and extent.properties:
-            for name, header in (("tenant", TENANT), (INCARNATIONS, PARENT_QUEUES)):
-                if name in extent.properties:
-                    extra = {**(extra or {}), header: extent.properties[name]}
+        properties = extent.properties
+        has_lease_properties = properties is not None and ("tenant" in properties or INCARNATIONS in properties)
+        if is_leased and (extra is not None or has_lease_properties):
+            extra = _build_lease_headers(extent, payloads)
 
-        must_cut = end - start < total or extra is not None or len(raw) > remaining_bytes
-        bounds = payloads.bounds(entry_index, raw) if must_cut else None
         count = end - start
-        # The size of the messages includes their large values. Without any, the payload is smaller if it was thinned.
-        if extent.size > len(raw) and payloads.state.values.get_held(entry_index).ids:
-            if ranges and extent.size * count > remaining_bytes * extent.count:
-                break
-            remaining_bytes -= extent.size * count // extent.count
-
-        if bounds is not None:
-            # The size of the headers that the broker adds to each message, in bytes.
-            added_bytes = 0 if extra is None else len(packb(extra))
-            count = _count_fitting(bounds, body_index, count, remaining_bytes, added_bytes) or (0 if ranges else 1)
-            if not count:
-                break
-            remaining_bytes -= bounds.size(body_index, body_index + count) + added_bytes * count
-        else:
+        body_index = extent.start + start - extent.first
+        must_cut = count < extent.total or extra is not None or len(raw) > remaining_bytes
+        bounds = payloads.bounds(entry_index, raw) if must_cut else None
+        part = Part(raw, body_index, body_index + count, extent.plain, bounds, extra)
+        if must_cut or extent.size > len(raw):
+            count, remaining_bytes = _append_fitting(parts, part, extent, payloads, remaining_bytes)
+        else:  # The whole payload fits, and is delivered as it is.
+            parts.append(part)
             remaining_bytes -= len(raw)
 
-        ranges.append([start, count, attempt, extent.stamp_ms + offset_ms, failures])
-        if extent.extra_headers is None or extra is None:
-            parts.append(Part(raw, body_index, body_index + count, extent.plain, bounds, extra))
-        else:
-            for index in range(count):  # Each dead letter gets its own headers, which say where it came from.
-                headers = headers_at(extra, start + index - extent.first)
-                parts.append(Part(raw, body_index + index, body_index + index + 1, extent.plain, bounds, headers))
+        if count:
+            ranges.append([start, count, attempt, extent.stamp_ms + offset_ms, failures])
         if count < end - start:
             break
     return ranges, payloads.inline_values(join_payload(parts), raws, inline_max) if parts else None
+
+
+def _build_lease_headers(extent: Extent, payloads: PayloadReader) -> dict[str, Any] | None:
+    """Return the headers that the broker adds to the messages of a batch when they are leased, or None."""
+    headers = extent.extra_headers
+    if headers is not None and (scheduled := payloads.read_scheduled(extent)):
+        headers = {**headers, ZONE: scheduled.zone}
+
+    properties = extent.properties or {}
+    if "tenant" in properties:
+        headers = {**(headers or {}), TENANT: properties["tenant"]}
+    if INCARNATIONS in properties:
+        headers = {**(headers or {}), PARENT_QUEUES: properties[INCARNATIONS]}
+    return headers
+
+
+def _append_fitting(
+    parts: list[Part], part: Part, extent: Extent, payloads: PayloadReader, remaining_bytes: int
+) -> tuple[int, int]:
+    """Append the messages of `part` that fit to `parts`, and return their number and the bytes that then remain.
+
+    If `parts` is empty, at least one message is appended.
+    """
+    raw, start, end, is_headerless, bounds, extra = part
+    count = end - start
+    # The size of the messages includes their large values. Without any, the payload is smaller if it was thinned.
+    if extent.size > len(raw) and payloads.state.values.get_held(extent.entry_index).ids:
+        if parts and extent.size * count > remaining_bytes * extent.count:
+            return 0, remaining_bytes
+        remaining_bytes -= extent.size * count // extent.count
+
+    if bounds is None:
+        parts.append(part)
+        return count, remaining_bytes - len(raw)
+
+    # The size of the headers that the broker adds to each message, in bytes.
+    added_bytes = 0 if extra is None else len(packb(extra))
+    size = bounds.size(start, end) + added_bytes * count
+    if size > remaining_bytes:
+        count = _count_fitting(bounds, start, count, remaining_bytes, added_bytes)
+        if not count and parts:
+            return 0, remaining_bytes
+        count = max(count, 1)
+        size = bounds.size(start, start + count) + added_bytes * count
+        part = part._replace(end=start + count)
+
+    if extent.extra_headers is None or extra is None:
+        parts.append(part)
+    else:
+        # Each dead letter gets its own headers, which say where it came from.
+        for index in range(start, start + count):
+            headers = headers_at(extra, index - extent.start)
+            parts.append(Part(raw, index, index + 1, is_headerless, bounds, headers))
+    return count, remaining_bytes - size
 
 
 def _count_fitting(bounds: Bounds, start: int, count: int, size_max: int, added_bytes: int) -> int:
@@ -300,8 +337,6 @@ def _count_fitting(bounds: Bounds, start: int, count: int, size_max: int, added_
 
     Each message counts with `added_bytes` extra bytes.
     """
-    if bounds.size(start, start + count) + added_bytes * count <= size_max:
-        return count
     return bisect_right(
         range(1, count + 1), size_max, key=lambda number: bounds.size(start, start + number) + added_bytes * number
     )

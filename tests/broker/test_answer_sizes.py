@@ -9,7 +9,7 @@ import pytest
 from kit.world import Client, Reply, World
 
 from penstock.broker.node import leasing
-from penstock.broker.requests import reads
+from penstock.broker.requests import payload_reader, reads
 from penstock.broker.requests.payload_reader import DELIVERY_BYTES, PayloadReader
 from penstock.protocol import wire
 from penstock.protocol.limits import ANSWER_BYTES, DELIVERED_MAX, REASON_LISTED_MAX, REASON_MAX
@@ -198,3 +198,17 @@ def test_many_heavy_requests_at_once_are_spread_over_turns(ana: Client, op: str,
         ana.world.turn()
         replies += ana.heard()
     assert [reply.sequence for reply in replies] == sequences
+
+
+def test_a_delivery_ends_at_the_first_batch_that_is_cut(ana: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(payload_reader, "DELIVERY_BYTES", 1_000)
+    ana.append("jobs", bytes(600), bytes(600))
+    ana.append("jobs", b"small")
+    assert ana.pull("jobs", 3).offsets == [0]
+
+
+def test_the_headers_that_the_broker_adds_count_towards_the_size(ana: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(payload_reader, "DELIVERY_BYTES", 200)
+    for _ in range(5):
+        ana.do("append", wire.pack_payload([b"x"]), queue="jobs", count=1, tenant="t" * 60)
+    assert ana.pull("jobs", 5).offsets == [0, 1]

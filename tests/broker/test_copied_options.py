@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 from kit.world import Client, World
 
-from penstock.protocol import wire
-from penstock.protocol.headers import AFTER, KEY, NEEDS, TASK, TIME_LIMIT
+from penstock.broker.requests import kept_messages
+from penstock.protocol import values, wire
+from penstock.protocol.headers import AFTER, KEY, NEEDS, OPTIONS, TASK, TIME_LIMIT
 
 from .test_restore import move
 from .test_unnamed_jobs import finish
@@ -47,3 +48,49 @@ def test_a_job_that_replaced_a_running_job_can_run_again() -> None:
         ana.pull("q")
     assert ana.do("job_cancel", queue="q", offset=1).ok
     assert ana.do("job_rerun", queue="q", offset=1, count=1).ok["offset"] == 2
+
+
+@pytest.fixture
+def ana() -> Client:
+    ana = Client(World(), "ana")
+    assert ana.do("create", name="q", kind="queue", options={"max_kept_arguments": 100}).ok
+    return ana
+
+
+def complete_all(ana: Client, count: int) -> None:
+    """Complete the jobs with one command."""
+    lease = ana.pull("q", count).ok["lease"]
+    assert ana.do("complete", wire.pack_payload([b"1"] * count), lease=lease, ranges=[[0, count]]).status == "ok"
+
+
+def test_the_small_values_of_a_large_body_are_not_shown_as_the_body(ana: Client) -> None:
+    ana.append("q", values.pack({"small": 1, "large": bytes(1_000)}))
+    complete_all(ana, 1)
+    info = ana.do("job_info", queue="q", offset=0).ok
+    assert (info["body"], info["size"]) == (None, None)
+
+
+def test_a_job_keeps_its_tenant_even_if_its_arguments_are_too_large(ana: Client) -> None:
+    assert ana.do("append", wire.pack_payload([bytes(1_000)] * 2), queue="q", count=2, tenant="acme").ok
+    complete_all(ana, 2)
+    assert ana.do("job_matches", queue="q", tenant="acme").ok["count"] == 2
+
+
+def test_a_job_keeps_its_schedule_even_if_its_message_is_not_read(ana: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(kept_messages, "COPIED_BYTES", 0)
+    assert ana.do("schedule_add", wire.pack_payload([b"x"]), name="s", queue="q", every_ms=1_000).ok
+    ana.world.advance(1_500)
+    scheduled = ana.do("job_info", queue="q", offset=0).ok["scheduled"]
+    complete_all(ana, 1)
+    assert ana.do("job_info", queue="q", offset=0).ok["scheduled"] == scheduled
+
+
+def test_equal_options_are_stored_once_for_the_results_of_one_command(ana: Client) -> None:
+    for _ in range(2):
+        ana.append("q", b"x")
+    complete_all(ana, 2)
+    context = ana.world.node.context
+    outcome = context.state.queue("q").outcomes.at(0)
+    assert outcome is not None
+    _, headers = context.payload.messages(outcome.entry_index, 0, 2)
+    assert [OPTIONS in (header or {}) for header in headers or ()] == [True, False]

@@ -5,6 +5,7 @@ from kit.world import Client, World
 
 from penstock.broker.config import Storage
 from penstock.broker.node.turn_context import Limits
+from penstock.broker.requests import payload_reader
 from penstock.broker.state.values import FREED_MAX, LINGER_MS
 from penstock.protocol import wire
 from penstock.protocol.headers import VALUES
@@ -316,3 +317,12 @@ def test_a_stub_in_an_error_does_not_reveal_a_value():
     assert gil.do("reject", lease=lease, ranges=[[0, 1]], error=pack_stub([ref])).status == "ok"
     assert gil.do("job_result", queue="r", offset=0).bodies == [pack_stub([ref])]
     assert read(gil, ref, queue="r") == "NotFound"
+
+
+def test_a_job_whose_values_exceed_the_size_of_a_delivery_is_delivered_alone(monkeypatch):
+    monkeypatch.setattr(payload_reader, "DELIVERY_BYTES", len(DATA) // 2)
+    client = Client(World(), "ana")
+    client.do("create", name="q", kind="queue")
+    for number in range(2):
+        assert submit(client, ref_of(number)).ok
+    assert client.pull("q", 2).offsets == [0]
