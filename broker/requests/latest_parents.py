@@ -50,25 +50,44 @@ def _distance_to_retry(queue: Queue, record: JobRecord | None) -> int:
 
 
 def _follow_retries(state: State, queue: Queue, first: int, end: int) -> Iterator[tuple[int, int]]:
+    """Yield the ranges of jobs that stand for the jobs [first, end), in their order, as (first, end)."""
     stack = [(first, end, 0)]  # The last number is the distance from the original jobs.
     while stack:
         first, end, total_distance = stack.pop()
         start, stop, record = next(queue.job_records.along(first, end))
-        stack += [(stop, end, total_distance)] if stop < end else []
+        if stop < end:
+            stack.append((stop, end, total_distance))
         state.work += 1
 
         if distance := _distance_to_retry(queue, record):
             stack.append((start + distance, stop + distance, total_distance + distance))
+        elif total_distance:
+            yield from _replace_cancelled_retries(state, queue, start, stop, total_distance)
+        elif start < stop:
+            yield start, stop
+
+
+def _replace_cancelled_retries(
+    state: State, queue: Queue, start: int, stop: int, distance: int
+) -> Iterator[tuple[int, int]]:
+    """Yield the retries [start, stop) as ranges, with the last successful run for each that was cancelled by hand.
+
+    The original jobs are `distance` offsets before them.
+    """
+    for outcome in queue.outcomes.between(start, stop):
+        if outcome.status != JobStatus.CANCELLED or outcome.reason != CANCELLED:
             continue
-        if total_distance:
-            for outcome in queue.outcomes.between(start, stop):
-                if outcome.status == JobStatus.CANCELLED and outcome.reason == CANCELLED:
-                    yield from [(start, outcome.first)] if start < outcome.first else ()
-                    start = outcome.first + outcome.count
-                    for offset in range(outcome.first, start):
-                        state.work += 1
-                        yield (chosen := _find_last_success(queue, offset - total_distance, offset)), chosen + 1
-        yield from [(start, stop)] if start < stop else ()
+        if start < outcome.first:
+            yield start, outcome.first
+
+        start = outcome.first + outcome.count
+        for offset in range(outcome.first, start):
+            state.work += 1
+            success = _find_last_success(queue, offset - distance, offset)
+            yield success, success + 1
+
+    if start < stop:
+        yield start, stop
 
 
 def _find_last_success(queue: Queue, offset: int, last: int) -> int:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from ...common.errors import InvalidArgument
 from ...protocol.bundles import code_of_owner
@@ -13,13 +13,36 @@ from ...protocol.job_status import JobStatus
 from ...protocol.reuse import INPUTS, LOOKUPS_MAX, OTHER_CODE, TESTING_WORKER, Stored
 from ..commands.continued_calls import find_leftover_values
 from ..commands.publish import holder_of
-from ..queues.message_ranges import Outcome
+from ..queues.message_ranges import Outcome, SavedValues
 from ..queues.queue import Queue
 from ..state.access import Caller
 from ..state.state import State
 from .job_codes import WORK_MAX
 from .payload_reader import PayloadReader
 from .permissions import is_submitted_by
+
+
+class _Findings(NamedTuple):
+    """The state of each job by offset, and the lists `saved`, `inputs` and `terms` of the reply."""
+
+    states: dict[int | None, str]
+    with_values: list[int]
+    with_inputs: list[int]
+    terms: list[Any]
+
+    def add_leftovers(self, offset: int, saved: SavedValues, since_ms: int) -> None:
+        """List a failed job that has saved values, unless they are too old."""
+        if saved.stamp_ms >= since_ms:
+            self.with_values.append(offset)
+            if INPUTS in saved.names:
+                self.with_inputs.append(offset)
+
+    def add_saved(self, offset: int, saved: SavedValues) -> None:
+        """Take into account what a job that is done has saved about its code and its inputs."""
+        if OTHER_CODE in saved.names:
+            self.states[offset] = Stored.OTHER_CODE
+        if INPUTS in saved.names:
+            self.with_inputs.append(offset)
 
 
 def find_reusable(
@@ -43,57 +66,63 @@ def find_reusable(
         raise InvalidArgument(f"ids has {len(ids)} items", f"with reuse_ms, give at most {LOOKUPS_MAX}")
     state.work += len(ids)
     offsets = [holder_of(state, queue, id) for id in ids]
+    holders = sorted({holder for holder in offsets if holder is not None})
+    findings = _examine_jobs(state, queue, holders, now_ms - age_ms, now_ms, payloads, caller)
 
+    states = findings.states
+    reply: dict[str, Any] = {
+        "offsets": [holder if holder in states else None for holder in offsets],
+        "stored": [states.get(holder, Stored.NOTHING) for holder in offsets],
+        "inputs": findings.with_inputs,
+    }
+    if findings.with_values:
+        reply["saved"] = findings.with_values
+    if findings.terms:
+        reply["terms"] = findings.terms
+    return reply
+
+
+def _examine_jobs(
+    state: State,
+    queue: Queue,
+    offsets: Sequence[int],
+    since_ms: int,
+    now_ms: int,
+    payloads: PayloadReader,
+    caller: Caller | None,
+) -> _Findings:
+    """Find out what is stored of the caller's jobs among the sorted `offsets`. Anything before `since_ms` is old."""
+    findings = _Findings({}, [], [], [])
+    states = findings.states
     group = queue.groups[""]
-    states: dict[int | None, str] = {}
-    with_values = list[int]()
-    terms = list[Any]()
-    since_ms = now_ms - age_ms
     work_max = state.work + WORK_MAX
     outcome = None
     outcome_state = Stored.GONE
-    with_inputs = list[int]()
 
-    for offset in sorted(
-        {holder for holder in offsets if holder is not None}
-    ):  # Adjacent jobs usually share one outcome.
+    for offset in offsets:
         if caller is not None and not is_submitted_by(queue, caller.user, offset):
             continue
         if not group.has_ended(offset):
             states[offset] = Stored.UNFINISHED
-            terms.append(_terms_of(state, queue, offset, now_ms, payloads if state.work < work_max else None))
+            findings.terms.append(_terms_of(state, queue, offset, now_ms, payloads if state.work < work_max else None))
             continue
 
-        if outcome is None or offset >= outcome.first + outcome.count:
+        if outcome is None or offset >= outcome.first + outcome.count:  # Adjacent jobs usually share one outcome.
             outcome = queue.outcomes.at(offset)
             outcome_state = _state_of(outcome, since_ms)
         if queue.outcomes.retained.total and queue.outcomes.retained.end_at(offset) is not None:
             states[offset] = Stored.GONE
             continue
-        states[offset] = outcome_state
 
-        if (
-            outcome_state == Stored.FAILED
-            and (saved := find_leftover_values(queue, offset))
-            and saved.stamp_ms >= since_ms
-        ):
-            with_values.append(offset)
-            with_inputs += [offset] * (INPUTS in saved.names)
-        if outcome_state == Stored.DONE and (record := queue.job_records.at(offset)) is not None:
+        states[offset] = outcome_state
+        if outcome_state == Stored.FAILED and (saved := find_leftover_values(queue, offset)):
+            findings.add_leftovers(offset, saved, since_ms)
+        elif outcome_state == Stored.DONE and (record := queue.job_records.at(offset)) is not None:
             if record.again is not None:
                 states[offset] = Stored.RETRIED
-            elif record.saved is not None and OTHER_CODE in record.saved.names:
-                states[offset] = Stored.OTHER_CODE
-            if record.again is None and record.saved is not None and INPUTS in record.saved.names:
-                with_inputs.append(offset)
-
-    return {
-        "offsets": [holder if holder in states else None for holder in offsets],
-        "stored": [states.get(holder, Stored.NOTHING) for holder in offsets],
-        "inputs": with_inputs,
-        **({"saved": with_values} if with_values else {}),
-        **({"terms": terms} if terms else {}),
-    }
+            elif record.saved is not None:
+                findings.add_saved(offset, record.saved)
+    return findings
 
 
 def _terms_of(state: State, queue: Queue, offset: int, now_ms: int, payloads: PayloadReader | None) -> list[Any]:

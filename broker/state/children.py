@@ -95,28 +95,31 @@ class Children:
 
     def remove(self, queue: Queue, extent: Extent) -> None:
         """Remove a batch whose jobs have all finished."""
+        if not self._families:
+            return
+
         child = queue.id, extent.first
-        if self._families:
-            for (name, incarnation), ranges in parents_in(extent.properties).items():
-                family = self._families.get(name, {}).get(incarnation)
-                if family is None or child not in family.batches:
+        for (name, incarnation), ranges in parents_in(extent.properties).items():
+            family = self._families.get(name, {}).get(incarnation)
+            if family is None or child not in family.batches:
+                continue
+
+            del family.batches[child]
+            self.orphans.pop(child, None)
+            parent = self._queues.find(name, incarnation)
+            for jobs in ranges:
+                family.counts[jobs] -= 1
+                if family.counts[jobs]:  # Another child still names these jobs.
                     continue
+                del family.counts[jobs]
+                family.index.remove(jobs)
+                if parent is not None and any(parent.outcomes.retained.within(*jobs)):
+                    self.released[parent.id].include(*jobs)
 
-                del family.batches[child]
-                self.orphans.pop(child, None)
-                parent = self._queues.find(name, incarnation)
-                for jobs in ranges:
-                    family.counts[jobs] -= 1
-                    if not family.counts[jobs]:
-                        del family.counts[jobs]
-                        family.index.remove(jobs)
-                        if parent is not None and any(parent.outcomes.retained.within(*jobs)):
-                            self.released[parent.id].include(*jobs)
-
-                if not family.batches:
-                    del self._families[name][incarnation]
-                    if not self._families[name]:
-                        del self._families[name]
+            if not family.batches:
+                del self._families[name][incarnation]
+                if not self._families[name]:
+                    del self._families[name]
 
     def on_queue_deleted(self, queue: Queue) -> None:
         """Record that the children of a queue's jobs have become orphans."""

@@ -212,3 +212,13 @@ def test_a_user_hears_the_reason_but_nothing_about_queues_that_are_hidden():
     assert pia.do("job_result", queue="q", offset=0).status == "PermissionDenied"
     assert "incarnation" not in pia.do("whoami", incarnations=[["hidden", None], ["hidden", "1"]]).ok
     assert pia.do("whoami", incarnations="q").status == "InvalidArgument"
+
+
+def test_a_child_of_a_deleted_queue_does_not_release_the_parents_in_its_successor():
+    client = start()
+    finish(client, "load")
+    add_child(client)
+    recreate(client)
+    add_child(client)
+    finish(client, "report")
+    assert client.do("job_forget", queue="load", offset=0).ok["held"] == 1

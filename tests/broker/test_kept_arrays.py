@@ -12,6 +12,7 @@ from penstock.broker.node.turn_context import Limits
 from penstock.broker.queues import job_arrays
 from penstock.protocol import wire
 from penstock.protocol.limits import ARRAYS_OF_JOB_MAX
+from penstock.protocol.reuse import INPUTS, TESTING_WORKER
 
 TTL_MS = 30_000
 OVER_MS = TTL_MS + 2 * SCAN_MS
@@ -152,6 +153,20 @@ def test_only_the_latest_unfinished_job_of_a_call_has_saved_values(world, ana, h
     assert state.get_saved_value(state.queues["jobs"], 1, "") == (b"7" if how == "continue" else None)
     work(ana)
     assert state.tables["penstock.saved"].rows == 0
+
+
+def test_the_inputs_of_a_job_are_listed_only_until_it_is_run_again(world, ana):
+    submit(ana, 1, ids=["call"])
+    worker = Client(world, TESTING_WORKER)
+    lease = worker.pull("jobs").ok["lease"]
+    worker.do("job_save", wire.pack_payload([b"7"]), queue="jobs", offset=0, lease=lease, name=INPUTS)
+    worker.do("complete", wire.pack_payload([b"r"]), lease=lease, ranges=[[0, 1]])
+    reply = ana.do("job_find", queue="jobs", ids=["call"], reuse_ms=TTL_MS).ok
+    assert (reply["stored"], reply["inputs"]) == (("done",), (0,))
+
+    assert ana.do("job_rerun", queue="jobs", offset=0, count=1).ok
+    reply = ana.do("job_find", queue="jobs", ids=["call"], reuse_ms=TTL_MS).ok
+    assert (reply["stored"], reply["inputs"]) == (("retried",), ())
 
 
 def statuses(world):

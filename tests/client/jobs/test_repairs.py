@@ -286,3 +286,12 @@ def test_a_retry_warns_if_it_mixes_a_new_parent_with_old_steps(lab, caplog, is_r
         again = lab.run_again(again)
         lab.broker.run_tasks("second", report)
     assert [*again.result(0)] == [inputs[-1], 2 * inputs[-1]]
+
+
+def test_a_cancelled_retry_of_one_parent_leaves_the_retries_of_its_neighbours(lab):
+    parents = lab.client.submit_many("first", range(3))
+    lab.end("first")
+    job = lab.client.submit("second", 0, after=parents)
+    lab.end("second", is_good=False)
+    lab.client.job_array("first/0-2").retry(status="done")[1].cancel()
+    assert list_parents([job.retry()]) == [["first/3", "first/1", "first/5"]]
