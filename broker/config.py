@@ -80,10 +80,10 @@ class Storage:
 
     @property
     def value_limits(self) -> tuple[int, int]:
-        """The largest value, and the largest body or result of a job.
+        """The size limits in bytes, as (largest stored value, largest body or result of a job).
 
-        By default only the storage limits them. But a lowered `max_message` has always limited bodies and results, and
-        has never limited the code and the inputs of an executor.
+        If `max_value` is set, it is both limits. Otherwise only the size of the storage limits them, with one exception
+        for compatibility: a `max_message` below its default also limits bodies and results.
         """
         if self.max_value_bytes is not None:
             return self.max_value_bytes, self.max_value_bytes
@@ -102,9 +102,8 @@ class Security:
 class Limits:
     """The limits that can be configured. `broker/node/turn_context.py` adds further, internal limits."""
 
-    max_batch: int = _setting(
-        100_000, Integer(1, 10**6).pack, reloadable=True
-    )  # The most messages in one append request.
+    # The most messages in one append request.
+    max_batch: int = _setting(100_000, Integer(1, 10**6).pack, reloadable=True)
     session_timeout_ms: int = _setting(60_000, Milliseconds(1_000).pack, "session_timeout", reloadable=True)
     reconnect_timeout_ms: int = _setting(1_500, Milliseconds(100).pack, "reconnect_timeout", reloadable=True)
     # The most blocked requests, such as pulls that wait for messages, that one session may have.
@@ -236,14 +235,15 @@ class Config:
 def key_path(config: Config, source: str | Path | None) -> Path:
     """Return the path of the node's secret key file. `source` is the path of the configuration file.
 
-    A relative path is resolved against the configuration file's directory. If that file does not exist, a single node
-    keeps its key in the data directory, and so does a node that was set up with `--host` or `--join`.
+    A relative path is resolved against the configuration file's directory. If there is no key file at that path, a
+    single node keeps its key in the data directory. A node that was set up with `--host` or `--join` prefers the data
+    directory, unless only the configured file exists.
     """
-    path = (Path(source).parent if source is not None else Path()) / config.security.key_file
-    in_data = Path(config.node.data) / path.name
+    configured_path = (Path(source).parent if source is not None else Path()) / config.security.key_file
+    data_path = Path(config.node.data) / configured_path.name
     if config.cluster.is_generated:
-        return path if path.exists() and not in_data.exists() else in_data
-    return path if config.cluster.peers or path.exists() else in_data
+        return configured_path if configured_path.exists() and not data_path.exists() else data_path
+    return configured_path if config.cluster.peers or configured_path.exists() else data_path
 
 
 def compare_settings(old: Config, new: Config) -> tuple[list[str], list[str]]:

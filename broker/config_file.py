@@ -71,7 +71,10 @@ def parse(text: str, source: str) -> Config:
 def override(
     config: Config, data: str | None = None, listen: tuple[str, ...] = (), advertise: str | None = None
 ) -> Config:
-    """Return `config` with the values of the command line and of the data directory. Raises InvalidArgument."""
+    """Return `config` with the settings from the command line applied. Raises InvalidArgument.
+
+    If the configuration lists no peers and the data directory has a CLUSTER_FILE, that file is merged in too.
+    """
     node = config.node
     if data is not None:
         node = replace(node, data=expand_home(values.text(data, "data"), "data", Path()))
@@ -88,16 +91,22 @@ def override(
 
 
 def with_cluster(config: Config, generated: Config) -> Config:
-    """Add the contents of CLUSTER_FILE to the user's configuration. Raises InvalidArgument if they contradict it."""
+    """Merge the user's configuration with `generated`, which was read from CLUSTER_FILE.
+
+    `--host` and `--join` write that file. It decides the node's id and its cluster, and turns on encryption and
+    authentication. Raises InvalidArgument if the merged settings contradict each other.
+    """
     user_cluster = config.cluster
     (generated_endpoint,) = generated.node.listen
     listen = config.node.listen
+    # Listen on the generated endpoint, and on those of the user's endpoints that have another port.
     if not _listens_everywhere(listen, generated_endpoint):
         listen = (
             generated_endpoint,
             *(endpoint for endpoint in listen if endpoint.rpartition(":")[2] != generated_endpoint.rpartition(":")[2]),
         )
 
+    # Storage sizes that the user has left at their defaults are taken from the generated file.
     default_sizes = [
         name
         for name in ("map_size_bytes", "max_message_bytes")
@@ -120,7 +129,9 @@ def with_cluster(config: Config, generated: Config) -> Config:
 
 
 def _parse_config(tables: Mapping[str, Any]) -> Config:
+    """Build a configuration from the tables of a TOML file. Raises InvalidArgument for unknown or invalid settings."""
     sections = [section.name for section in dataclasses.fields(Config)]
+    # Each top-level name must be a known section.
     for name, table in tables.items():
         if name not in sections and not isinstance(table, (dict, list)):
             raise InvalidArgument(f"{name} is not in any section", "put it under its section header, such as [node]")
@@ -153,6 +164,7 @@ def _parse_config(tables: Mapping[str, Any]) -> Config:
 
 def _expand_home_paths(config: Config, directory: Path) -> Config:
     """Expand `~` in the paths of a configuration whose file is in `directory`."""
+    # `expand_home` keeps a literal `~` if such a path already holds data in one of the directories that it is given.
     data = expand_home(config.node.data, "node.data", Path(), directory)
     key_file = expand_home(config.security.key_file, "security.key_file", directory)
     destinations = tuple(
@@ -160,6 +172,7 @@ def _expand_home_paths(config: Config, directory: Path) -> Config:
             destination,
             password_file=expand_home(destination.password_file, f"notify.{destination.name}.password_file", directory),
             ca_file=expand_home(destination.ca_file, f"notify.{destination.name}.ca_file", directory),
+            # Only the first word of a command is a path. The command may be empty.
             command=(
                 *(
                     expand_home(word, f"notify.{destination.name}.command", directory)
@@ -213,6 +226,10 @@ def _parse_cluster(table: Mapping[str, Any]) -> Cluster:
 
 
 def _check_endpoints(peer: Peer, others: list[Peer], name: str) -> None:
+    """Raise InvalidArgument if one of a peer's endpoints has a wildcard host or port, or is used twice.
+
+    `others` are the peers that were read before, and `name` is the peer's name in error messages.
+    """
     used_endpoints = {endpoint for other in others for endpoint in (other.client, other.listen, other.publish)}
     for key in ("client", "listen", "publish"):
         endpoint = getattr(peer, key)
@@ -260,6 +277,7 @@ def _parse_compute(table: Mapping[str, Any]) -> Compute:
         raise InvalidArgument("compute.queue needs compute.tasks", "say which modules have the tasks of this queue")
 
     pools = [first_pool] if first_pool.runs_jobs else []
+    # The other pools inherit all settings except those that say which jobs a pool runs.
     defaults = replace(first_pool, queue=(), tasks=(), allow=(), allow_commands=False)
     for number, pool_table in enumerate(pool_tables, 1):
         pool = _parse_section(defaults, f"compute.pool (number {number})", pool_table)
@@ -270,13 +288,14 @@ def _parse_compute(table: Mapping[str, Any]) -> Compute:
 
 
 def _parse_destination(name: str, table: Any) -> Destination:
-    """Parse a section [notify.NAME]."""
+    """Parse a section [notify.NAME], and check that its keys fit together. Raises InvalidArgument."""
     section = f"notify.{name}"
     if not isinstance(table, dict):
         raise InvalidArgument(
             f"{section} is not a section", 'write [notify.me], and email = "you@example.org" below it'
         )
 
+    # `Name().pack` checks that the name is valid.
     destination = _parse_section(Destination(Name().pack(name, "the name of a destination")), section, table)
     if sum(map(bool, (destination.email, destination.webhook, destination.command))) != 1:
         raise InvalidArgument(f"[{section}] needs exactly one of email, webhook and command", "use a section for each")
@@ -308,6 +327,7 @@ def _check(config: Config) -> None:
 
 
 def _check_cluster(config: Config) -> None:
+    """Raise InvalidArgument if the node's settings do not suit its cluster. Do nothing for a single node."""
     cluster = config.cluster
     if not cluster.peers:
         return
@@ -317,6 +337,8 @@ def _check_cluster(config: Config) -> None:
             f"node.id is {config.node.id}, and no [[cluster.peer]] has this id", "list all nodes, this one included"
         )
 
+    # The node must listen on the endpoints that its own [[cluster.peer]] lists. It may listen on all interfaces
+    # instead, but for other nodes only if the connections are encrypted.
     for key, configured, listed in (
         ("node.listen", config.node.listen, local_peers[0].client),
         ("cluster.listen", (cluster.listen,), local_peers[0].listen),
@@ -335,6 +357,7 @@ def _check_cluster(config: Config) -> None:
                 f"leave out {key}: a node takes its addresses from its [[cluster.peer]]",
             )
 
+    # Check the settings on which elections depend.
     if 3 * cluster.heartbeat_ms > cluster.election_ms:
         raise InvalidArgument(
             f"cluster.election_timeout is {cluster.election_ms} ms, less than three times the heartbeat",

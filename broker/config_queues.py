@@ -41,6 +41,7 @@ def read_declared(tables: Mapping[str, Any]) -> tuple[Declared, Declared]:
 
 
 def _read_section(kind: str, name: str, table: Any) -> Create:
+    """Check one section [queues.NAME] or [topics.NAME], and return the command that creates the queue or topic."""
     section = f"{kind}s.{name}"
     options = dict[str, Any]()
     with _prefix_errors(section):
@@ -54,15 +55,19 @@ def _read_section(kind: str, name: str, table: Any) -> Create:
 
     for key, value in table.items():
         with _prefix_errors(f"{section}.{key}"):
-            if key not in (valid_names := [option.user_name for option in OPTIONS.values() if kind in option.of]):
+            valid_names = [option.user_name for option in OPTIONS.values() if kind in option.of]
+            if key not in valid_names:
                 matches = get_close_matches(key, valid_names, 1, cutoff=0.8)
                 hint = f"did you mean {matches[0]}?" if matches else f"the options are {', '.join(valid_names)}"
                 raise InvalidArgument(f"a {kind} has no such option", hint)
+            # Convert the option from the form that users write to the form of the protocol, and validate it.
             options |= check_options(pack_options({key: None if value == NO_LIMIT else value}), kind)
 
+    # Check the options that depend on each other.
     with _prefix_errors(section):
         check_result_queue(name, Options(**options))
         check_fairness(Options(**options))
+    # True means that a user has chosen the options, and not a task.
     return Create(name, kind, options, True)
 
 

@@ -32,8 +32,10 @@ def full_session(fields: Fields) -> Fields:
     id, secret, client, last, answers, calls, cancelled, *optional = fields
     return (
         id, secret, client, last,
+        # `crc` is a list with the checksum, or an empty list in an old row.
         [(sequence, answer, *(crc or (0,))) for sequence, answer, *crc in answers],
         [(sequence, (answer, queue, *(crc or (0,)))) for sequence, (answer, queue, *crc) in calls],
+        # The two optional fields are `is_silent` and the user id.
         cancelled, *_fill_defaults(optional, False, 0),
     )  # fmt: skip
 

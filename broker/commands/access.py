@@ -67,11 +67,14 @@ def secure(state: State, entry: Entry, command: cmd.Secure) -> Body:
 
     All existing sessions end, because their clients have no keys. The new user becomes the owner of existing schedules.
     """
+    # The realm is a random string that salts the passwords. It exists only once there are users.
     if state.access.realm:
         raise AlreadyExists("there are users already", "log in as one of them")
+
     end_sessions_of(state, NODE_USER)
     user = User(1, command.name, ("admin",))
     key = Key(user.id, PASSWORD, created_ms=state.clock.at(entry.stamp_ms))
+    # The admin has the id 1, so the next user gets the id 2. There are no custom roles yet.
     state.access = AccessTable(command.realm, 2, {user.id: user}, {}, {command.public: key})
     for schedule in state.schedules.by_name.values():
         schedule.user = user.id
@@ -82,6 +85,11 @@ def secure(state: State, entry: Entry, command: cmd.Secure) -> Body:
 
 
 def set_user(state: State, entry: Entry, command: cmd.SetUser) -> Body:
+    """Create a user, or change the roles of an existing user, or enable or disable the user.
+
+    Fields of the command that are None stay unchanged. Disabling a user ends the user's sessions. The reply describes
+    the user and lists the schedules that were paused because their owner lost the right to push.
+    """
     access = table_of(state)
     name = command.name
     if command.create:
@@ -115,7 +123,10 @@ def set_user(state: State, entry: Entry, command: cmd.SetUser) -> Body:
 
 
 def remove_user(state: State, entry: Entry, command: cmd.RemoveUser) -> Body:
-    """Remove a user and all of the user's keys. Jobs that the user submitted are kept."""
+    """Remove a user and all of the user's keys, and end the user's sessions.
+
+    Jobs that the user submitted are kept. The reply lists the user's schedules that were paused as a result.
+    """
     user = user_of(state, command.name)
     access = state.access
     new_access = replace(
@@ -162,7 +173,11 @@ def user_info(user: User) -> Body:
 
 
 def set_role(state: State, entry: Entry, command: cmd.SetRole) -> Body:
-    """Add a role, or replace the grants of an existing role."""
+    """Add a role, or replace the grants of an existing role.
+
+    A grant is a right with a name pattern, such as `push:forecast`. The reply describes the role and lists the
+    schedules that were paused because their owner lost the right to push.
+    """
     access = table_of(state)
     name = command.name
     _check_not_built_in(name)
@@ -199,6 +214,7 @@ def remove_role(state: State, entry: Entry, command: cmd.RemoveRole) -> Body:
         },
         roles={role: grants for role, grants in access.roles.items() if role != name},
     )
+    # Pause the schedules whose owners have lost the right to push, and list them in the reply.
     return follow_rights(state)
 
 
@@ -262,17 +278,20 @@ def add_key(state: State, entry: Entry, command: cmd.AddKey) -> Body:
     if existing_key is None and access.was_other_users_key(public, user.id):
         raise AlreadyExists("this key has belonged to another user", "generate a new key pair")
 
+    # Build the new set of keys, without the keys that expired long ago or that the new key replaces.
     keys = {public_key: key for public_key, key in access.keys.items() if not _is_forgotten(key, now_ms)}
     expires_ms = command.expires_ms
     if command.kind == PASSWORD:
         keys = {public_key: key for public_key, key in keys.items() if key.user != user.id or key.kind == TOKEN}
     elif command.kind == LOGIN:
+        # A login lasts for at most LOGIN_MS, which is also the default.
         expires_ms = min(now_ms + LOGIN_MS, now_ms + LOGIN_MS if expires_ms is None else expires_ms)
     keys.pop(public, None)  # The key already exists if a login is being renewed.
 
+    # The names of a user's tokens must be unique.
     user_keys = [key for key in keys.values() if key.user == user.id]
-    namesakes = [key for key in user_keys if (key.kind, key.name) == (TOKEN, command.name)]
-    if command.kind == TOKEN and not all(_is_expired_issued_token(key, now_ms) for key in namesakes):
+    same_name_tokens = [key for key in user_keys if (key.kind, key.name) == (TOKEN, command.name)]
+    if command.kind == TOKEN and not all(_is_expired_issued_token(key, now_ms) for key in same_name_tokens):
         raise AlreadyExists(
             f"{user.name} has a token {command.name!r} already", "choose another name, or revoke the existing token"
         )
@@ -317,6 +336,7 @@ def _enforce_key_limit(keys: dict[bytes, Key], new_key: Key, user_name: str, now
     if not expired and not logins:
         description = "tokens" if new_key.issuer is None else "tokens that were made with others"
         raise LimitReached(f"{user_name} has {KEYS_MAX} {description}, which is the limit", "revoke the unused ones")
+    # Each item is (time, public key), so this deletes the key with the earliest time.
     del keys[min(expired or logins)[1]]
 
 
@@ -334,6 +354,9 @@ def _is_forgotten(key: Key, now_ms: int) -> bool:
 
 def remove_key(state: State, entry: Entry, command: cmd.RemoveKey) -> Body:
     """Remove keys and all tokens that they issued, so that a stolen token cannot leave other tokens behind.
+
+    The command selects a key by its public part, a user's token by name, or all of a user's logins. The reply has the
+    number of removed keys, and `last_of_admins` if passwords are disabled and the last lasting admin token is gone.
 
     The primary ends the sessions that used the keys, because only the primary knows the connections.
     """
@@ -368,7 +391,10 @@ def _make_missing_key_error(state: State, entry: Entry, command: cmd.RemoveKey) 
 
 
 def allow_passwords(state: State, entry: Entry, command: cmd.AllowPasswords) -> Body:
-    """Enable or disable passwords. Without passwords every user needs a token, so an admin must already have one."""
+    """Enable or disable passwords. Disabling them deletes all existing passwords.
+
+    Without passwords every user needs a token, so an admin must already have one.
+    """
     access = table_of(state)
     now_ms = state.clock.at(entry.stamp_ms)
     if not command.allowed:

@@ -1,6 +1,9 @@
 """Commands that create, configure, purge and delete queues, topics and tables, and that pause queues and topics.
 
 This module also handles holds (leases without messages), because a queue can be bound to a hold.
+
+A `Queue` object represents a queue or a topic. A queue has a single consumer group, `groups[""]`. Queues that are added
+to `state.touched_queues` are written at the next checkpoint. `state.protocol` is the cluster's protocol version.
 """
 
 from __future__ import annotations
@@ -42,6 +45,7 @@ OLD_UNIQUE_NOTE = "existing deduplication ids keep their old time; the new value
 
 
 def create(state: State, entry: Entry, command: cmd.Create) -> Body:
+    """Create a queue, topic or table, and return its description."""
     if command.name == ONCE:
         raise InvalidArgument(f"{ONCE} is reserved for one of the broker's own tables", "choose another name")
     if command.name in state.queues or command.name in state.tables:
@@ -60,12 +64,18 @@ def create(state: State, entry: Entry, command: cmd.Create) -> Body:
     _check_fairness(state, options, options.fair_by)
     queue = state.new_queue(command.name, command.kind, options, user)
     if state.protocol >= LONG_LIFE_PROTOCOL and queue.kind == QUEUE:
+        # Record which retry options were given, because they override the options of tasks. The value is false for a
+        # `max_failures` that a task may have supplied instead of a user.
         retry_options = [name for name in RETRY_OPTIONS if name in command.options]
         queue.set_options = {name: command.explicit or name != "max_failures" for name in retry_options}
     return queue_info(state, queue, state.stamp_ms)
 
 
 def configure(state: State, entry: Entry, command: cmd.Configure) -> Body:
+    """Change the options of a queue, topic or table, and return its description.
+
+    The reply has `notes` if existing rows or messages keep an expiry time or delay that the old options gave them.
+    """
     if (table := state.tables.get(command.name)) is not None:
         old_ttl_ms = table.options.ttl_ms
         table.options = table.options._replace(**check_options(command.options, TABLE))
@@ -86,6 +96,7 @@ def configure(state: State, entry: Entry, command: cmd.Configure) -> Body:
     _check_fairness(state, options, changes.get("fair_by"))
 
     if options.fair_by != queue.options.fair_by:
+        # Discard the index for fair delivery. It is rebuilt when it is needed.
         queue.groups[""].pending.shares = None
     notes = _switch_options(state, queue, options, command)
     state.wake(queue)  # A limit of the queue may have been raised, so blocked requests may be able to proceed.
@@ -95,23 +106,29 @@ def configure(state: State, entry: Entry, command: cmd.Configure) -> Body:
 
 
 def _switch_options(state: State, queue: Queue, options: Options, command: cmd.Configure) -> list[str]:
-    """Put a queue's checked options into effect, and return notes about the data that keeps an old time."""
+    """Give a queue its new options, which the caller has checked, and return notes for the user.
+
+    The notes say which existing data is not affected by a new retry delay or a new deduplication period.
+    """
     old_options = queue.options
     old_overrides = queue.overrides()
     queue.options = options
     if state.protocol < LONG_LIFE_PROTOCOL:
         return []
 
+    # Record which retry options the user has set, because they override the options of tasks.
     if queue.kind == QUEUE:
         for name in RETRY_OPTIONS:
             if name in command.unset:
                 queue.set_options.pop(name, None)
             elif name in command.options:
                 queue.set_options[name] = True
+    # A new `max_bytes` needs the size of each stored message.
     state.request_measurement(queue)
     if options.rate is not None:
         queue.rate_limiter.change(old_options.rate, options.rate, state.stamp_ms)
 
+    # Find the retry options that were set, unset or changed. All of them except `max_failures` affect the delay.
     changed_names = {name for name, _ in old_overrides.items() ^ queue.overrides().items()}
     notes = []
     if changed_names - {"max_failures"} and any(group.pending.delayed for group in queue.groups.values()):
@@ -148,7 +165,10 @@ def delete(state: State, entry: Entry, command: cmd.Delete) -> Body:
 
 
 def delete_queue(state: State, queue: Queue) -> None:
-    """Hide a queue or topic from clients. The caller must then call `drop_unneeded` to drop its messages."""
+    """Hide a queue or topic from clients. The caller must then call `drop_unneeded` to drop its messages.
+
+    This also ends the queue's leases, pauses its schedules, and fails the dependencies on its jobs.
+    """
     if any(group.leased for group in queue.groups.values()):
         for lease in state.leases_of(queue):
             state.end_lease(lease)
@@ -162,13 +182,16 @@ def delete_queue(state: State, queue: Queue) -> None:
 
     state.emit(f"{queue.kind}.deleted", queue.name)
     pause_without_queue(state, queue.name)
+    # Wake the requests that wait for the queue or its jobs, so that they notice the deletion.
     state.queues_with_ended_jobs[queue.name] = None
     state.wake(queue)
     state.touched_queues.add(queue.id)
 
 
 def purge(state: State, entry: Entry, command: cmd.Purge) -> Body:
+    """Delete all rows of a table, or all messages of a queue that are not leased. The reply has their number."""
     if (table := state.tables.get(command.name)) is not None:
+        # Replace the table with an empty table that has the same name, options and owner.
         state.drop_table(table)
         state.new_table(table.name, table.options, table.user)
         state.emit("table.cleared", table.name, rows=table.rows)
@@ -179,6 +202,7 @@ def purge(state: State, entry: Entry, command: cmd.Purge) -> Body:
         raise InvalidArgument(f"{queue.name} is a topic and cannot be purged", "trim it, or set its retention")
 
     leased = sorted(span for lease in state.leases_of(queue) for span in lease.spans)
+    # Update the job records, dependent jobs and job arrays that refer to the purged jobs.
     if queue.job_records.rows or queue.dependents:
         for first, end in waiting_ranges(state, queue, 0, queue.next):
             queue.job_records.drop(first, end)
@@ -189,6 +213,7 @@ def purge(state: State, entry: Entry, command: cmd.Purge) -> Body:
             queue.arrays.purged.add(first, end)
     queue.arrays.finish_purged(state.stamp_ms)
 
+    # Remove the messages. Only the leased messages still count towards the queue's size.
     queue.waiting_batches.clear()
     if queue.sizes.bytes:
         queue.release_bytes(queue.sizes.bytes - sum([queue.sizes.between(span.first, span.end) for span in leased]))
@@ -237,9 +262,11 @@ def hold(state: State, entry: Entry, command: cmd.Hold) -> Body:
     if len(session.holds) >= HOLDS_MAX:
         raise LimitReached(f"this session has {HOLDS_MAX} leases without messages, which is the limit", "release some")
 
+    # The index of this log entry serves as the lease id.
     state.changes += 1
     state.holds.put((entry.index,), Hold(session.id, ends_ms))
     session.holds.append(entry.index)
+    # Remind the primary to end the hold when it expires. The empty strings mean that it has no queue and no group.
     state.timers.append(Timer(ends_ms, entry.index, "", ""))
     return {"lease": entry.index}
 
@@ -265,6 +292,7 @@ def create_bound(state: State, entry: Entry, command: cmd.CreateBound) -> Body:
 
     queue = state.queues.get(command.name)
     if queue is None or queue.id not in state.bound_queues:
+        # This raises AlreadyExists if the name belongs to a queue that is not bound to any hold.
         create(state, entry, cmd.Create(command.name, QUEUE, command.options, command.explicit))
         queue = state.queues[command.name]
     state.bind_queue(queue, command.lease)

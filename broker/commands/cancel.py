@@ -1,6 +1,9 @@
 """Cancellation of waiting and running jobs.
 
 Purge, move and redrive also use this module to find and take waiting messages.
+
+A queue has a single consumer group, `groups[""]`, which tracks the state of its messages. `queue.next` is the offset
+that the next message will get. A `Span` is a range of messages with the same attempt and failure counts.
 """
 
 from __future__ import annotations
@@ -25,17 +28,18 @@ SHORT_RANGE_MAX = 100
 
 
 def cancel(state: State, entry: Entry, command: cmd.Cancel) -> Body:
-    """Cancel a range of jobs.
+    """Cancel the unfinished jobs in a range, and reply with their number.
 
-    A running job is removed from its lease. Its consumer finds out when it next extends the lease.
+    A running job is removed from its lease. Its consumer finds out when it next extends the lease. If the range is a
+    single job that has already finished, raise InvalidArgument.
     """
     queue = job_queue(state, command.queue)
     group = queue.groups[""]
     first = command.offset
     end = command.offset + command.count
     if not 0 <= first < end <= queue.next:
-        missing = first if not 0 <= first < queue.next else queue.next
-        raise NotFound(f"there is no job {queue.name}/{missing}", "look at the list of jobs for its number")
+        first_missing = first if not 0 <= first < queue.next else queue.next
+        raise NotFound(f"there is no job {queue.name}/{first_missing}", "look at the list of jobs for its number")
     if command.count == 1 and group.has_ended(first):
         status = Jobs(state, queue, entry.stamp_ms).describe(first)["status"]
         raise InvalidArgument(
@@ -47,8 +51,12 @@ def cancel(state: State, entry: Entry, command: cmd.Cancel) -> Body:
 
 
 def cancel_range(state: State, queue: Queue, first: int, end: int, reason: str, keeps_messages: bool = False) -> int:
-    """Cancel the unfinished jobs in [first, end), and return how many were cancelled."""
+    """Cancel the unfinished jobs in [first, end), and return how many were cancelled.
+
+    If `keeps_messages` is true, small messages are kept with the outcome, so that the jobs can be run again.
+    """
     cancelled = 0
+    # Pair each range of jobs with the client that has leased it, if any.
     jobs = [(span, NOBODY) for span in take_waiting(state, queue, first, end)]
     # Leased jobs must be taken after the waiting jobs, because a job that was taken from its lease looks like a waiting
     # job.
@@ -72,6 +80,7 @@ def cancel_range(state: State, queue: Queue, first: int, end: int, reason: str, 
 def _take_leased(state: State, queue: Queue, first: int, end: int) -> Iterator[tuple[Span, Holder]]:
     """Remove the jobs in [first, end) from their leases, and yield each removed range with the client that held it."""
     for lease in state.leases_of(queue):
+        # The parts of the lease that overlap [first, end), each as (first offset, count).
         ranges = tuple(
             (max(first, span.first), min(end, span.end) - max(first, span.first))
             for span in lease.spans
@@ -100,6 +109,7 @@ def _take_leased(state: State, queue: Queue, first: int, end: int) -> Iterator[t
 def waiting_ranges(state: State, queue: Queue, first: int, end: int) -> Iterator[tuple[int, int]]:
     """Yield the ranges of messages in [first, end) that are neither leased nor finished, in ascending order."""
     group = queue.groups[""]
+    # All messages below `group.floor` have finished, and `group.ended` holds the finished messages above it.
     first = max(first, group.floor)
     end = min(end, queue.next)
 
@@ -115,6 +125,7 @@ def waiting_ranges(state: State, queue: Queue, first: int, end: int) -> Iterator
         for span in lease.spans
         if span.first < end and first < span.end
     )
+    # Subtract the leased ranges from the unfinished ranges.
     for start, stop in group.ended.gaps(first, end):
         yield from leased.gaps(start, stop)
 
@@ -130,6 +141,7 @@ def take_waiting(state: State, queue: Queue, first: int, end: int) -> Iterator[S
         for offset in range(start, stop):
             span = group.take_waiting(offset)
             assert span is not None, (queue.name, offset)
+            # `[2:]` selects the attempt and failure counts.
             if merged is not None and merged.end == offset and merged[2:] == span[2:]:
                 merged = merged._replace(end=span.end)
                 continue

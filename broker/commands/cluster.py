@@ -35,6 +35,7 @@ def set_protocol(state: State, entry: Entry, command: cmd.SetProtocol) -> Body:
     if command.protocol not in PROTOCOLS:
         raise RuntimeError(f"the cluster speaks protocol {command.protocol}: install a newer version on this node")
     state.protocol = max(state.protocol, command.protocol)
+    # Newer protocol versions count `max_bytes` per message, so the primary may have to measure stored messages.
     state.request_measurement(*state.queues.loaded.values())
     return {}
 
@@ -45,9 +46,10 @@ def skip_entries(state: State, entry: Entry, command: cmd.SkipEntries) -> Body:
     The entries precede this command, so normally the node has already skipped them. If it has applied them instead, the
     RuntimeError makes the node rebuild its state without them; see `broker/node/applier.py`.
     """
-    applied = [index for index in command.entries if index not in state.skipped]
-    if applied:
-        raise RuntimeError(f"the cluster gave up log entries {applied}, which this node has applied")
+    applied_indexes = [index for index in command.entries if index not in state.skipped]
+    if applied_indexes:
+        raise RuntimeError(f"the cluster gave up log entries {applied_indexes}, which this node has applied")
+    # Keep only the newest SKIPPED_MAX skipped entries, and let the others be deleted from the log.
     for index in sorted(state.skipped)[:-SKIPPED_MAX]:
         del state.skipped[index]
         state.references.unused.add(index)
@@ -71,12 +73,14 @@ def set_members(state: State, entry: Entry, command: cmd.SetMembers) -> Body:
 
 def set_clock(state: State, entry: Entry, command: cmd.SetClock) -> Body:
     """Record that the wall clock was changed, and recompute the timers for due times given as wall-clock times."""
+    # `offset_ms` is the difference between the wall clock and log time, which is the broker's steady clock.
     shift_ms = command.offset_ms - state.clock.offset_ms
     state.clock.offset_ms = command.offset_ms
     state.schedules.set_clock(shift_ms, command.next_times, state.protocol >= STEPS_PROTOCOL)
     # Queues that are not loaded from disk have no delayed messages, so they have no timers to update.
     for queue in state.queues.loaded.values():
-        group = queue.groups.get("")
+        group = queue.groups.get("")  # This is the only consumer group of a queue. A topic has no such group.
+        # `has_moments` is true if messages may be waiting for a wall-clock time.
         if group is not None and group.pending.has_moments:
             group.timer_ms = None
             state.set_group_timer(queue, group, state.stamp_ms)
@@ -95,11 +99,14 @@ def discard_entries(state: State, entry: Entry, command: cmd.DiscardEntries) -> 
     """
     entry_indexes = {*command.entries}
     state.values.discard(entry_indexes)
-    for schedule in [
+    damaged_schedules = [
         schedule for schedule in state.schedules.by_name.values() if schedule.entry_index in entry_indexes
-    ]:
+    ]
+    for schedule in damaged_schedules:
         remove(state, entry, cmd.RemoveSchedule(schedule.name))
-    for queue in [queue for queue in state.queues.load_all().values() if queue.kind == QUEUE and not queue.deleted]:
+
+    job_queues = [queue for queue in state.queues.load_all().values() if queue.kind == QUEUE and not queue.deleted]
+    for queue in job_queues:
         _forget_results(state, queue, entry_indexes)
         for first, end in list(_find_ranges_in_entries(queue, entry_indexes)):
             cancel_range(state, queue, first, end, DAMAGED)
@@ -107,13 +114,14 @@ def discard_entries(state: State, entry: Entry, command: cmd.DiscardEntries) -> 
 
 
 def _find_ranges_in_entries(queue: Queue, entry_indexes: Collection[int]) -> Iterator[tuple[int, int]]:
-    """Yield the ranges of the queue's messages that are stored in the given log entries."""
+    """Yield the (first, end) ranges of the queue's messages that are stored in the given log entries."""
+    # Messages below `queue.dropped` and in `queue.holes` are no longer stored.
     offset = queue.dropped
     while offset < queue.next:
         if queue.holes and (end := queue.holes.end_at(offset)) is not None:
             offset = end
             continue
-        extent = queue.extents.at(offset)
+        extent = queue.extents.at(offset)  # Consecutive messages that are stored in one log entry.
         if extent.entry_index in entry_indexes:
             yield extent.first, extent.end
         offset = extent.end

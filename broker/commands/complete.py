@@ -25,7 +25,7 @@ from .endings import check_room, holder_of, record_outcome
 from .measure import sizes_in
 from .publish import Bodies, add, add_all
 
-TakenJobs: TypeAlias = tuple[Queue, Group, list[Span]]
+TakenJobs: TypeAlias = tuple[Queue, Group, list[Span]]  # Ranges of jobs that were removed from their lease.
 
 
 class Additions:
@@ -65,8 +65,14 @@ class Additions:
 
 
 def complete(state: State, entry: Entry, command: cmd.Complete) -> Body:
+    """Finish leased jobs with their results, and publish the new messages in `command.outputs`.
+
+    The entry's payload holds one result per job, followed by the bodies of the new messages. If the lease is lost or a
+    queue is full, an error is raised and nothing changes.
+    """
     lease = state.leases.get(command.lease)
     additions = Additions()
+    # Check that the results and new messages fit. If the session does not hold the lease, `take_jobs` raises below.
     if lease is not None and state.is_held_by(lease, entry.session):
         for name, count, size, *_ in command.outputs:
             additions.add(name, count, size)
@@ -75,6 +81,7 @@ def complete(state: State, entry: Entry, command: cmd.Complete) -> Body:
 
     jobs = take_jobs(state, entry, command.lease, command.ranges, 0, command.runs)
     outputs_start = sum([count for _, count in command.ranges])
+    # An output starts with (queue, count, size). None means that its messages have no properties, such as a delay.
     batches = [cmd.AppendMessages(*output[:3], command.plain, None, *output[3:]) for output in command.outputs]
     add_all(state, entry, batches, Bodies(entry.index, outputs_start, command.total))
     end_jobs(state, entry, jobs, Bodies(entry.index, 0, command.total), command.size, command.plain)
@@ -84,10 +91,10 @@ def complete(state: State, entry: Entry, command: cmd.Complete) -> Body:
 def take_jobs(
     state: State, entry: Entry, lease_id: int, ranges: cmd.Ranges, start: int, runs: cmd.Runs = ()
 ) -> TakenJobs:
-    """Remove jobs from their lease and record them as done.
+    """Remove jobs from their lease and record them as done. Return them for `end_jobs`.
 
-    Their results are the bodies in the entry's payload, starting at index `start`. Raises LeaseLost without changing
-    anything.
+    Their results are the bodies in the entry's payload, starting at index `start`. `runs` has the consumer's
+    measurements of the jobs, such as their run times. Raises LeaseLost without changing anything.
     """
     holder = holder_of(state, state.leases.get(lease_id))
     queue, group, spans = take_from_lease(state, entry, lease_id, ranges, runs=runs)
@@ -111,16 +118,21 @@ def end_jobs(state: State, entry: Entry, jobs: TakenJobs, results: Bodies, size:
 def _append_results(
     state: State, entry: Entry, queue: Queue, spans: list[Span], results: Bodies, size: int, is_headerless: bool
 ) -> None:
+    """Append the results of the jobs in `spans` to the queue's result queue, which is created if necessary.
+
+    `results` locates the results in the log entry, and `size` is their total size in bytes.
+    """
     name = queue.options.result_queue
     assert name is not None
     target = state.queues.get(name) or state.new_queue(name, QUEUE, Options(), queue.user)
-    total = sum([span.end - span.first for span in spans])
-    sizes = iter(sizes_in(state, entry, results.start, total, size)) if state.counts_sizes(target) else None
+    job_count = sum([span.end - span.first for span in spans])
+    # If the result queue does not need the size of each message, `size` is divided evenly instead.
+    result_sizes = iter(sizes_in(state, entry, results.start, job_count, size)) if state.counts_sizes(target) else None
 
     for span in spans:
         headers: dict[str, Any] = {JOB: f"{queue.name}/{span.first}", STATUS: JobStatus.DONE}
         count = span.end - span.first
-        span_size = size // total * count if sizes is None else sum(islice(sizes, count))
+        span_size = size // job_count * count if result_sizes is None else sum(islice(result_sizes, count))
         batch = cmd.AppendMessages(name, count, span_size, is_headerless, kinds=None)
         add(state, entry, target, batch, results, headers, may_exceed=False)
         results = results._replace(start=results.start + count)

@@ -33,17 +33,23 @@ def find_leftover_values(queue: Queue, offset: int) -> SavedValues | None:
 def take_over_saved_values(
     state: State, queue: Queue, properties: Mapping[str, Any], user: int
 ) -> dict[str, Any] | None:
-    """Move or delete the saved values of the user's jobs whose ids the next batch takes. Return the batch's headers."""
+    """Deal with the values that earlier jobs have saved, before a batch with the same deduplication ids is appended.
+
+    If the batch asks to continue, the values move to its job, and the function returns headers that name the job that
+    first saved them. Otherwise the values are deleted, and the result is None. Other users' jobs are ignored.
+    """
     if queue.job_records.rows:
         for id in properties.get("ids", ()):
             known_id = queue.message_ids.find(id)
             if known_id is None or (saved := find_leftover_values(queue, known_id.offset)) is None:
                 continue
-            if user_of(queue.submitters.run_at(known_id.offset)[0].submitter) != user:
+            submitter = queue.submitters.run_at(known_id.offset)[0].submitter
+            if user_of(submitter) != user:
                 continue
 
             queue.job_records.change(known_id.offset, known_id.offset + 1, with_saved(None))
             if properties[SAVED_VALUES] == CONTINUE:  # The batch has only one job.
+                # The new job will get the offset `queue.next`.
                 queue.job_records.change(queue.next, queue.next + 1, with_saved(saved))
                 return {FIRST_JOB: f"{queue.name}/{saved.first}"}
             state.delete_values(queue, saved)

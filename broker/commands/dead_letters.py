@@ -2,6 +2,9 @@
 
 A dead letter is not copied. The dead-letter queue stores a reference to the log entry that already holds the message,
 plus headers that say where the message came from and why it failed.
+
+An `Extent` locates consecutive messages that are stored in one log entry. A `Span` is a range of messages with the same
+attempt and failure counts. A queue has a single consumer group, `groups[""]`.
 """
 
 from __future__ import annotations
@@ -31,6 +34,7 @@ def move_to_dead_letters(state: State, queue: Queue, group: Group, spans: list[S
 
     dead_queue = _ensure_dead_letter_queue(state, queue)
     for span in spans:
+        # Append the dead letters, with headers that say where they came from and why they failed.
         dead_offset = dead_queue.next
         for extent, start, stop in queue.extents.between(span.first, span.end):
             headers = lasting_headers(extent.extra_headers, start - extent.first) | {
@@ -42,9 +46,10 @@ def move_to_dead_letters(state: State, queue: Queue, group: Group, spans: list[S
                 headers |= {ORIGIN_GROUP: group.name, ATTEMPT: span.attempt}
             append_shared(state, dead_queue, queue, extent, start, stop, headers)
 
+        # Finish the original messages.
         count = span.end - span.first
         if queue.kind == QUEUE:
-            error_index = -1 if reason.error is None else 0
+            error_index = -1 if reason.error is None else 0  # The error's index in the entry's payload, or -1 for none.
             record_outcome(
                 state,
                 queue,
@@ -55,6 +60,7 @@ def move_to_dead_letters(state: State, queue: Queue, group: Group, spans: list[S
                 start=error_index,
                 dead_offset=dead_offset,
             )
+        # Job arrays that have now reached their limit of dead jobs are stopped at the end of this command.
         if queue.arrays.unfinished:
             state.stopping += [(queue, id) for id in queue.arrays.count_dead(span.first, span.end)]
 
@@ -73,17 +79,20 @@ def _ensure_dead_letter_queue(state: State, queue: Queue) -> Queue:
 
 
 def dead_letter_queues(state: State, queue: Queue) -> list[Queue]:
-    """Return all queues that may contain dead letters from a queue or topic."""
+    """Return all queues that may contain dead letters from a queue or topic.
+
+    These are the queues `NAME.dead`, `NAME.dead.dead` and so on. A dead-letter queue also holds its own dead letters.
+    """
     holds_own_letters = queue.name.endswith(DEAD_SUFFIX) and queue.kind == QUEUE
     dead_queues = []
-    state.work += len(state.queues) >> 3
+    state.work += len(state.queues) >> 3  # Charge the cost of the scan: one unit of work per eight queues.
     for name, candidate in state.queues.named.items():
         suffix = name[len(queue.name) :]
-        is_dead_letter_queue = suffix == DEAD_SUFFIX * (len(suffix) // len(DEAD_SUFFIX))
+        has_only_dead_suffixes = suffix == DEAD_SUFFIX * (len(suffix) // len(DEAD_SUFFIX))
         if (
             candidate.kind == QUEUE
             and name.startswith(queue.name)
-            and is_dead_letter_queue
+            and has_only_dead_suffixes
             and (suffix or holds_own_letters)
         ):
             dead_queues.append(state.queues[name])
@@ -95,25 +104,32 @@ def append_shared(
 ) -> int:
     """Append the unfinished messages [start, stop) of the queue `source` to `queue`, without copying their bodies.
 
-    `extent` says which log entry holds the messages. Returns the offset of the first message in `queue`.
+    `extent` says which log entry holds the messages, and `headers` are added to their own headers. Returns the offset
+    of the first message in `queue`.
     """
     first = queue.next
-    shift = start - extent.first
+    index_in_extent = start - extent.first
     count = stop - start
     size = source.sizes.size(extent, start, stop)
-    keys = extent.keys[shift : shift + count] if queue.options.ordered_by and extent.keys is not None else None
+    keys = (
+        extent.keys[index_in_extent : index_in_extent + count]
+        if queue.options.ordered_by and extent.keys is not None
+        else None
+    )
 
     state.append(
         queue,
         Extent(
-            first, count, extent.entry_index, extent.start + shift, extent.total, size, state.stamp_ms, extent.plain,
-            headers, select_lasting_properties(extent, state.protocol >= RESULTS_PROTOCOL), keys,
+            first, count, extent.entry_index, extent.start + index_in_extent, extent.total, size, state.stamp_ms,
+            extent.plain, headers, select_lasting_properties(extent, state.protocol >= RESULTS_PROTOCOL), keys,
         ),
         # These messages were published in one log entry, so they all have the same submitter.
         source.submitters.run_at(start)[0].submitter,
+        # The kind of each job, which is its task and the resources that it needs.
         source.groups[""].kinds.between(start, stop) if source.kind == QUEUE else UNKNOWN,
     )  # fmt: skip
 
+    # Copy the sizes of the single messages if they are known. Otherwise the primary measures them if necessary.
     if source.sizes.is_measured(start):
         queue.measure(queue.extents.at(first), source.sizes.list_sizes(extent, start, stop))
     state.request_measurement(queue)

@@ -1,4 +1,9 @@
-"""Commands for leases. `Pull` grants a lease, and the other commands extend it or ack, fail or release its messages."""
+"""Commands for leases. `Pull` grants a lease, and the other commands extend it or ack, fail or release its messages.
+
+Commands give messages as `ranges` of (first offset, count). A `Span` is (first, end, attempt, failures), and an
+`Extent` locates consecutive messages in one log entry. A `Piece` is a pair of an extent and a span within it. `runs`
+are the consumer's measurements of its jobs, such as their run times. A hold is a lease without messages.
+"""
 
 from __future__ import annotations
 
@@ -37,26 +42,29 @@ def pull(state: State, entry: Entry, command: cmd.Pull) -> Body:
     """Lease messages to a consumer.
 
     The result's `pieces` list the leased offset ranges and the log entries that hold them. The node builds its reply to
-    the consumer from this list.
+    the consumer from this list. `lease` is None if the queue is paused or no message is ready.
     """
     queue = state.queue(command.queue)
     group = state.group(queue, command.group)
     if queue.paused:
         return {"lease": None}
 
+    # Take the ready messages, and add the time for which they have waited to the queue's statistics.
     state.touched_queues.add(queue.id)
-    bounds = command.messages, command.size_max, command.ranges_max
-    figures = state.job_figures.get_for_update(queue, entry.index)
-    count_wait = None if figures is None else figures.wait.add
+    limits = command.messages, command.size_max, command.ranges_max
+    statistics = state.job_figures.get_for_update(queue, entry.index)
+    count_wait = None if statistics is None else statistics.wait.add
+    # From this protocol version on, adjacent messages that wait for the same key are stored as one range.
     joins_blocked = state.protocol >= TASKS_PROTOCOL
     pieces = group.grant(
-        queue.extents, queue.next, entry.stamp_ms, *bounds, command.kinds, count_wait, command.only, joins_blocked
+        queue.extents, queue.next, entry.stamp_ms, *limits, command.kinds, count_wait, command.only, joins_blocked
     )
     if group.pending.total:
         state.set_group_timer(queue, group, entry.stamp_ms)
     if not pieces:
         return {"lease": None}
 
+    # Charge the messages to the rate limit, and create the lease.
     if queue.options.rate is not None:
         queue.rate_limiter.take(queue.options.rate, entry.stamp_ms, sum([span.end - span.first for _, span in pieces]))
     ends_ms = entry.stamp_ms + command.lease_ms
@@ -66,7 +74,9 @@ def pull(state: State, entry: Entry, command: cmd.Pull) -> Body:
     lease = Lease(entry.index, queue.id, group, entry.session, command.pull, spans, ends_ms, entry.stamp_ms, shared_by)
     state.add_lease(lease)
 
-    if isinstance(shares := group.pending.shares, FairShares):
+    # Update the index of a fair queue. If that is not possible, discard the index so that it is rebuilt.
+    shares = group.pending.shares
+    if isinstance(shares, FairShares):
         if shares.can_follow(lease):
             shares.on_leased(lease)
         else:
@@ -86,6 +96,7 @@ def _merge_spans(spans: list[Span]) -> list[Span]:
         return spans
     merged: list[Span] = []
     for span in sorted(spans):
+        # `[2:]` selects the attempt and failure counts.
         if merged and merged[-1].end == span.first and merged[-1][2:] == span[2:]:
             merged[-1] = merged[-1]._replace(end=span.end)
         else:
@@ -102,6 +113,7 @@ def pieces_of(state: State, lease: Lease) -> list[Piece]:
         for extent, start, end in queue.extents.between(span.first, span.end)
     ]
     if queue.has_properties:
+        # `piece[0]` is the extent, which has the properties that the producer gave the messages.
         pieces.sort(key=lambda piece: -(piece[0].properties or {}).get("priority", 0))
     return pieces
 
@@ -128,7 +140,9 @@ def make_lease_lost_error(lease_id: int) -> LeaseLost:
 def take_from_lease(
     state: State, entry: Entry, lease_id: int, ranges: cmd.Ranges, is_settled: bool = True, runs: cmd.Runs = ()
 ) -> tuple[Queue, Group, list[Span]]:
-    """Remove messages from a lease of the session that sent the command, and return them in the order of `ranges`.
+    """Remove messages from a lease of the session that sent the command.
+
+    Returns the lease's queue, its group, and the messages in the order of `ranges`. An empty lease is removed.
 
     `is_settled` means that the consumer worked on the messages, so their run time is recorded. Raises LeaseLost without
     changing anything.
@@ -142,14 +156,15 @@ def take_from_lease(
     queue = state.queues.of(lease)
     count = sum([span.end - span.first for span in spans])
     state.count_returned(lease, spans, runs if is_settled or runs else None)
-    if is_settled and (figures := state.job_figures.get_for_update(queue, entry.index)) is not None:
+    # Add the run time to the statistics of each kind of job. A kind is a task with its resource needs.
+    if is_settled and (statistics := state.job_figures.get_for_update(queue, entry.index)) is not None:
         kind_names = lease.group.kinds.names
         run_ms = entry.stamp_ms - lease.since_ms
         if len(kind_names) == 1:
-            figures.count_run(kind_names[0], run_ms, count)
+            statistics.count_run(kind_names[0], run_ms, count)
         else:
             for kind_index, kind_count in lease.group.kinds.count([span[:2] for span in spans]).items():
-                figures.count_run(kind_names[kind_index], run_ms, kind_count)
+                statistics.count_run(kind_names[kind_index], run_ms, kind_count)
 
     if not lease.spans:
         state.remove_lease(lease)
@@ -175,7 +190,7 @@ def ack(state: State, entry: Entry, command: cmd.Ack) -> Body:
 
 
 def finish(state: State, queue: Queue, group: Group, spans: list[Span], event: str) -> None:
-    """Mark messages as done after they were removed from their lease."""
+    """Mark messages as done after they were removed from their lease, and emit `event` for each range of them."""
     event_fields = NO_FIELDS if queue.kind == QUEUE else {"group": group.name}
     # Attempt counts no longer matter, so messages that were delivered separately can finish as one range.
     if len(spans) > 1:
@@ -203,6 +218,7 @@ def nack(state: State, entry: Entry, command: cmd.Nack) -> Body:
 
 
 def reject(state: State, entry: Entry, command: cmd.Reject) -> Body:
+    """Count a failure for leased messages and make them dead letters without a retry. The reply has their number."""
     holder = holder_of(state, state.leases.get(command.lease))
     queue, group, spans = take_from_lease(state, entry, command.lease, command.ranges, runs=command.runs)
     record_runs(queue, spans, command.runs, holder)
@@ -211,6 +227,7 @@ def reject(state: State, entry: Entry, command: cmd.Reject) -> Body:
     error = _read_error(entry, command.has_error)
     text = command.error_text or command.reason
     reason = FailureReason(command.reason or "it was rejected", job_records.REJECTED, holder, text, error)
+    # The reason is stored once per message, so its size is limited.
     reason = reason.shorten_for(spans)
 
     for span in failed_spans:
@@ -224,7 +241,13 @@ def _read_error(entry: Entry, has_error: bool) -> bytes | None:
 
 
 def release(state: State, entry: Entry, command: cmd.Release) -> Body:
-    if (command.lease,) in state.holds.values and state.lease_holder(command.lease) == entry.session:
+    """Return leased messages to their queue without counting a failure, or end a hold.
+
+    `command.interrupted` gives a reason if the consumer had to abort its work. Jobs that were interrupted too often
+    become dead letters.
+    """
+    is_own_hold = (command.lease,) in state.holds.values and state.lease_holder(command.lease) == entry.session
+    if is_own_hold:
         end_hold(state, command.lease)
         return {}
 
@@ -234,6 +257,7 @@ def release(state: State, entry: Entry, command: cmd.Release) -> Body:
         ranges = tuple((span.first, span.end - span.first) for span in lease.spans) if lease is not None else ()
 
     holder = holder_of(state, lease)
+    # False means that the messages are not settled, so their run time does not count in the statistics.
     queue, group, spans = take_from_lease(state, entry, command.lease, ranges, False, command.runs)
     record_runs(queue, spans, command.runs, holder)
     if command.interrupted and queue.kind == QUEUE:
@@ -246,7 +270,11 @@ def release(state: State, entry: Entry, command: cmd.Release) -> Body:
 
 
 def extend(state: State, entry: Entry, command: cmd.Extend) -> Body:
-    """Extend leases. The reply lists the leases that have already ended and the messages that were cancelled."""
+    """Extend leases and holds.
+
+    The reply lists the leases that have already ended and the messages that were cancelled. If `command.ranges` is
+    given, there is only one lease, and LeaseLost is raised unless it holds all these messages.
+    """
     lost_ids: list[int] = []
     ends_ms = entry.stamp_ms + command.lease_ms
     if command.ranges is not None:
@@ -257,6 +285,7 @@ def extend(state: State, entry: Entry, command: cmd.Extend) -> Body:
 
     for lease_id in command.leases:
         lease = state.leases.get(lease_id)
+        # An id that belongs to no lease with messages may belong to one of the session's holds.
         if lease is None and (hold := state.holds.values.get((lease_id,))) and hold.session == entry.session:
             state.changes += 1
             state.holds.put((lease_id,), hold._replace(ends_ms=ends_ms))
@@ -266,6 +295,7 @@ def extend(state: State, entry: Entry, command: cmd.Extend) -> Body:
         else:
             lease.ends_ms = ends_ms
             state.touched_queues.add(lease.queue_id)
+        # Remind the primary to check the lease at its new end. This timer needs no queue or group name.
         state.timers.append(Timer(ends_ms, lease_id, "", ""))
 
     cancelled = state.sessions[entry.session].take_cancelled(command.leases)

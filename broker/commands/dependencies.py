@@ -6,6 +6,9 @@ them.
 
 Cancelling a batch can affect its own dependents in turn. One command resolves only a limited number of batches, and the
 primary proposes `ResolveDependencies` for the rest.
+
+A batch is identified by (queue id, first offset). A queue has a single consumer group, `groups[""]`, whose `pending`
+set holds the jobs that wait for their parents.
 """
 
 from __future__ import annotations
@@ -55,7 +58,9 @@ def wait_for_parents(
 ) -> bool:
     """Make a batch of jobs wait for its parent jobs, which are listed in `after`.
 
-    Return False if the parents have all finished and the batch can run right away.
+    Return False if the parents have all finished and the batch can run right away. Otherwise return True. If a parent
+    has already failed and `on_failure` is CANCEL, the batch is registered to be cancelled. `due_ms` is the batch's own
+    due time, which applies once the parents have finished.
     """
     total_unfinished = 0
     has_failed = False
@@ -63,26 +68,29 @@ def wait_for_parents(
     child = (queue.id, first)
     on_failure = properties.get("on_failure", CANCEL)
 
+    # Register the batch with its unfinished parents, and look for the first parent that has failed.
     for name, start, parent_count in after:
-        parent = state.queue(name)
+        parent_queue = state.queue(name)
         stop = start + parent_count
-        unfinished = parent.groups[""].count_unfinished_between(start, stop)
+        unfinished = parent_queue.groups[""].count_unfinished_between(start, stop)
         total_unfinished += unfinished
         if (
             not has_failed
             and on_failure == CANCEL
-            and (outcome := _find_first_failure(parent, start, stop)) is not None
+            and (outcome := _find_first_failure(parent_queue, start, stop)) is not None
         ):
             has_failed = True
-            cause = describe_cause(state.name_for_parent_end(parent), outcome.first, outcome.status)
+            cause = describe_cause(state.name_for_parent_end(parent_queue), outcome.first, outcome.status)
         if unfinished:
-            parent.dependents.add(start, stop, child, unfinished)
-            state.touched_queues.add(parent.id)
+            parent_queue.dependents.add(start, stop, child, unfinished)
+            state.touched_queues.add(parent_queue.id)
 
     if not total_unfinished and not has_failed:
         return False
     queue.waiting_batches.put((first,), WaitingBatch(first + count, total_unfinished, on_failure, due_ms))
     if has_failed:
+        # Have `resolve_dependencies` cancel the batch. The arguments mean: 0 more parents have finished, and one
+        # failed.
         state.parent_ends.append(ParentEnd(*child, 0, True, cause))
     return True
 
@@ -105,6 +113,7 @@ def resolve_dependencies(state: State) -> None:
             return
         queue_id, first, ended_count, has_failed, cause = state.parent_ends.popleft()
         queue = state.queues.with_id(queue_id)
+        # The batch is gone if it has already been resolved, or its queue was purged or deleted.
         batch = None if queue is None else queue.waiting_batches.pop((first,))
         if queue is None or batch is None:
             continue
@@ -169,31 +178,39 @@ def forget_queue(state: State, queue: Queue) -> None:
 
 
 def end_orphans(state: State, entry: Entry, command: cmd.EndOrphans) -> Body:
+    """Resolve a batch that has parents in the deleted queue `command.parent`.
+
+    The jobs in `command.jobs` need results from that queue, so they are cancelled. The other jobs of the batch stop
+    waiting for that queue.
+    """
     queue = state.queue(command.queue)
     reason = f"{PARENT_FAILED}: the queue {command.parent} was deleted"
     batch = queue.waiting_batches.values.get((command.first,))
     child = (queue.id, command.first)
     extent = queue.extents.at(command.first)
 
+    # An incarnation is a string that tells a queue from an earlier queue with the same name. If a new queue looks like
+    # the deleted one, store an incarnation that no queue has, so that the parent counts as deleted from now on.
     if command.parent not in state.queues.find_deleted_parents(properties := extent.properties or {}):
-        marks = {INCARNATIONS: (*properties.get(INCARNATIONS, ()), (command.parent, "deleted"))}
-        queue.extents.replace(extent, marked_extent := extent._replace(properties=properties | marks))
+        new_properties = {INCARNATIONS: (*properties.get(INCARNATIONS, ()), (command.parent, "deleted"))}
+        queue.extents.replace(extent, new_extent := extent._replace(properties=properties | new_properties))
         state.children.remove(queue, extent)
-        state.children.add(queue, marked_extent)
+        state.children.add(queue, new_extent)
 
     # If the queue was deleted before protocol 6, the batch still counts its jobs as unfinished parents.
     if batch is not None and not state.parent_ends:
-        unfinished = 0
-        for reference, ranges in parents_in(properties).items():
-            awaited = parent.dependents.awaited.values if (parent := state.queues.get(reference[0])) else {}
-            unfinished += sum(
+        # Count the parents that the batch still waits for in existing queues, and report all others as finished.
+        still_awaited = 0
+        for name_and_incarnation, ranges in parents_in(properties).items():
+            awaited = parent.dependents.awaited.values if (parent := state.queues.get(name_and_incarnation[0])) else {}
+            still_awaited += sum(
                 [
                     awaited_range.unfinished * awaited_range.times
                     for jobs in ranges
                     if (awaited_range := awaited.get((*jobs, *child)))
                 ]
             )
-        state.parent_ends.append(ParentEnd(*child, batch.unfinished - unfinished, False))
+        state.parent_ends.append(ParentEnd(*child, batch.unfinished - still_awaited, False))
 
     for first, count in command.jobs:
         cancel_range(state, queue, first, first + count, reason, keeps_messages=True)

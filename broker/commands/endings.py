@@ -3,6 +3,9 @@
 Every message of a queue is a job. When a job finishes, for whatever reason, its outcome is recorded, so that clients
 can query it after the message is gone. When an attempt fails, the failure is added to the job's record. Topics have
 neither outcomes nor job records.
+
+A `Span` is a range of messages with the same attempt and failure counts. An `Extent` locates consecutive messages in
+one log entry. A queue has a single consumer group, `groups[""]`. `state.applied` is the index of the current log entry.
 """
 
 from __future__ import annotations
@@ -117,7 +120,10 @@ def record_outcome(
     """Record the outcome of jobs that the current command has finished.
 
     `start` is the index of their first result or error in the log entry's payload, and `is_per_job` says whether every
-    job has its own. `dead_offset` is their offset in the dead-letter queue.
+    job has its own. `dead_offset` is their offset in the dead-letter queue. For both numbers, -1 means none.
+
+    `message` locates the kept messages of cancelled jobs, as (entry index, index in the payload, properties). `runs`
+    has the consumer's measurements of the jobs.
     """
     outcome = Outcome(
         span.first, span.end - span.first, state.applied, start, is_per_job, status, reason, span.attempt,
@@ -125,6 +131,7 @@ def record_outcome(
         holder.owner, message, runs,
     )  # fmt: skip
     if queue.outcomes.add(outcome):
+        # Keep the current log entry for as long as the outcomes are stored.
         state.references.add(state.applied, state.applied)
 
 
@@ -142,12 +149,15 @@ def record_cancelled(
 
     for extent, first, end in queue.extents.between(span.first, span.end):
         message = None
-        if is_stalled or extent.size <= (queue.options.max_kept_arguments + HEADERS_BYTES) * extent.count:
+        is_kept = is_stalled or extent.size <= (queue.options.max_kept_arguments + HEADERS_BYTES) * extent.count
+        if is_kept:
+            # The message is not copied. Store its log entry, its index in the payload and its properties.
             message = (
                 extent.entry_index,
                 extent.start + first - extent.first,
                 select_lasting_properties(extent, is_stalled),
             )
+            # Prevent that log entry from being deleted.
             state.references.add(extent.entry_index, state.applied)
         part = span._replace(first=first, end=end)
         record_outcome(state, queue, part, JobStatus.CANCELLED, reason, holder=holder, message=message)
@@ -166,7 +176,7 @@ def end_messages(state: State, queue: Queue, group: Group, span: Span, status: s
 
 
 def expire_messages(state: State, entry: Entry, command: cmd.ExpireMessages) -> Body:
-    """Expire the waiting messages of a queue whose TTL has passed."""
+    """Expire the waiting messages of a queue whose TTL has passed, at most EXPIRE_MAX ranges of them."""
     queue = state.queues.with_id(command.queue_id)
     if queue is None or queue.deleted:
         return {}
@@ -187,10 +197,12 @@ def expire_messages(state: State, entry: Entry, command: cmd.ExpireMessages) -> 
 def check_room(queue: Queue, count: int, size: int, may_exceed: bool = False) -> None:
     """Raise QueueFull if `count` messages of `size` bytes cannot be added, even by dropping old messages.
 
-    Changes nothing.
+    If `may_exceed` is true, a queue that drops old messages accepts a batch that is larger than `max_messages`. The
+    function changes nothing.
     """
     options = queue.options
     if options.overflow == DROP_OLDEST:
+        # Old messages can be dropped, so it is enough if the batch fits into an empty queue.
         has_room = options.max_messages is None or count <= options.max_messages or may_exceed
         if has_room and (options.max_bytes is None or size <= options.max_bytes):
             return
@@ -216,27 +228,31 @@ def drop_oldest(state: State, queue: Queue, count: int, size: int | None) -> Non
     group = queue.groups[""]
     options = queue.options
     while True:
-        excess = 0
+        # Compute by how many messages and bytes the limits would be exceeded.
+        excess_messages = 0
         if options.max_messages is not None:
-            excess = group.count_unfinished(queue.next) - group.leased + count - options.max_messages
+            excess_messages = group.count_unfinished(queue.next) - group.leased + count - options.max_messages
         # Batches that have yet to be measured do not count, because most of their messages may have finished.
         stored_bytes = queue.sizes.bytes if state.protocol >= LONG_LIFE_PROTOCOL else queue.bytes
         excess_bytes = 0 if size is None or options.max_bytes is None else stored_bytes + size - options.max_bytes
-        if excess <= 0 and excess_bytes <= 0:
+        if excess_messages <= 0 and excess_bytes <= 0:
             return
 
+        # Choose the messages [first, end) to drop. They all belong to the oldest waiting batch.
         first = group.lowest_waiting(queue.next)
         if first is None:
             return
         extent = queue.extents.at(first)
-        end = min(extent.end, first + excess) if excess > 0 else extent.end
-        if excess <= 0 and queue.sizes.is_measured(first):
+        end = min(extent.end, first + excess_messages) if excess_messages > 0 else extent.end
+        if excess_messages <= 0 and queue.sizes.is_measured(first):
+            # Only `max_bytes` is exceeded, so find the shortest range that frees `excess_bytes`.
             end = bisect_left(range(end), excess_bytes, first + 1, key=partial(queue.sizes.size, extent, first))
 
-        item = group.pending.at(first)
-        if item is not None:
-            span = Span(first, min(end, item.end), item.attempt, item.failures)
-            group.pending.cut(item, first, span.end)
+        # The oldest message is either in the pending set, or it is fresh, which means that it was never delivered.
+        pending_range = group.pending.at(first)
+        if pending_range is not None:
+            span = Span(first, min(end, pending_range.end), pending_range.attempt, pending_range.failures)
+            group.pending.cut(pending_range, first, span.end)
         else:
             _, fresh_end = next(group.fresh(queue.next, first))
             span = Span(first, min(end, fresh_end), 0, 0)

@@ -1,4 +1,9 @@
-"""Commands that declare, stop and forget job arrays, whose outcomes expire together."""
+"""Commands that declare, stop and forget job arrays.
+
+An array is a set of jobs whose outcomes expire together. Its `jobs` are sorted (first, end) ranges of offsets, and its
+id is the index of the log entry that created it. `arrays.along` splits a range of jobs into parts that belong to the
+same arrays. A queue has a single consumer group, `groups[""]`, which knows which jobs have finished.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +29,11 @@ TOO_MANY_DEAD = "too many jobs of its array have died"
 
 
 def keep_array(state: State, entry: Entry, command: cmd.KeepArray) -> Body:
-    """Declare jobs as an array, or add them to an array of the same user."""
+    """Declare jobs as an array, or add them to an array of the same user. The reply has the array's id.
+
+    `command.ended_ms` is None unless the array is imported from another broker. It is then the wall-clock time at which
+    the array ended, or 0 if it is unfinished.
+    """
     queue = job_queue(state, command.queue)
     user = state.user_in(entry.session)
     offsets = RangeSet()
@@ -34,6 +43,7 @@ def keep_array(state: State, entry: Entry, command: cmd.KeepArray) -> Body:
     arrays = queue.arrays
     jobs = tuple(offsets)
     id = command.array
+    # `jobs[-1][1]` is the end of the last range. An imported array arrives before its jobs.
     if command.ended_ms is None and jobs[-1][1] > queue.next:
         raise NotFound(f"there is no job {queue.name}/{jobs[-1][1] - 1}", "submit the jobs first")
     if command.ended_ms is not None and queue.next:
@@ -43,6 +53,7 @@ def keep_array(state: State, entry: Entry, command: cmd.KeepArray) -> Body:
     if (existing := arrays.get(id)) is None or existing.user != user:
         id = entry.index
         if command.ended_ms is None:
+            # If the user already has an array with exactly these jobs, reuse it.
             for other_id in next(arrays.along(*jobs[0])).ids:
                 if arrays[other_id][:2] == (user, jobs):
                     _set_dead_limit(state, queue, other_id, command.max_dead)
@@ -50,11 +61,14 @@ def keep_array(state: State, entry: Entry, command: cmd.KeepArray) -> Body:
 
     if command.ended_ms is None:  # The exporting broker has applied the limits already.
         parts = [*islice((part for job_range in jobs for part in arrays.along(*job_range)), RANGES_MAX + 1)]
+        # Find the parts that are already in the maximum number of arrays. At least one of those arrays must have
+        # finished.
         crowded_ids = {part.ids for part in parts if len(part.ids) >= ARRAYS_OF_JOB_MAX}
         if len(parts) > RANGES_MAX or any(all(arrays[other_id].unfinished for other_id in ids) for ids in crowded_ids):
             raise LimitReached("these jobs belong to too many other arrays", "raise the queue's result_ttl instead")
 
     if command.ended_ms:
+        # Convert the wall-clock time to the broker's log time. An array that has ended has no unfinished jobs.
         ended_ms = min(state.stamp_ms, max(1, command.ended_ms - state.clock.offset_ms))
         arrays.add(id, user, jobs, ended_ms, lambda first, end: 0)
     else:
@@ -82,7 +96,8 @@ def stop_arrays(state: State) -> None:
     while state.stopping:
         queue, id = state.stopping.pop()
         array = queue.arrays[id]
-        for first, end, user in [part for job_range in array.jobs for part in queue.submitters.users(*job_range)]:
+        parts = [part for job_range in array.jobs for part in queue.submitters.users(*job_range)]
+        for first, end, user in parts:
             if user == array.user and first < queue.next:
                 cancel_range(state, queue, first, min(end, queue.next), TOO_MANY_DEAD, keeps_messages=True)
 
@@ -90,13 +105,17 @@ def stop_arrays(state: State) -> None:
 def keep_batches_as_arrays(
     state: State, entry: Entry, batches: Sequence[cmd.AppendMessages], offsets: Sequence[int]
 ) -> None:
-    """Declare the jobs that this entry has just appended at `offsets` as one array for each queue."""
+    """Declare the jobs that this entry has just appended at `offsets` as one array for each queue.
+
+    Topics, and queues that have received only one job, get no array. Older protocol versions have no arrays at all.
+    """
     jobs_by_queue: dict[str, list[Range]] = {}
     if state.protocol >= RESULTS_PROTOCOL:
         for batch, first in zip(batches, offsets, strict=True):
             jobs_by_queue.setdefault(batch.queue, []).append((first, first + batch.count))
     for name, jobs in jobs_by_queue.items():
-        if jobs[-1][1] - jobs[0][0] > 1 and (queue := state.queue(name)).kind == QUEUE:
+        job_count = jobs[-1][1] - jobs[0][0]  # The ranges are adjacent.
+        if job_count > 1 and (queue := state.queue(name)).kind == QUEUE:
             count_unfinished = queue.groups[""].count_unfinished_between
             queue.arrays.add(entry.index, state.user_in(entry.session), jobs, state.stamp_ms, count_unfinished)
 

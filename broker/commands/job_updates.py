@@ -1,4 +1,9 @@
-"""Commands that report a job's progress and log lines, save its values, watch it, or forget its outcome."""
+"""Commands that report a job's progress and log lines, save its values, watch it, or forget its outcome.
+
+A run is a consumer's measurement of one attempt, and starts with the (first offset, count) of its jobs. `lease.split`
+takes (first offset, count) ranges, and returns the leased messages inside and outside of them as two lists. It returns
+None if the lease lacks any of these messages. A queue has a single consumer group, `groups[""]`.
+"""
 
 from __future__ import annotations
 
@@ -28,8 +33,10 @@ from .endings import holder_of, record_runs
 
 
 def progress(state: State, entry: Entry, command: cmd.Progress) -> Body:
+    """Mark a leased job as running, and record its run so far and its progress, if the command has them."""
     queue = _mark_running(state, entry, command.lease, command.offset)
     if command.runs and (parts := (lease := state.leases[command.lease]).split(((command.offset, 1),))):
+        # `parts[0]` holds just this job.
         record_runs(queue, parts[0], command.runs, holder_of(state, lease), state.stamp_ms)
     if command.progress is None:
         return {}
@@ -54,8 +61,9 @@ def start_jobs(state: State, entry: Entry, command: cmd.StartJobs) -> Body:
         offsets = [
             offset for first, count, *_ in runs for offset in range(first, first + count) if offset not in lease.running
         ]
+        # Record each series of adjacent offsets at once. Within a series, the offset minus its index is constant.
         for _, adjacent in groupby(enumerate(offsets), lambda pair: pair[1] - pair[0]):
-            pairs = [*adjacent]
+            pairs = [*adjacent]  # Each item is (index, offset).
             _record_start(state, queue, pairs[0][1], len(pairs), span.attempt)
         started += offsets
 
@@ -87,7 +95,7 @@ def _mark_running(state: State, entry: Entry, lease_id: int, offset: int) -> Que
     queue = _touch_queue(state, lease)
     if offset not in lease.running:
         lease.running |= {offset}
-        ((job,), _) = parts
+        ((job,), _) = parts  # The first list has exactly one item, which is this job.
         _record_start(state, queue, offset, 1, job.attempt)
     return queue
 
@@ -122,6 +130,7 @@ def save(state: State, entry: Entry, command: cmd.SaveValue) -> Body:
             "the lease has ended and another consumer may have the job, or the job was cancelled",
         )
 
+    # Add the name to the job's record. This also resets the job's count of interruptions.
     record = queue.job_records.at(offset)
     name = command.name
     saved = SavedValues(offset, ()) if record is None or record.saved is None else record.saved
@@ -132,18 +141,22 @@ def save(state: State, entry: Entry, command: cmd.SaveValue) -> Body:
             )
         saved = saved._replace(names=(*saved.names, name))
 
+    # For a job whose values a later job may take over (a call of a study), also record when it last saved one.
     if queue.has_properties and SAVED_VALUES in (queue.extents.at(offset).properties or ()):
         saved = saved._replace(stamp_ms=state.stamp_ms)
     if record is None or record.saved != saved or record.interruptions:
         queue.job_records.change(offset, offset + 1, job_records.with_saved(saved))
         state.touched_queues.add(queue.id)
 
+    # If the current attempt has reported a run, record how long it had run when it saved its work. `open_ms` is the
+    # time of that report. Names that start with "penstock." are Penstock's own values.
     run = record.runs[-1] if record is not None and record.runs and state.protocol >= RESULTS_PROTOCOL else None
     if run is not None and run.open_ms >= lease.since_ms and not name.startswith("penstock."):
         saved_us = Run._make(run.run).took_us + 1000 * (state.stamp_ms - run.open_ms)
         queue.job_records.change(offset, offset + 1, job_records.with_run(run._replace(saved_us=saved_us)))
         state.touched_queues.add(queue.id)
 
+    # The value is the first body in the entry's payload.
     state.save_value(queue, saved, name, unpack_payload(entry.payload)[0][0])
     return {}
 
@@ -174,36 +187,42 @@ def call(state: State, entry: Entry, command: cmd.Call) -> Body:
 def forget_jobs(state: State, entry: Entry, command: cmd.ForgetJobs) -> Body:
     """Forget the outcomes and records of the finished jobs in a range.
 
-    If the range is a single job that has not finished, raise InvalidArgument. The jobs in `command.held` are only
-    marked, and the primary repeats the command when their children have finished.
+    If the range is a single job that has not finished, raise InvalidArgument.
+
+    The jobs in `command.held` have unfinished children that still need their results. They are only added to
+    `outcomes.retained`, and the primary repeats the command when the children have finished. The reply counts all
+    outcomes in the range as `forgotten`, and the retained ones also as `held`.
     """
     queue = job_queue(state, command.queue)
     first = command.offset
     end = command.offset + command.count
     if not 0 <= first < end <= queue.next:
-        missing = first if not 0 <= first < queue.next else queue.next
-        raise NotFound(f"there is no job {queue.name}/{missing}", "look at the list of jobs for its number")
+        first_missing = first if not 0 <= first < queue.next else queue.next
+        raise NotFound(f"there is no job {queue.name}/{first_missing}", "look at the list of jobs for its number")
     has_ended = queue.groups[""].has_ended
     if command.count == 1 and not has_ended(first):
         raise InvalidArgument(f"job {queue.name}/{first} has not ended", "cancel it first")
 
     session = state.sessions.get(entry.session)
     if session is not None:
+        # Drop the replies that the session has kept for `Call` commands that submitted these jobs.
         session.drop_calls(queue.name, lambda offset: first <= offset < end and has_ended(offset))
 
     # Jobs that were acked without a result, or are already forgotten, have no outcome.
     outcomes = list(queue.outcomes.between(first, end))
-    held_jobs = queue.outcomes.retained
+    retained_jobs = queue.outcomes.retained
     body = {"forgotten": sum([outcome.count for outcome in outcomes])}
-    if command.held or held_jobs.total:
+    if command.held or retained_jobs.total:
         state.touched_queues.add(queue.id)
         needed = RangeSet((start, start + count) for start, count in command.held)
-        for jobs in [*held_jobs.within(first, end)]:
-            held_jobs.cut(*jobs)
+        # Within [first, end), replace the retained jobs with the needed jobs that have an outcome.
+        for jobs in [*retained_jobs.within(first, end)]:
+            retained_jobs.cut(*jobs)
         for jobs in (
             jobs for outcome in outcomes for jobs in needed.within(outcome.first, outcome.first + outcome.count)
         ):
-            held_jobs.add(*jobs)
+            retained_jobs.add(*jobs)
+        # Forget only the outcomes that are not needed.
         outcomes = [
             outcome.part(*jobs)
             for outcome in outcomes

@@ -19,7 +19,11 @@ Weights = Sequence[tuple[int, int, int]]
 
 
 def weights_of(state: State, bodies: Sequence[bytes], headers: Headers) -> Weights:
-    """Return the sizes of the parts of each message."""
+    """Return (body size, header size, size of large values) for each message.
+
+    A large value is stored outside of the message, and the headers list its id. It counts only for the first message
+    that lists it, and not at all if it is code.
+    """
     state.work += len(bodies)
     weights = []
     seen_ids = set[str]()
@@ -40,9 +44,14 @@ def shares_of(total: int, weights: Weights) -> list[int]:
     Not all commands count headers and listed values, so the bodies get their share first. What is left at the end is
     the payload's framing, which all messages share equally.
     """
+    # `totals[i]` is the number of bytes given to the first `i` messages so far. Running totals keep rounding errors
+    # from adding up.
     totals = [0] * (len(weights) + 1)
+    # The columns are the sizes of the bodies, the headers and the large values, and lastly equal weights for the rest.
     for column in (*zip(*weights, strict=True), [total] * len(weights)):
-        if part := min(total - totals[-1], column_total := sum(column)):
+        # Distribute as many of the remaining bytes as this column accounts for, in proportion to its weights.
+        part = min(total - totals[-1], column_total := sum(column))
+        if part:
             totals = [
                 old_total + part * running_sum // column_total
                 for old_total, running_sum in zip(totals, accumulate(column, initial=0), strict=True)
@@ -60,11 +69,12 @@ def sizes_in(state: State, entry: Entry, start: int, count: int, total: int) -> 
 
 
 def measure(state: State, entry: Entry, command: cmd.Measure) -> Body:
-    """Count stored messages with the sizes that the primary has read."""
+    """Store the size of each message of the given batches, which the primary has read from the log."""
     queue = state.queues.with_id(command.queue_id)
     if queue is None or queue.deleted:
         return {}
     for first, sizes in zip(command.offsets, command.sizes, strict=True):
+        # Skip batches that are no longer stored (below `dropped` or in `holes`) or have already been measured.
         if first >= queue.dropped and queue.holes.end_at(first) is None and not queue.sizes.is_measured(first):
             queue.measure(queue.extents.at(first), sizes)
             state.changes += len(sizes)

@@ -1,4 +1,7 @@
-"""Moving waiting messages to another queue, where they become new jobs. Their bodies stay in the original log entry."""
+"""Moving waiting messages to another queue, where they become new jobs. Their bodies stay in the original log entry.
+
+An `Extent` locates consecutive messages in one log entry. A queue has a single consumer group, `groups[""]`.
+"""
 
 from __future__ import annotations
 
@@ -50,8 +53,10 @@ def move(state: State, entry: Entry, command: cmd.Move) -> Body:
 
 
 def find_oldest_ready(state: State, queue: Queue, limit: int) -> list[QueuePart]:
-    """Return the oldest `limit` messages that can be moved."""
+    """Return the oldest `limit` messages that can be moved, as ranges in offset order."""
     group = queue.groups[""]
+    # Ready messages are either in the pending set, for example after a failure, or fresh, which means never delivered.
+    # Messages that only wait for their key (`blocked`) can be moved too.
     pending = group.pending.ready_ranges(state.stamp_ms, blocked=True)
     parts: list[QueuePart] = []
     remaining = limit
@@ -71,7 +76,7 @@ def make_room_for(state: State, target: Queue, parts: list[QueuePart], may_drop:
     of the messages to be moved are in `target` themselves.
     """
     count = size = 0
-    # No message is dropped because of an estimate.
+    # If a size is only an estimate and could cause messages to be dropped, it is left out.
     takes_estimates = target.options.overflow != DROP_OLDEST or not state.counts_sizes(target)
 
     for queue, start, stop in parts:
@@ -89,6 +94,9 @@ def make_room_for(state: State, target: Queue, parts: list[QueuePart], may_drop:
 def hand_over(state: State, queue: Queue, target: Queue, start: int, stop: int, is_fresh: bool = False) -> int:
     """Append the waiting messages [start, stop) of `queue` to `target`, and finish them in `queue`.
 
+    The messages keep their priority. A moved job counts as cancelled in `queue`, and a moved dead letter counts as a
+    retry of its dead job.
+
     Returns the offset of the first message in `target`. If `is_fresh` is true, dead jobs that return to their original
     queue lose their saved values.
     """
@@ -100,6 +108,7 @@ def hand_over(state: State, queue: Queue, target: Queue, start: int, stop: int, 
             extent_offset = append_shared(state, target, queue, extent, first, end, headers)
             priority = (extent.properties or {}).get("priority", 0)
             if priority and not target.options.ordered_by:
+                # Only pending messages are delivered by priority. The two zeros are the attempt and failure counts.
                 item = PendingRange(extent_offset, extent_offset + end - first, 0, 0, priority, READY, NEVER)
                 target.groups[""].add_pending(item)
             if queue.name.endswith(DEAD_SUFFIX):
@@ -126,29 +135,38 @@ def _record_retry(
 ) -> None:
     """Record that the dead letters [first, end) are retried as new jobs in `target`, starting at offset `new_offset`.
 
-    This is stored in the records of the original dead jobs. If `target` is their original queue and `is_fresh` is
-    false, the new jobs inherit the dead jobs' saved values.
+    The retry is stored in the records of the original dead jobs. If `target` is their original queue and `is_fresh` is
+    false, the new jobs inherit the dead jobs' saved values. `letters` is the extent that holds the dead letters.
     """
     headers = letters.extra_headers or {}
-    queue = state.queues.get(headers.get(ORIGIN_QUEUE, ""))
-    if queue is None or queue.kind != QUEUE:
+    origin_queue = state.queues.get(headers.get(ORIGIN_QUEUE, ""))
+    if origin_queue is None or origin_queue.kind != QUEUE:
         return
 
-    dead_job = headers[ORIGIN_OFFSET] + first - letters.first
-    for outcome in queue.outcomes.between(dead_job):
-        start = max(dead_job, outcome.first)
-        stop = min(dead_job + end - first, outcome.first + outcome.count)
+    # The offset of the first dead job in its original queue. Adding `new_offset - origin_offset` to the offset of a
+    # dead job gives the offset of its new job.
+    origin_offset = headers[ORIGIN_OFFSET] + first - letters.first
+    for outcome in origin_queue.outcomes.between(origin_offset):
+        start = max(origin_offset, outcome.first)
+        stop = min(origin_offset + end - first, outcome.first + outcome.count)
         if start >= stop:
             return
         # The dead letters may come from a deleted queue with the same name, in which case they belong to other jobs.
-        if outcome.dead_offset >= 0 and outcome.dead_offset - outcome.first == first - dead_job:
-            inherited: dict[int, SavedValues] | None = {} if target is queue and not is_fresh else None
-            queue.job_records.change(start, stop, with_retry(target.name, new_offset - dead_job, inherited))
-            if target is queue:
-                queue.arrays.add_retries(
-                    start, stop, new_offset - dead_job, state.stamp_ms, queue.groups[""].count_unfinished_between
+        if outcome.dead_offset >= 0 and outcome.dead_offset - outcome.first == first - origin_offset:
+            # If `inherited` is a dictionary, `with_retry` moves the saved values into it, keyed by the dead job's
+            # offset.
+            inherited: dict[int, SavedValues] | None = {} if target is origin_queue and not is_fresh else None
+            origin_queue.job_records.change(start, stop, with_retry(target.name, new_offset - origin_offset, inherited))
+            if target is origin_queue:
+                # The new jobs join the job arrays of the dead jobs.
+                origin_queue.arrays.add_retries(
+                    start,
+                    stop,
+                    new_offset - origin_offset,
+                    state.stamp_ms,
+                    origin_queue.groups[""].count_unfinished_between,
                 )
             for offset, saved in (inherited or {}).items():
-                offset += new_offset - dead_job
-                queue.job_records.change(offset, offset + 1, with_saved(saved))
-            state.touched_queues.add(queue.id)
+                offset += new_offset - origin_offset
+                origin_queue.job_records.change(offset, offset + 1, with_saved(saved))
+            state.touched_queues.add(origin_queue.id)

@@ -15,7 +15,10 @@ def record_pool(state: State, entry: Entry, command: cmd.NotePool) -> Body:
     session = state.sessions.get(command.session)
     now_ms = state.clock.at(state.stamp_ms)
     if session is not None:
+        # A period is a time during which a pool runs unchanged. End the current period, if there is one, and start a
+        # new one.
         previous_period = state.pools.end(session.id, now_ms, RESIZED)
+        # `command[1:-1]` is the pool's name, host, pid, queues and ranks.
         period = Period(session.id, session.client[:OWNER_MAX], *command[1:-1], now_ms, defaults=command.defaults)
         state.pools.begin(entry.index, period)
         if previous_period is None:

@@ -1,4 +1,9 @@
-"""Publishing, which appends messages to a queue or topic and applies their priority, delay and dependencies."""
+"""Publishing, which appends messages to a queue or topic and applies their priority, delay and dependencies.
+
+A batch is the messages of one request, and its `properties` are options such as the priority. Its `kinds` say which
+task and resources each job needs. A queue has a single consumer group, `groups[""]`. An incarnation is a string that
+tells a queue from an earlier queue with the same name.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +62,7 @@ def append(
     headers: dict[str, Any] | None = None,
     submitter: Submitter | None = None,
 ) -> Body:
-    """Check a batch and append it to its queue or topic.
+    """Check a batch and append it to its queue or topic. The reply has the offset and the number of its messages.
 
     `entry_index`, `headers` and `submitter` are given for a job that a schedule creates. The body of that job is in the
     log entry that added the schedule, and `headers` are added to the job's own headers.
@@ -65,8 +70,8 @@ def append(
     queue = state.queue(command.queue)
     if command.properties is not None:
         check(state, queue, command.properties)
-    # Skip the check in the usual case, in which all jobs of the queue and of the batch have the same task and resource
-    # needs.
+    # Enforce the limit on different kinds of jobs. Skip the check in the usual case, in which all jobs of the queue and
+    # of the batch are of the same kind.
     if queue.kind == QUEUE and queue.groups[""].kinds.names != [command.kinds]:
         user = user_of(submitter or state.submitter_of(entry.session))
         queue.groups[""].check_kinds(queue.next, command.kinds, user, state.protocol)
@@ -97,7 +102,8 @@ def add(
 ) -> int:
     """Append an already checked batch to its queue or topic, and return the offset of its first message.
 
-    `may_exceed` is passed to `free_space_hint`. Raises QueueFull without changing anything.
+    If `may_exceed` is true, a queue that drops old messages accepts a batch that is larger than `max_messages`. Raises
+    QueueFull without changing anything.
     """
     options = queue.options
     count = batch.count
@@ -107,10 +113,12 @@ def add(
     if is_limited:
         make_room(state, queue, count, size, may_exceed)
 
+    # Decide which properties and headers are stored with the batch.
     if queue.task_options:
         properties = with_priority(queue, batch.kinds, properties)
     stored_properties = None if properties is None else select_stored_properties(properties, state) or None
     if stored_properties is not None and "after" in stored_properties:
+        # Store the incarnations of the parents' queues, so that a new queue with the same name is not mistaken for one.
         parents = {
             name: incarnation
             for name, _, _ in stored_properties["after"]
@@ -119,8 +127,10 @@ def add(
         if parents:
             stored_properties[INCARNATIONS] = tuple(parents.items())
     if properties is not None and SAVED_VALUES in properties:
+        # The new job may continue with the values that an earlier job with the same deduplication id has saved.
         headers = take_over_saved_values(state, queue, properties, state.user_in(entry.session)) or headers
 
+    # Append the batch as an extent, which records where in the log its bodies are.
     keys = batch.keys if options.ordered_by else None
     first = queue.next
     (index, start, total) = bodies
@@ -134,6 +144,7 @@ def add(
     if queue.kind == QUEUE:
         state.emit("job.queued", queue.name, first, count)
         if properties is not None:
+            # Reserve the deduplication ids, and apply the priority, delay, TTL and dependencies.
             until_ms = state.stamp_ms + options.unique_ms
             for position, id in enumerate(properties.get("ids", ())):
                 queue.message_ids.put(id, KnownId(first + position, until_ms, until_ms))
@@ -176,6 +187,7 @@ def check(state: State, queue: Queue, properties: dict[str, Any]) -> None:
         raise InvalidArgument(
             f"queue {queue.name} is ordered by key, a priority would break the order", "leave priority out"
         )
+    # A deduplication id must not be in use by another job.
     for id in properties.get("ids", ()):
         if (offset := holder_of(state, queue, id)) is not None:
             job = f"{queue.name}/{offset}"
@@ -212,6 +224,7 @@ def add_to_pending(state: State, queue: Queue, span: Span, properties: dict[str,
     priority = properties.get("priority", 0)
     after = properties.get("after")
     due_times = _compute_due_times(properties, state, end - first)
+    # READY and NEVER are both 0, so they count as false.
     if not (priority or after or expires_ms or attempt or any(due_times)):
         return
 
@@ -241,6 +254,7 @@ def _compute_due_times(properties: dict[str, Any], state: State, count: int) -> 
     requested_ms = properties.get("due_ms", READY)
     due_times = [requested_ms] * count if isinstance(requested_ms, int) else requested_ms
     wall_ms = max(READY, state.clock.at(stamp_ms))  # The wall clock may be set to a date before 1970.
+    # Adding the constant MOMENT marks a due time as a wall-clock time.
     return [MOMENT + due_ms if due_ms > wall_ms else READY for due_ms in due_times]
 
 
@@ -257,5 +271,6 @@ def forget_ids(state: State, entry: Entry, command: cmd.ForgetIds) -> Body:
         if queue.groups[""].has_ended(known_id.offset):
             queue.message_ids.remove(id)
         else:
+            # The job is unfinished, so keep its id and check again later.
             queue.message_ids.put(id, known_id._replace(recheck_ms=state.stamp_ms + RECHECK_MS))
     return {}

@@ -34,10 +34,15 @@ def reclaim(state: State, entry: Entry, command: cmd.Reclaim) -> Body:
 
 
 def _restore(state: State, entry: Entry, queue: Queue, command: cmd.Reclaim) -> Lease | None:
-    group = queue.groups[""]
+    """Recreate an ended lease with those of its jobs that no other consumer has had since.
+
+    Returns the lease, or None if no job can be reclaimed.
+    """
+    group = queue.groups[""]  # A queue has only this consumer group.
     session = state.sessions[entry.session]
     reclaimed = []
-    # A pull that was under way when the lease ended may have brought the consumer its own jobs again.
+    # A pull that was under way when the lease ended may have brought the consumer its own jobs again. Map the offset of
+    # each redelivered job in the session's newer leases to its lease and range.
     newer_leases = {
         offset: (lease, span)
         for lease in state.leases_of(queue)
@@ -46,17 +51,20 @@ def _restore(state: State, entry: Entry, queue: Queue, command: cmd.Reclaim) -> 
         if span.attempt > 1
         for offset in range(span.first, span.end)
     }
-    state.work += len(newer_leases) + (len(state.leases) >> 4)
+    state.work += len(newer_leases) + (len(state.leases) >> 4)  # Charge the cost of this scan.
 
+    # Take back the jobs whose attempts since the original delivery have all expired with this consumer.
     for first, count, attempt, failures in command.jobs:
         for start, stop, record in [*queue.job_records.along(first, first + count)]:
-            if last_attempt := _find_last_expired_attempt(record, session, attempt):
+            last_attempt = _find_last_expired_attempt(record, session, attempt)
+            if last_attempt:
                 spans = _take_back_jobs(state, queue, range(start, stop), last_attempt, command.lease, newer_leases)
                 # The consumer has survived, so the end of its lease was no failure of the job.
                 reclaimed += [span._replace(failures=min(span.failures, failures)) for span in spans]
     if not reclaimed:
         return None
 
+    # Count the jobs as leased again. They are no longer suspected of having crashed their consumer.
     reclaimed.sort()
     for span in reclaimed:
         group.leased += span.end - span.first
@@ -64,7 +72,7 @@ def _restore(state: State, entry: Entry, queue: Queue, command: cmd.Reclaim) -> 
             group.suspects.forget(span.first, span.end)
         state.emit("job.leased", queue.name, span.first, span.end - span.first, attempt=span.attempt)
     group.suspects = group.suspects or None
-    group.pending.shares = None  # A fair queue counts its tenants' jobs again.
+    group.pending.shares = None  # Discard the index for fair delivery, so that it is rebuilt.
 
     ends_ms = entry.stamp_ms + command.lease_ms
     lease = Lease(command.lease, queue.id, group, session.id, entry.sequence, reclaimed, ends_ms, entry.stamp_ms)
@@ -87,20 +95,27 @@ def _find_last_expired_attempt(record: JobRecord | None, session: Session, attem
 def _take_back_jobs(
     state: State, queue: Queue, offsets: range, attempt: int, lease_id: int, newer_leases: dict[int, tuple[Lease, Span]]
 ) -> Iterator[Span]:
-    """Take the jobs that have waited since this attempt, or whose next attempt is in one of `newer_leases`."""
+    """Remove the jobs in `offsets` from the pending set or from the consumer's newer leases, and yield them.
+
+    A waiting job is taken only if `attempt` was its last delivery. A job in `newer_leases` is taken only if it has been
+    delivered exactly once more. `lease_id` is the id of the lease that is being restored.
+    """
     pending = queue.groups[""].pending
     offset = offsets.start
     while offset < offsets.stop:
         state.work += RANGE_WORK
-        item = pending.at(offset)
-        (lease, span) = newer_leases.get(offset, (None, None))
-        end = min(offsets.stop, item.end if item else span.end if span else offset + 1)
-        # A job that is younger than the lease belongs to a new queue with the same name.
-        if (item or span) and queue.extents.at(offset).entry_index < lease_id:
-            if item and item.attempt == attempt:
-                pending.cut(item, offset, end)
-                yield Span(offset, end, item.attempt, item.failures)
-            elif lease and span and span.attempt == attempt + 1 and (spans := lease.take(((offset, end - offset),))):
+        waiting = pending.at(offset)
+        (lease, leased) = newer_leases.get(offset, (None, None))
+        # Handle the rest of the waiting or leased range at once. If the job is in neither, skip just this offset.
+        end = min(offsets.stop, waiting.end if waiting else leased.end if leased else offset + 1)
+        # A lease's id is a log index. A job that was logged after the lease belongs to a new queue with the same name.
+        if (waiting or leased) and queue.extents.at(offset).entry_index < lease_id:
+            if waiting and waiting.attempt == attempt:
+                pending.cut(waiting, offset, end)
+                yield Span(offset, end, waiting.attempt, waiting.failures)
+            elif (
+                lease and leased and leased.attempt == attempt + 1 and (spans := lease.take(((offset, end - offset),)))
+            ):
                 state.count_returned(lease, spans, None)
                 if not lease.spans:
                     state.remove_lease(lease)

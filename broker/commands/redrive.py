@@ -2,6 +2,9 @@
 
 Dead letters from a queue become new jobs in that queue. Dead letters from a topic return to the group in which they
 failed: the message is still in the topic, so the group only has to deliver it again.
+
+An `Extent` locates consecutive messages in one log entry, from index `start` of its payload on. A queue has a single
+consumer group, `groups[""]`. Messages below `queue.dropped` or `topic.trimmed` have been deleted.
 """
 
 from __future__ import annotations
@@ -49,7 +52,11 @@ def retry(state: State, entry: Entry, command: cmd.Retry) -> Body:
 
 
 def letters_of(state: State, queue: Queue, command: cmd.Retry | cmd.RetryDead) -> list[DeadLetters]:
-    """Return the dead letters that a command resubmits. Raises NotFound or InvalidArgument."""
+    """Return the dead letters that a command resubmits. Raises NotFound or InvalidArgument.
+
+    `RetryDead` selects the oldest dead letters. `Retry` selects the dead jobs in a range, and a single job must be
+    dead.
+    """
     if isinstance(command, cmd.RetryDead):
         return _collect_oldest_letters(state, queue, command.limit)
     first = command.offset
@@ -99,6 +106,7 @@ def _find_letter(queue: Queue, dead_queues: list[Queue], dead_offset: int, offse
         if not dead_queue.dropped <= dead_offset < dead_queue.next or group.has_ended(dead_offset):
             continue
 
+        # Check that this dead letter belongs to the job, and not to another job or queue.
         extent = dead_queue.extents.at(dead_offset)
         headers = extent.extra_headers or {}
         if headers.get(ORIGIN_QUEUE) != queue.name or _origin_offset(extent, dead_offset) != offset:
@@ -159,15 +167,18 @@ def _scan_waiting_letters(state: State, source: Queue) -> Iterator[tuple[Queue, 
 def _submit_again(state: State, queue: Queue, letters: list[DeadLetters], is_fresh: bool) -> Body:
     """Turn dead letters into new jobs in their original queue.
 
-    If `is_fresh` is true, the new jobs start without the saved values. Raises QueueFull without changing anything.
+    If `is_fresh` is true, the new jobs start without the saved values. The reply has the offset of the first new job,
+    the number of jobs, and the retried ranges. Raises QueueFull without changing anything.
     """
-    # Dead letters that are already in the target queue need no additional space.
+    # Dead letters that are already in the target queue need no additional space, and must not be dropped to make room.
     incoming = [(letter.queue, letter.first, letter.end) for letter in letters if letter.queue is not queue]
     make_room_for(state, queue, incoming, may_drop=len(incoming) == len(letters))
+
     # The retried ranges of jobs, each as [offset of the first dead job, count, offset of the first new job].
     retried: list[list[int]] = []
     for dead_queue, first, end, origin in letters:
         new_offset = hand_over(state, dead_queue, queue, first, end, is_fresh)
+        # Extend the previous range if both the dead jobs and the new jobs directly follow it.
         previous = retried[-1] if retried else [0, 0, 0]
         if previous[1] and (previous[0] + previous[1], previous[2] + previous[1]) == (origin, new_offset):
             previous[1] += end - first
@@ -178,7 +189,8 @@ def _submit_again(state: State, queue: Queue, letters: list[DeadLetters], is_fre
     for old_offset, job_count, new_offset in retried:
         state.emit("job.queued", queue.name, new_offset, job_count, retry_of=old_offset)
     count = sum(job_count for _, job_count, _ in retried)
-    return with_incarnation({"offset": retried[0][2] if retried else None, "count": count, "retried": retried}, queue)
+    first_new_offset = retried[0][2] if retried else None
+    return with_incarnation({"offset": first_new_offset, "count": count, "retried": retried}, queue)
 
 
 def _drop_unneeded_letters(state: State, letters: list[DeadLetters]) -> None:
@@ -198,6 +210,7 @@ def retry_group(state: State, entry: Entry, command: cmd.RetryGroup) -> Body:
     for letters, attempt in group_letters:
         # If the group was rewound, it may be about to deliver the message anyway. Then only the dead letter is removed.
         for start, stop in group.reopen(letters.origin, letters.origin + letters.end - letters.first):
+            # The messages keep their attempt count. The two zeros are the failure count and the priority.
             group.pending.put(PendingRange(start, stop, attempt, 0, 0, READY, NEVER))
             state.emit_of_group("job.queued", topic, group, Span(start, stop, attempt, 0))
         remove_letters(state, letters)
@@ -209,16 +222,20 @@ def retry_group(state: State, entry: Entry, command: cmd.RetryGroup) -> Body:
 
 
 def _letters_of_group(state: State, topic: Queue, group: str, limit: int) -> Iterator[tuple[DeadLetters, int]]:
-    """Yield a group's dead letters whose messages are still in the topic, each with the number of its last attempt."""
+    """Yield up to `limit` of a group's dead letters whose messages are still in the topic.
+
+    Each range of dead letters is yielded with the number of its last attempt.
+    """
     for dead_queue, extent, first, end in _scan_waiting_letters(state, topic):
         headers = extent.extra_headers or {}
         if headers.get(ORIGIN_GROUP) != group:
             continue
 
+        # Skip the dead letters whose messages have been trimmed from the topic.
         origin = _origin_offset(extent, first)
-        trimmed = max(0, topic.trimmed - origin)
-        first = first + trimmed
-        origin = origin + trimmed
+        trimmed_count = max(0, topic.trimmed - origin)
+        first = first + trimmed_count
+        origin = origin + trimmed_count
         end = min(end, first + limit)
         if first >= end or not _is_same_message(topic, origin, extent, first):
             continue
@@ -238,6 +255,7 @@ def _is_same_message(topic: Queue, offset: int, letters: Extent, dead_offset: in
     if offset >= topic.next:
         return False
     extent = topic.extents.at(offset)
+    # A message is identified by its log entry and its index in that entry's payload.
     return (extent.entry_index, extent.start + offset - extent.first) == (
         letters.entry_index,
         letters.start + dead_offset - letters.first,

@@ -24,21 +24,25 @@ def replace(state: State, entry: Entry, command: cmd.Replace) -> Body:
     job = cmd.AppendMessages(*command.append)
     queue = job_queue(state, job.queue)
     properties = dict(job.properties or {})
-    (id,), user = properties["ids"], state.user_in(entry.session)
+    (id,), user = properties["ids"], state.user_in(entry.session)  # The job has exactly one deduplication id.
 
-    holder = _find_unfinished_holder(queue, id)
-    if holder is not None and user_of(queue.submitters.run_at(holder)[0].submitter) != user:
+    # Run all checks before changing anything. The id is left out of `publish.check`, because it may be in use.
+    old_offset = _find_unfinished_holder(queue, id)
+    if old_offset is not None and user_of(queue.submitters.run_at(old_offset)[0].submitter) != user:
         raise AlreadyExists(f"the id {id!r} belongs to a job of another user", "give another id")
-    is_waiting = holder is not None and any(waiting_ranges(state, queue, holder, holder + 1))
+    is_waiting = old_offset is not None and any(waiting_ranges(state, queue, old_offset, old_offset + 1))
     publish.check(state, queue, {**properties, "ids": ()})
     queue.groups[""].check_kinds(queue.next, job.kinds, user, state.protocol)
     check_room(queue, 0 if is_waiting else 1, job.size, may_exceed=True)
 
-    predecessor = holder
-    if holder is not None and is_waiting:
-        predecessor = _find_predecessor(queue, holder, id)
-        cancel_range(state, queue, holder, holder + 1, f"it was replaced by {queue.name}/{queue.next}")
+    # The new job waits for the leased job with the same id. If a waiting job is replaced, the new job waits for the job
+    # that the replaced job was waiting for, if any.
+    predecessor = old_offset
+    if old_offset is not None and is_waiting:
+        predecessor = _find_predecessor(queue, old_offset, id)
+        cancel_range(state, queue, old_offset, old_offset + 1, f"it was replaced by {queue.name}/{queue.next}")
     if predecessor is not None:
+        # RELEASE lets the new job run even if its predecessor fails.
         properties |= {"after": ((queue.name, predecessor, 1),), "on_failure": RELEASE}
 
     offset = publish.add(state, entry, queue, job._replace(properties=properties), publish.Bodies(entry.index, 0, 1))

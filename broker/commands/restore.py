@@ -4,6 +4,9 @@ Jobs keep their ids, results and failures, and topics keep their offsets.
 
 `penstock import` sends the data in parts, and each part continues its queue or topic at the next offset. A job may
 arrive before its parents: a parent that has not been imported yet counts as unfinished.
+
+Imported times are wall-clock times, which are converted to log time, the broker's steady clock. An `Extent` locates
+consecutive messages in one log entry. A queue has a single consumer group, `groups[""]`.
 """
 
 from __future__ import annotations
@@ -76,6 +79,8 @@ def restore(state: State, entry: Entry, command: cmd.Restore) -> Body:
     ended_jobs = [cmd.EndedJobs(*fields) for fields in command.ended]
     groups = [cmd.StoredGroup(*fields) for fields in command.groups]
     parts: list[Part] = [*messages, *ended_jobs]
+    # The payload holds the bodies of the messages, then of the finished jobs, and then the saved values. Pair each part
+    # with the index of its first body, and sort the parts by offset.
     starts = list(accumulate([*(part.count for part in messages), *(part.bodies for part in ended_jobs)], initial=0))
     placed = sorted(zip(parts, starts, strict=False), key=lambda placed: placed[0].first)
 
@@ -84,12 +89,15 @@ def restore(state: State, entry: Entry, command: cmd.Restore) -> Body:
         _check_messages(state, queue, message_part)
     _check_groups(queue, command, groups)
 
+    # Older protocol versions send no details, or no incarnation. An incarnation is a string that tells a queue from an
+    # earlier queue with the same name.
     runs, attempts, stored_properties, acked, *incarnation = command.details or ((),) * 4
-    if not command.first:  # The imported jobs and replies refer to the exported queue.
+    if not command.first:  # Adopt the exported queue's incarnation, because imported jobs and replies refer to it.
         queue.incarnation = incarnation[0] if incarnation else ""
     stored_properties = dict(stored_properties)
     attempts = {first: attempt_details for first, *attempt_details in attempts}
 
+    # Add the messages and finished jobs. The offsets between them count as finished.
     for part, start in placed:
         _skip_to(state, queue, part.first)
         if isinstance(part, cmd.StoredMessages):
@@ -99,7 +107,9 @@ def restore(state: State, entry: Entry, command: cmd.Restore) -> Body:
             _add_outcome(state, queue, part, start, translator, runs, stored_properties.get(part.first))
     _skip_to(state, queue, command.end)
 
+    # Add the job records, acknowledged jobs, saved values, deduplication ids and consumer groups.
     for fields in command.records:
+        # `fields[0]` is the record's first offset. The default means no time of saving, no runs and no holders.
         _add_record(queue, fields, translator, *attempts.get(fields[0], (0, (), ())))
     for first, count in acked:
         queue.outcomes.record_acked(first, first + count)
@@ -131,10 +141,11 @@ def restore_answers(state: State, entry: Entry, command: cmd.RestoreAnswers) -> 
     """
     translator = _Translator(state)
     count = 0
-    for (user, once, until_ms), value in zip(command.answers, unpack_payload(entry.payload)[0], strict=True):
+    for (user, idempotency_key, until_ms), value in zip(command.answers, unpack_payload(entry.payload)[0], strict=True):
+        # A reply without a user is stored under the user id 0.
         user_id = translator.users.get(user) if user is not None else 0
         if user_id is not None:
-            count += restore_answer(state, f"{user_id}/{once}", value, translator.expires_ms(until_ms))
+            count += restore_answer(state, f"{user_id}/{idempotency_key}", value, translator.expires_ms(until_ms))
     return {"restored": count}
 
 
@@ -153,26 +164,29 @@ def _check_parts(queue: Queue, command: cmd.Restore, parts: list[Part]) -> None:
             "messages were published to it in the meantime: delete it, and restart the import",
         )
 
+    # Only topics have groups, and only queues have data about jobs.
     job_data = command.ended, command.records, command.saved, command.ids, *command.details[:4]
     if queue.kind == QUEUE and command.groups:
         raise InvalidArgument(f"{queue.name} is a queue and has no groups", "leave groups out")
     if queue.kind != QUEUE and any(job_data):
         raise InvalidArgument(f"{queue.name} is a topic and has no jobs", "give messages and groups only")
 
+    # The parts must not overlap. A topic may start at any offset, but must have no gaps after that.
     next_offset = command.first
     for part in parts:
         if part.first < next_offset:
             raise InvalidArgument(
                 f"the data at offset {part.first} was given twice", f"continue with offset {next_offset}"
             )
-        if queue.kind != QUEUE and part.first > next_offset > 0:
+        if queue.kind != QUEUE and part.first > next_offset and next_offset > 0:
             raise InvalidArgument(f"{queue.name} is a topic and lacks offset {next_offset}", "a topic has no gaps")
         next_offset = part.first + part.count
-    if next_offset > command.end or (queue.kind != QUEUE and command.end > next_offset > 0):
+    if next_offset > command.end or (queue.kind != QUEUE and command.end > next_offset and next_offset > 0):
         raise InvalidArgument(
             f"end is {command.end}, and the messages end at {next_offset}", "end must match the last message"
         )
 
+    # Job records and deduplication ids must not refer to later offsets.
     ends = [first + count for first, count, *_ in command.records] + [offset + 1 for _, offset, _ in command.ids]
     if max(ends, default=0) > command.end:
         raise InvalidArgument(f"a record or id refers to offset {max(ends) - 1}", f"the jobs end at {command.end}")
@@ -187,6 +201,7 @@ def _check_messages(state: State, queue: Queue, part: cmd.StoredMessages) -> Non
     to_check = {name: value for name, value in properties.items() if name not in ("ids", "after")}
     publish.check(state, queue, to_check | ({"ttl_ms": part.expires_ms} if part.expires_ms else {}))
     for parent, _, _ in properties.get("after", ()):
+        # This raises an error unless the parent's queue exists and is not a topic.
         job_queue(state, parent)
 
 
@@ -200,6 +215,8 @@ def _check_groups(queue: Queue, command: cmd.Restore, groups: list[cmd.StoredGro
     for group in groups:
         if group.name in queue.groups:
             raise AlreadyExists(f"group {group.name} of topic {queue.name} exists already", "delete it")
+        # The finished and attempted ranges must not overlap, and must lie between the group's position and the topic's
+        # end.
         position = group.next
         for first, end in sorted([(first, first + count) for first, count, *_ in (*group.done, *group.tried)]):
             if first < position:
@@ -224,16 +241,18 @@ def _skip_to(state: State, queue: Queue, end: int, status: str = JobStatus.DONE)
     queue.next = end
 
     if queue.kind != QUEUE:
+        # A topic has no gaps, so it simply starts at `end`.
         queue.trimmed = queue.dropped = end
         for topic_group in queue.groups.values():
             topic_group.raise_floor(end)
         return
 
-    queue.holes.add(first, end)
+    queue.holes.add(first, end)  # A hole is a range of offsets without stored messages.
     group = queue.groups[""]
     # Discard the cached counts of unfinished jobs, which never included the skipped offsets.
     group.kinds.unfinished = group.pending.shares = None
     group.finish(first, end)
+    # Notify the job arrays, waiting requests and dependent jobs that these jobs have finished.
     if queue.arrays.unfinished:
         queue.arrays.finish(first, end, state.stamp_ms)
     state.queues_with_ended_jobs[queue.name] = None
@@ -245,7 +264,10 @@ def _add_messages(
     state: State, queue: Queue, part: cmd.StoredMessages, bodies: publish.Bodies, is_headerless: bool,
     translator: _Translator, extra_properties: dict[str, Any],
 ) -> None:  # fmt: skip
-    """Add messages. `extra_properties` are only stored, such as parents that the messages no longer wait for."""
+    """Append imported messages to a queue or topic, with their delivery counts and expiry times.
+
+    `extra_properties` are only stored and have no effect, such as parents that the messages no longer wait for.
+    """
     first = part.first
     end = part.first + part.count
     properties = part.properties or {}
@@ -261,6 +283,7 @@ def _add_messages(
     extent = Extent(
         first, part.count, *bodies, part.size, stamp_ms, is_headerless, headers, stored_properties or None, part.keys
     )
+    # A dead letter of a topic must point to the same place in the log as its original message.
     if ORIGIN_GROUP in part.headers and (location := _locate_in_topic(state, part)) is not None:
         extent = extent._replace(**location)
 
@@ -274,8 +297,8 @@ def _add_messages(
 def _locate_in_topic(state: State, part: cmd.StoredMessages) -> dict[str, Any] | None:
     """Return where in the log the original topic message of an imported dead letter is stored.
 
-    Returns None if the topic no longer has the message. `group_retry` uses this location to match the dead letter to
-    the message.
+    The result has fields of `Extent`, or is None if the topic no longer has the message. `retry_group` uses this
+    location to match the dead letter to the message.
     """
     topic = state.queues.get(part.headers[ORIGIN_QUEUE])
     offset = part.headers[ORIGIN_OFFSET]
@@ -304,12 +327,17 @@ def _add_outcome(
     runs: cmd.Runs,
     message_properties: dict[str, Any] | None,
 ) -> None:
-    """Add finished jobs. If `message_properties` is given, the body is the message of a cancelled job."""
+    """Add imported jobs that have finished, with their submitter and outcome, and advance the queue past them.
+
+    `start` is the index of their first body in the entry's payload. That body is normally a result or an error. If
+    `message_properties` is given, it is the message of a cancelled job instead.
+    """
     submitter = submitter_of(part.submitter, translator.users.get(part.user, 0))
     kind = JobKind(part.task).text
     if (submitter, kind) != queue.submitters.latest:
         queue.submitters.begin_run(part.first, submitter, kind)
 
+    # A status of None means that only the submitter is known. In an outcome, a `start` of -1 means no result or error.
     if part.status is not None:
         outcome = Outcome(
             part.first, part.count, state.applied, start if part.bodies else -1, part.status == JobStatus.DONE,
@@ -319,6 +347,7 @@ def _add_outcome(
         )  # fmt: skip
         if message_properties is not None:
             outcome = outcome._replace(start=-1, message=(state.applied, start, message_properties or None))
+            # Each reference prevents the current log entry from being deleted while the outcome needs it.
             state.references.add(state.applied, state.applied)
         if queue.outcomes.add(outcome):
             state.references.add(state.applied, state.applied)
@@ -328,7 +357,14 @@ def _add_outcome(
 def _add_record(
     queue: Queue, fields: Iterable[Any], translator: _Translator, saved_ms: int, runs: cmd.Runs, holders: Iterable[Any]
 ) -> None:
+    """Store an imported job record, converting its times to log time.
+
+    `fields` are the fields of a `JobRecord`, but with a count instead of an end. `saved_ms` is when the job last saved
+    a value. `runs` has the measurements of earlier attempts, and `holders` has the attempt and the consumer of each
+    run.
+    """
     first, count, failures, error, progress, lines, dropped, again, start, saved, interruptions = fields
+    # `progress` is (fraction, text, time), `start` is (attempt, time), and `saved` is (first offset, names).
     record = JobRecord(
         first, first + count,
         tuple([
@@ -347,9 +383,11 @@ def _add_record(
 
 
 def _add_group(topic: Queue, stored: cmd.StoredGroup, translator: _Translator) -> None:
+    """Create an imported consumer group, with the messages that it has finished or attempted beyond its position."""
     group = topic.new_group(stored.name, stored.next)
     group.user = translator.users.get(stored.user, 0)
     position = stored.next
+    # Give the finished ranges the same form as the attempted ranges, so that both can be handled in offset order.
     done = [(first, count, 0, 0, DONE) for first, count in stored.done]
     for first, count, attempt, failures, due_ms in sorted([*done, *stored.tried]):
         # The group's cursor is about to move past these undelivered messages, so make them pending or they would be
@@ -360,6 +398,7 @@ def _add_group(topic: Queue, stored: cmd.StoredGroup, translator: _Translator) -
         if due_ms == DONE:
             group.finish(first, position)
             continue
+        # Adding the constant MOMENT marks a due time as a wall-clock time.
         due_ms = MOMENT + due_ms if due_ms else READY
         group.add_pending(PendingRange(first, position, attempt, failures, 0, due_ms, NEVER))
         if attempt:

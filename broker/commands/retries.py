@@ -1,6 +1,9 @@
 """Handling of messages that a consumer fails or releases.
 
 These messages are redelivered, possibly after a delay, or become dead letters.
+
+A `Span` is a range of messages with the same attempt and failure counts. `properties` are the options that the producer
+gave a batch of messages, such as a priority or a retry delay.
 """
 
 from __future__ import annotations
@@ -61,6 +64,7 @@ def is_isolated(queue: Queue, group: Group, piece: Piece) -> bool:
     crash never isolates a message, because most crashes have some other cause.
     """
     extent, span = piece
+    # `deaths` is the number of consumers that have crashed while they held these messages.
     deaths = 0 if group.suspects is None else group.suspects.deaths(span.first, span.end)
     if deaths < ISOLATED_MIN:
         return False
@@ -88,6 +92,7 @@ def fail(
     """
     dead: list[Span] = []
     queue_policy = retry_policy(queue.options, NO_PROPERTIES)
+    # Split the messages into parts that each have a single retry policy.
     parts = (
         part
         for span_and_properties in _split_by_properties(queue, spans)
@@ -105,6 +110,7 @@ def fail(
         has_jitter = bool(policy.retry_jitter) and requested_delay_ms is None
         if has_jitter:
             state.work += PUT_BACK_WORK * (failed.end - failed.first)
+        # With jitter, each message gets its own delay.
         for part in _split_into_messages(failed) if has_jitter else (failed,):
             delay_ms = requested_delay_ms
             if delay_ms is None:
@@ -130,13 +136,14 @@ def interrupt(state: State, queue: Queue, group: Group, spans: list[Span], reaso
     dead: list[Span] = []
     for span in spans:
         record_failure(state, queue, span, FailureReason("", INTERRUPTED, holder, reason))
+        # Increase the jobs' interruption counts. `with_interruption` collects the updated records in this list.
         records: list[JobRecord] = []
         queue.job_records.change(span.first, span.end, with_interruption(records))
         for record in records:
             part = span._replace(first=record.first, end=record.end)
             (dead if record.interruptions >= INTERRUPTIONS_MAX else to_requeue).append(part)
 
-    duration = duration_text((state.stamp_ms - holder.since_ms) // 1000 * 1000)
+    duration = duration_text((state.stamp_ms - holder.since_ms) // 1000 * 1000)  # Rounded down to whole seconds.
     text = (
         f"interrupted {INTERRUPTIONS_MAX} times, at last after {duration}, and it saved nothing in between: let it run "
         "where it has more time, or have it save its state"
@@ -171,6 +178,8 @@ def _split_by_task(queue: Queue, span: Span, properties: dict[str, Any]) -> Iter
         return
     first = span.first
     while first < span.end:
+        # All jobs from `first` up to `stop` have the same task. `stop` is None if that holds up to the end of the
+        # queue.
         origin, stop = queue.submitters.run_at(first)
         end = min(stop or span.end, span.end)
         yield span._replace(first=first, end=end), retry_options_of(queue, origin.task) | properties

@@ -49,16 +49,16 @@ def add(state: State, entry: Entry, command: cmd.AddSchedule) -> Body:
 
     if replaced is not None:
         schedules.remove(replaced)
-        state.references.drop(replaced.entry_index)
+        state.references.drop(replaced.entry_index)  # The log entry with the old job body is no longer needed.
 
     timing = Timing(command.cron, command.tz, command.every_ms, command.first_ms)
     schedule = Schedule(command.name, job, timing, command.missed, command.overlap, entry.index)
     schedule.created_ms = entry.stamp_ms
     schedule.user = state.user_in(entry.session)
     if replaced is not None and state.protocol >= LONG_LIFE_PROTOCOL:
-        schedule.paused = (
-            replaced.paused and not replaced.reason
-        )  # The change may have fixed what the broker paused for.
+        # Keep a user's pause, but not the broker's, which has a reason. The change may have fixed that reason.
+        schedule.paused = replaced.paused and not replaced.reason
+        # Remember the last job, so that the next job does not overlap it. `former` is for a job in another queue.
         last_run = replaced.last or replaced.former
         if last_run is not None and last_run.queue_id == state.queue(job.queue).id:
             schedule.last = last_run
@@ -66,7 +66,7 @@ def add(state: State, entry: Entry, command: cmd.AddSchedule) -> Body:
             schedule.former = last_run
 
     schedules.put(schedule)
-    state.references.add(entry.index, entry.index)
+    state.references.add(entry.index, entry.index)  # Keep this log entry, because it holds the body of the jobs.
     state.emit("schedule.added", schedule.queue, schedule=schedule.name)
     return schedule.info(state.clock, state.access)
 
@@ -156,14 +156,19 @@ def pause_without_queue(state: State, queue: str) -> None:
 
 
 def fire(state: State, entry: Entry, command: cmd.FireSchedule) -> Body:
-    """Handle a schedule's due time by creating a job, or by skipping the run if `run_ms` is None."""
+    """Handle a schedule's due time by creating a job, and set the next due time.
+
+    The run is skipped if `run_ms` is None, if the previous job must finish first, or if the queue refuses the job. A
+    command for another due time than the one that the schedule is waiting for is ignored.
+    """
     schedule = state.schedules.by_name.get(command.name)
     if schedule is None or schedule.paused or schedule.next_ms != command.due_ms:
         return {}
 
     schedule.next_ms = command.next_ms
+    # `arrears` counts the missed due times that are caught up in a row.
     schedule.arrears = schedule.arrears + 1 if command.next_ms <= state.clock.at(state.stamp_ms) else 0
-    state.schedules.arm(schedule)
+    state.schedules.arm(schedule)  # Set the timer for the next due time.
 
     if command.run_ms is None:
         return _skip(state, schedule, command.due_ms, "its time was missed")
@@ -200,9 +205,9 @@ def _overlaps(state: State, schedule: Schedule) -> bool:
 
 
 def _make_job(state: State, entry: Entry, schedule: Schedule, due_ms: int) -> Body:
-    """Append a schedule's job, whose body is in the log entry that added the schedule.
+    """Append a schedule's job, record it as the schedule's last run, and reply with its queue and offset.
 
-    Raises NotFound, QueueFull or InvalidArgument.
+    The job's body is in the log entry that added the schedule. Raises NotFound, QueueFull or InvalidArgument.
     """
     headers = {SCHEDULE: schedule.name, DUE: due_ms}
     submitter = submitter_of(SUBMITTER_PREFIX + schedule.name, schedule.user)

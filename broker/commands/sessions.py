@@ -97,16 +97,23 @@ def _end_holds(state: State, session: Session) -> None:
 
 
 def expire_lease(state: State, entry: Entry, command: cmd.ExpireLease) -> Body:
+    """End a lease or a hold (a lease without messages) whose time is up, and requeue or fail its messages.
+
+    Do nothing if it has already ended, or was extended after the primary proposed this command.
+    """
     hold = state.holds.values.get((command.lease,))
     if hold is not None and hold.ends_ms == command.ends_ms and hold.ends_ms <= entry.stamp_ms:
         end_hold(state, command.lease)
+
     lease = state.leases.get(command.lease)
     if lease is not None and lease.ends_ms == command.ends_ms and lease.ends_ms <= entry.stamp_ms:
+        # A shared lease belongs to all sessions of a user, so no single session is to blame.
         if lease.shared_by is not None:
             fail_leases(state, None, [lease], "its lease ended")
             return {}
         session = state.sessions[lease.session]
         fail_leases(state, session, [lease], "its lease ended")
+        # Remember that the client has let a lease expire; see `_is_guilty`.
         session.is_silent = True
         state.touched_sessions.add(session.id)
     return {}
@@ -126,10 +133,12 @@ def fail_leases(state: State, session: Session | None, leases: list[Lease], caus
     lease, so each is treated as a separate consumer.
     """
     # Find the groups in which the session has several leases now, because the loop below ends the leases.
-    shared_groups = set() if session is None else _find_groups_with_several_leases(state, session, leases)
-    verdicts = [lease.group not in shared_groups and _is_guilty(state, session, lease) for lease in leases]
+    groups_with_several_leases = set() if session is None else _find_groups_with_several_leases(state, session, leases)
+    guilty_flags = [
+        lease.group not in groups_with_several_leases and _is_guilty(state, session, lease) for lease in leases
+    ]
 
-    for lease, is_guilty in zip(leases, verdicts, strict=True):
+    for lease, is_guilty in zip(leases, guilty_flags, strict=True):
         queue = state.queues.of(lease)
         group = lease.group
         spans = lease.spans
@@ -145,6 +154,8 @@ def fail_leases(state: State, session: Session | None, leases: list[Lease], caus
             fail(state, queue, group, spans, None, FailureReason(describe_loss(cause), EXPIRED, holder, cause))
             continue
 
+        # Any of the consumer's messages may have been the cause, so they all become suspects, but none counts as
+        # failed.
         reason = FailureReason("", EXPIRED, holder, f"{cause}. It had other messages, too, so this is no failure")
         for span in spans:
             group.suspect(span.first, span.end)
@@ -172,8 +183,9 @@ def _is_guilty(state: State, session: Session | None, lease: Lease) -> bool:
     that the client held. A client that consumes several queues may never hold just one, so a message that was delivered
     on its own after earlier crashes (see `is_isolated`) is blamed too.
     """
-    (first, end, *_), *others = lease.spans
-    if others or end > first + 1:
+    (first, end, *_), *other_spans = lease.spans
+    has_several_messages = other_spans or end > first + 1
+    if has_several_messages:
         return False
     # A client that has gone silent may have held other messages whose leases have already expired.
     if session is None or (session.leased == 1 and not session.is_silent):

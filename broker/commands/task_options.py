@@ -24,6 +24,7 @@ INHERITED: Final = "penstock.inherited"
 def declare(state: State, entry: Entry, command: cmd.DeclareTasks) -> Body:
     """Store the options that a pool declares for its tasks. The queue's other tasks keep their options."""
     queue = job_queue(state, command.queue)
+    # A task that is declared without options is removed.
     declared = {task: options for task, options in (queue.task_options | dict(command.tasks)).items() if options}
     if len(declared) > DECLARED_MAX:
         raise LimitReached(f"more than {DECLARED_MAX} tasks of {queue.name} have options", "use several queues")

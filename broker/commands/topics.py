@@ -1,4 +1,8 @@
-"""Commands for topics: consumer groups, their start positions, and retention."""
+"""Commands for topics: consumer groups, their start positions, and retention.
+
+A topic has the messages from offset `trimmed` up to `next`. An extent is a range of messages that were published in one
+log entry. A group has finished all messages below its `floor`. Log time is the broker's steady clock.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +45,7 @@ def start_offset(topic: Queue, start: str, at: int) -> int:
     if start == LATEST:
         return topic.next
     if start == TIME:
-        return find_first_since(topic, at - topic.clock.offset_ms)
+        return find_first_since(topic, at - topic.clock.offset_ms)  # The offset converts wall-clock time to log time.
     if at > topic.next:
         raise InvalidArgument(
             f"offset {at} is beyond the end of topic {topic.name}, whose next message will be {topic.next}",
@@ -68,6 +72,7 @@ def find_first_since(topic: Queue, at_ms: int) -> int:
 
 
 def create_group(state: State, entry: Entry, command: cmd.CreateGroup) -> Body:
+    """Create a consumer group of a topic at the requested start position, and return its description."""
     topic = topic_of(state, command.topic)
     if command.group in topic.groups:
         raise AlreadyExists(
@@ -147,11 +152,13 @@ def find_past_retention(topic: Queue, now_ms: int) -> PastRetention:
     oldest_ms = -1 if options.retention_ms is None else now_ms - options.retention_ms
     excess_bytes = 0 if options.retention_bytes is None else topic.bytes - options.retention_bytes
     offset = topic.dropped  # `topic.bytes` is the size of all messages from this offset on.
+    # Advance past each batch that is too old, or that must go because the topic is too large.
     for _ in range(TRIM_MAX):
         if offset >= topic.next:
             return PastRetention(max(before, offset), False)
         extent = topic.extents.at(offset)
-        if extent.stamp_ms > oldest_ms and (excess_bytes <= 0 or extent.end == topic.next):
+        is_retained = extent.stamp_ms > oldest_ms and (excess_bytes <= 0 or extent.end == topic.next)
+        if is_retained:
             return PastRetention(max(before, offset), False)
         excess_bytes -= extent.size
         offset = extent.end
@@ -159,7 +166,10 @@ def find_past_retention(topic: Queue, now_ms: int) -> PastRetention:
 
 
 def trim(state: State, entry: Entry, command: cmd.TrimTopic) -> Body:
-    """Delete the oldest messages of a topic, even if some groups have not read them."""
+    """Delete the messages of a topic below offset `command.before`, even if some groups have not read them.
+
+    The reply has the number of deleted messages.
+    """
     topic = topic_of(state, command.topic)
     before = command.before
     if before > topic.next:
@@ -181,6 +191,7 @@ def trim(state: State, entry: Entry, command: cmd.TrimTopic) -> Body:
 
 
 def _cut_leases(state: State, topic: Queue, before: int) -> None:
+    """Remove the messages below offset `before` from all leases of a topic, and remove leases that become empty."""
     for lease in state.leases_of(topic):
         remaining = [span._replace(first=max(span.first, before)) for span in lease.spans if span.end > before]
         trimmed = [span._replace(end=min(span.end, before)) for span in lease.spans if span.first < before]

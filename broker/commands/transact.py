@@ -50,11 +50,12 @@ def transact(state: State, entry: Entry, command: cmd.Transact) -> Body:
 
     The reply contains the new version of all written rows, the results of `adds`, and the first offset of each batch.
     """
-    bodies = unpack_payload(entry.payload)[0] if command.puts else []
+    bodies = unpack_payload(entry.payload)[0] if command.puts else []  # The values of `puts` come first.
     for expect in command.expects:
         _check_row_version(state, *expect)
     writes, sums = _plan_writes(state, entry, command, bodies)
-    if any(put[4] is not None for put in command.puts):
+    binds_rows_to_leases = any(put[4] is not None for put in command.puts)  # `put[4]` is `cmd.Put.lease`.
+    if binds_rows_to_leases:
         _check_leases(state, entry, writes)
     _check_tables(writes)
     _check_queues(state, entry, command)
@@ -62,6 +63,7 @@ def transact(state: State, entry: Entry, command: cmd.Transact) -> Body:
     try:
         return {"version": entry.index, "sums": sums, "offsets": _apply_transaction(state, entry, command, writes)}
     except PenstockError as error:
+        # A PenstockError would count as an ordinary refusal, which must not change anything.
         raise RuntimeError(f"a transaction was refused when it was half done: {error}") from error
 
 
@@ -71,7 +73,8 @@ def transact(state: State, entry: Entry, command: cmd.Transact) -> Body:
 def _check_row_version(state: State, name: str, key: str, version: int | None) -> tuple[Table, Row | None, Row | None]:
     """Look up a row and check its version, raising Conflict on a mismatch.
 
-    Returns the table, the stored row (which may have expired), and the live row (None if it has expired).
+    `version` is an exact version, ABSENT, PRESENT, or None to skip the check. Returns the table, the stored row (which
+    may have expired), and the live row (None if it has expired).
     """
     table = state.table(name)
     stored = table.get_stored(key)
@@ -108,6 +111,7 @@ def _plan_writes(
         sums.append(_compute_sum(increment, live_row))
         row = _make_row(entry, msgpack.packb(sums[-1]), live_row, table.options.ttl_ms, 0)
         if live_row is not None:
+            # An increment keeps the expiry time and the lease of an existing row.
             row = row._replace(expires_ms=live_row.expires_ms, lease=live_row.lease)
         writes.append(Write(table, increment.key, stored, row))
 
@@ -134,6 +138,7 @@ def _check_leases(state: State, entry: Entry, writes: list[Write]) -> None:
             raise LeaseLost(
                 f"lease {row.lease} has ended or is not yours", "a row can only belong to a lease that you have"
             )
+        # Count the row only if it is not bound to this lease yet.
         new_count += (table.id, key) not in state.bound.get(row.lease, ())
     if new_count:
         check_bound(state, entry, new_count)
@@ -149,6 +154,11 @@ def _decode_integer(value: bytes) -> int | None:
 
 
 def _compute_sum(change: cmd.Add, old_row: Row | None) -> int:
+    """Return a row's integer value plus `change.amount`. A missing row counts as 0.
+
+    Raises Conflict if the sum is outside the bounds `change.low` and `change.high`. Raises InvalidArgument if the row
+    holds no integer or the sum is too large to store.
+    """
     name = f"{change.key!r} of {change.table}"
     number = 0 if old_row is None else _decode_integer(old_row.value)
     if number is None:
@@ -157,19 +167,19 @@ def _compute_sum(change: cmd.Add, old_row: Row | None) -> int:
     version = 0 if old_row is None else old_row.version
 
     if change.low is not None and total < change.low:
-        bound = f"below {change.low}"
+        violation = f"below {change.low}"
     elif change.high is not None and total > change.high:
-        bound = f"above {change.high}"
+        violation = f"above {change.high}"
     elif not -INTEGER_MAX <= total <= INTEGER_MAX:
         raise InvalidArgument(f"the row {name} would be {total}", f"its sum may be {INTEGER_MAX} at most")
     else:
         return total
-    raise Conflict(f"{name} is {number} and would be {total}, {bound}", "", change.table, change.key, version)
+    raise Conflict(f"{name} is {number} and would be {total}, {violation}", "", change.table, change.key, version)
 
 
 def _check_tables(writes: list[Write]) -> None:
     """Raise QueueFull if the writes would exceed a table's limits. Expired rows count until they are deleted."""
-    growth: dict[str, tuple[Table, int, int]] = {}
+    growth: dict[str, tuple[Table, int, int]] = {}  # For each table name: (table, added rows, added bytes).
     for table, key, old_row, row in writes:
         if table.options.max_rows is None and table.options.max_bytes is None:
             continue
@@ -189,6 +199,7 @@ def _check_queues(state: State, entry: Entry, command: cmd.Transact) -> None:
     Raises LeaseLost, QueueFull and other errors.
     """
     additions = Additions()
+    # Collect the acked and completed ranges of each lease, and check that the lease holds all of them.
     settled: defaultdict[int, list[tuple[int, int]]] = defaultdict(list)
     for lease_id, ranges in command.acks:
         settled[lease_id] += ranges
@@ -200,6 +211,7 @@ def _check_queues(state: State, entry: Entry, command: cmd.Transact) -> None:
         if lease.split(tuple(all_ranges)) is None:
             raise make_not_held_error(lease, tuple(all_ranges))
 
+    # Check each new batch. Collect the kinds of jobs (task and resource needs), whose number per queue is limited.
     kinds: defaultdict[str, list[str | None]] = defaultdict(list)
     ids: set[tuple[str, str]] = set()
     for batch in command.sends:
@@ -218,6 +230,7 @@ def _check_queues(state: State, entry: Entry, command: cmd.Transact) -> None:
         if queue.kind == QUEUE:
             kinds[queue.name] += batch.kinds if isinstance(batch.kinds, tuple) else [batch.kinds]
 
+    # Check the totals for each queue.
     additions.check(state)
     user = state.user_in(entry.session)
     for name, queue_kinds in kinds.items():
@@ -238,9 +251,10 @@ def _apply_transaction(state: State, entry: Entry, command: cmd.Transact, writes
     for lease_id, ranges in command.acks:
         ack(state, entry, cmd.Ack(lease_id, ranges))
 
+    # The payload holds the values of `puts`, the results of `completes` and the bodies of `sends`, in that order.
     total = len(command.puts)
     total += sum([count for _, ranges, _ in command.completes for _, count in ranges])
-    total += sum([batch[1] for batch in command.sends])
+    total += sum([batch[1] for batch in command.sends])  # `batch[1]` is the number of messages.
     bodies = Bodies(entry.index, len(command.puts), total)
     for lease_id, ranges, size in command.completes:
         jobs = take_jobs(state, entry, lease_id, ranges, bodies.start)
@@ -249,7 +263,8 @@ def _apply_transaction(state: State, entry: Entry, command: cmd.Transact, writes
 
     batches = [cmd.AppendMessages(*fields) for fields in command.sends]
     offsets = add_all(state, entry, batches, bodies)
-    if total - bodies.start > 1:
+    sent_count = total - bodies.start
+    if sent_count > 1:
         keep_batches_as_arrays(state, entry, batches, offsets)
     return offsets
 

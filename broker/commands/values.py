@@ -1,4 +1,8 @@
-"""The commands that store, release and delete large values."""
+"""The commands that store, release and delete large values.
+
+A large value, such as a job's code or a big argument, is stored apart from the messages and uploaded in parts. A claim
+by a session or a running job keeps the value from being deleted while no log entry refers to it.
+"""
 
 from __future__ import annotations
 
@@ -20,18 +24,23 @@ def put(state: State, entry: Entry, command: cmd.PutValue) -> Body:
     value = old_value or Value(command.size)
     if value.size != command.size:
         raise InvalidArgument(f"the value {id} has {value.size} bytes, and not {command.size}", "give it another id")
+    # The parts must arrive in order.
     if command.start > value.stored:
         raise make_missing_error(id)
 
+    # Record the claim. The claims of sessions that have ended are dropped at the same time.
     if command.job is not None:
         value = value._replace(job=command.job)
     elif entry.session not in value.sessions:
         value = value._replace(
             sessions=(*[session_id for session_id in value.sessions if session_id in state.sessions], entry.session)
         )
+    # Older pools look for the value in a table that belongs to their queue, so remember the latest queues.
     if command.queue and command.queue not in value.queues:
         value = value._replace(queues=(*value.queues, command.queue)[-QUEUES_MAX:])
-    if command.start == value.stored < command.end:
+    # Add the part unless it is already stored. Without a payload, its bytes are in a file.
+    is_next_part = command.start == value.stored < command.end
+    if is_next_part:
         if entry.payload:
             state.values.add_part(id, command.end, entry.index)
         value = value._replace(stored=command.end)

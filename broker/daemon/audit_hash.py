@@ -34,10 +34,11 @@ class AuditHash:
 
         Returns False if there is no record, or if the newest record is not committed yet.
         """
-        newest = audit.next - 1
-        if not newest or audit.index > commit:
+        # Records are numbered from 1. `audit.index` is the log entry that added the newest record.
+        newest_number = audit.next - 1
+        if not newest_number or audit.index > commit:
             return False
-        if newest != self._last_logged:
-            self._last_logged = newest
-            logger.info("record=%d sha256=%s", newest, audit.newest)
+        if newest_number != self._last_logged:
+            self._last_logged = newest_number
+            logger.info("record=%d sha256=%s", newest_number, audit.newest)
         return True

@@ -60,14 +60,16 @@ class Arrival:
     def backlog_bytes(self) -> float:
         """Estimate the memory used by this connection's unprocessed requests.
 
-        The size of the unread requests is estimated from the requests that the loop has read since the last check.
+        libzmq needs extra memory for each request, so small requests use more memory per byte. This factor (`weight`)
+        is updated from the requests that the loop has read since the last check.
         """
         previous = self.last_counts
         self.last_counts = (self.read_bytes, self.read_count)
-        size = self.last_counts[0] - previous[0]
-        count = self.last_counts[1] - previous[1]
+        size = self.last_counts[0] - previous[0]  # The bytes that were read since the last check.
+        count = self.last_counts[1] - previous[1]  # The requests that were read since the last check.
         if count:
             self.weight = 1 + REQUEST_BYTES * count / max(size, 1)
+        # The bytes that the kernel has received but the loop has not read are waiting in libzmq.
         return self.held_bytes + self.weight * max(0, self.socket.count_received_bytes() - self.read_bytes)
 
 
@@ -103,6 +105,7 @@ class Backlog:
 
         Only connections whose `number` is lower than `number_limit` can be returned.
         """
+        # Update the estimates of the connections that have received data. Now and then, a busy process updates all.
         active_fds = self._traffic.poll_changed(len(self._arrivals) + 1)
         now_s = time.monotonic()
         if now_s >= self.next_full_check_s:
@@ -117,6 +120,7 @@ class Backlog:
         if sum(self._bytes.values()) <= bytes_max:
             return None
 
+        # Some estimates may be outdated, so update all of them before choosing a connection.
         self._bytes = {fd: arrival.backlog_bytes() for fd, arrival in self._arrivals.items()}
         sizes = {
             self._arrivals[fd]: size for fd, size in self._bytes.items() if self._arrivals[fd].number < number_limit

@@ -25,11 +25,15 @@ from ..storage.disk_reserve import is_full
 @contextmanager
 def explaining_bus_errors(directory: Path) -> Iterator[None]:
     """Within the block, exit with code 1 and an explanation if SIGBUS arrives while the disk of `directory` is full."""
-    install = ctypes.CDLL(None).signal
+    install = ctypes.CDLL(None).signal  # The C function signal(), which returns the previous handler.
     install.argtypes = (ctypes.c_int, ctypes.c_void_p)
     install.restype = ctypes.c_void_p
 
     def handle(signal_number: int) -> None:
+        """Exit with an explanation if the disk is full.
+
+        Otherwise print a traceback and let the signal end the process.
+        """
         install(signal_number, None)  # Restore the default action, which ends the process.
         try:
             if is_full(directory):
@@ -38,7 +42,7 @@ def explaining_bus_errors(directory: Path) -> Iterator[None]:
                 )
                 os._exit(1)  # LMDB is in the middle of a call, so the store cannot be closed.
             _write_error("Fatal Python error: Bus error\n\n")
-            faulthandler.dump_traceback(2)
+            faulthandler.dump_traceback(2)  # 2 is the file descriptor of stderr.
         finally:
             signal.raise_signal(signal_number)
 

@@ -5,6 +5,9 @@ until the password is changed. To choose the password yourself, for example in a
 PENSTOCK_ADMIN_PASSWORD_FILE to a file that contains it.
 
 The file `address` in the data directory contains the string that clients use to find and authenticate the nodes.
+
+The realm is a random string that the cluster gets with its first user, so `access.realm` is empty if there are no
+users.
 """
 
 from __future__ import annotations
@@ -50,11 +53,11 @@ class ClientAccess:
         self._client_socket = client_socket
         self._public_key = node.surroundings.node_info["key"] = public_key
         self._files = files
-        self._synced_state: tuple[object, ...] = ()
+        self._synced_state: tuple[object, ...] = ()  # The inputs of the last `sync`, to detect changes.
         self._passwords: set[bytes] = set()  # The public keys derived from the first user's password.
-        self._knows_all_keys = False
+        self._knows_all_keys = False  # Whether this node's state is recent enough to refuse unknown keys.
         self._first_user_command: cmd.Secure | None = None
-        self._password = ""
+        self._password = ""  # The first user's generated password, until that user exists.
         self._has_proposed = False  # Whether this node has proposed the command that creates the initial admin user.
         if not node.context.state.access.realm:
             self._first_user_command, self._password = _make_first_user()
@@ -68,6 +71,7 @@ class ClientAccess:
         if not self._knows_all_keys:
             # A replica may still lack the newest user keys and refuse a client. That is harmless, because clients try
             # all nodes and the primary has the keys.
+            # The primary is 0 while it is unknown, so the second test means that another node is the primary.
             self._knows_all_keys = raft.has_committed or raft.primary not in (0, raft.node)
 
         needs_first_user = not state.access.realm and self._first_user_command is not None and raft.has_committed
@@ -76,11 +80,14 @@ class ClientAccess:
             node.first_user = self._first_user_command
             self._has_proposed = True
 
+        # The rest is necessary only if the users or the cluster's members have changed. The last item of
+        # `member_history` is (log index, members) for the latest membership change.
         current_state = state.access, self._knows_all_keys, raft.member_history[-1]
         if current_state == self._synced_state:
             return
         self._synced_state = current_state
 
+        # Write the address file. `nodes` maps each node's endpoint to its public key.
         nodes = nodes_for_clients(raft, state, node.surroundings.node_info)
         if state.access.realm:
             self._on_users_changed(state.access)
@@ -92,6 +99,7 @@ class ClientAccess:
         # Update the set in place, because other objects hold a reference to it.
         node.surroundings.node_keys.update(node_keys)
 
+        # Give the gate the new keys, and close the connections that use the key of a removed node.
         gate = self._client_socket.gate
         # Node keys come last, so that a user cannot override one by adding the same key.
         gate.keys = node.collect_accepted_keys() | dict.fromkeys(node_keys)
@@ -105,7 +113,11 @@ class ClientAccess:
         return not self._password or self._files.write(LOGIN_FILE, f"{self._password}\n")
 
     def _on_users_changed(self, access: AccessTable) -> None:
-        """Handle a change of users: delete the initial password file once its password is no longer valid."""
+        """Handle a change of users, and discard what was kept for creating the first user.
+
+        The file with the initial password is deleted once that password is no longer valid. If this node has just
+        created the first user, log where the password is.
+        """
         passwords = {public for public, key in access.keys.items() if (key.kind, key.user) == (PASSWORD, ADMIN_ID)}
         command = self._first_user_command
         self._first_user_command = None
@@ -113,7 +125,10 @@ class ClientAccess:
         had_proposed = self._has_proposed
         self._node.first_user = None
 
-        if self._passwords - passwords or (had_proposed and command is not None and access.realm != command.realm):
+        is_password_obsolete = self._passwords - passwords or (
+            had_proposed and command is not None and access.realm != command.realm
+        )
+        if is_password_obsolete:
             self._files.remove(LOGIN_FILE)
         elif had_proposed and self._password:
             logger.info("the first user is %s, with the password in %s", ADMIN, self._files.directory / LOGIN_FILE)
@@ -134,4 +149,5 @@ def _make_first_user() -> tuple[cmd.Secure, str]:
         except (OSError, InvalidArgument) as error:
             raise StartError(f"{PASSWORD_VARIABLE} is {path}: {error}", "give a file with a password") from error
     realm = secrets.token_hex(16)
-    return cmd.Secure(realm, ADMIN, raw(password_keys(realm, ADMIN, password).public)), "" if path else password
+    command = cmd.Secure(realm, ADMIN, raw(password_keys(realm, ADMIN, password).public))
+    return command, "" if path else password

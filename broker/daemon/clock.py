@@ -17,9 +17,8 @@ SKEW_MS = 1_000  # The difference between the wall clocks of two nodes that trig
 # Two nodes' clocks must differ for this long before a warning is logged. A replica that has just started may see a
 # false difference, because it lacks the latest log entries.
 SKEW_DURATION_MS = 10_000
-REPEAT_INTERVAL_MS = (
-    3_600_000  # The interval between repeated warnings that this node's clock differs from the primary's.
-)
+# The interval between repeated warnings that this node's clock differs from the primary's.
+REPEAT_INTERVAL_MS = 3_600_000
 logger = logging.getLogger("penstock.daemon")
 
 
@@ -49,6 +48,8 @@ class Clock:
         slept_ms = (self._asleep_ns - before_ns) // 1_000_000
         self.slept_ms = slept_ms if slept_ms >= SLEEP_MS else 0
 
+        # Read the wall clock between two readings of the monotonic clock, to detect whether the process was
+        # interrupted.
         before_ns = _read_elapsed_ns()
         wall_ns = time.time_ns()
         after_ns = _read_elapsed_ns()
@@ -69,11 +70,12 @@ class ClockLog:
     """Logs a warning when the wall clock jumps, or when it differs from the primary's wall clock."""
 
     def __init__(self, context: TurnContext, now_ms: int) -> None:
-        self._offset_ms = context.state.clock.offset_ms
-        self._due_ms = now_ms + SKEW_DURATION_MS
+        self._offset_ms = context.state.clock.offset_ms  # The wall clock minus the log's time, at the last check.
+        self._due_ms = now_ms + SKEW_DURATION_MS  # The earliest time for a warning that the clocks differ.
 
     def check(self, now_ms: int, context: TurnContext) -> None:
         """Check the clocks and log any warnings. Call this between iterations of the main loop."""
+        # A change of the offset means that the wall clock has jumped.
         offset_ms = context.state.clock.offset_ms
         if abs(offset_ms - self._offset_ms) >= STEP_MS:
             logger.warning(
@@ -83,6 +85,7 @@ class ClockLog:
             )
         self._offset_ms = offset_ms
 
+        # Warn about a difference from the primary's clock only if it lasts.
         if abs(context.clock_ahead_ms) < SKEW_MS:
             self._due_ms = now_ms + SKEW_DURATION_MS
         elif now_ms >= self._due_ms:

@@ -84,11 +84,11 @@ class ConnectionGate:
     """
 
     def __init__(self, context: zmq.Context[zmq.Socket[bytes]], counters: Counters) -> None:
-        self.hello_timeout_s = 0.0
-        self.backlog_bytes = 0
+        self.hello_timeout_s = 0.0  # How long a new connection has to send its hello.
+        self.backlog_bytes = 0  # The limit on the unprocessed requests of all connections.
         self.ended: deque[tuple[float, bytes]] = deque()
         self.error: BaseException | None = None
-        self.last_number = 0
+        self.last_number = 0  # The number of the connection that was admitted last.
         self.unbound = 0  # The number of endpoints that have been unbound.
         self.keys: Mapping[bytes, int | None] | None = None
         self.knows_all_keys = False
@@ -118,7 +118,7 @@ class ConnectionGate:
         self._numbers = itertools.count(1)
         self._arrivals: dict[int, Arrival] = {}  # The accepted client connections, keyed by file descriptor.
         self._backlog = Backlog(self._arrivals)
-        self._ungreeted: dict[int, Arrival] = {}
+        self._ungreeted: dict[int, Arrival] = {}  # The connections whose hello has not been accepted, oldest first.
         # For each warning reason, the time when it may be logged again and the number of lines suppressed so far.
         self._log_lines: dict[str, tuple[float, int]] = {}
         # Protects `_log_lines` and the counters, because the broker's loop also closes connections.
@@ -128,6 +128,7 @@ class ConnectionGate:
         self._zap.bind(ZAP_ENDPOINT)
         # Do not limit the queue of monitor events, because libzmq would stop serving clients while it is full.
         self._monitor.setsockopt(zmq.RCVHWM, 0)
+        # Closing `_stopper` makes `_stopped` readable, which ends the thread.
         self._stopper, self._stopped = socket.socketpair()
         self._thread = threading.Thread(target=self._run, name="penstock-gate", daemon=True)
 
@@ -155,11 +156,13 @@ class ConnectionGate:
     def claim_arrival(self, fd: int, number: int, name: bytes) -> Arrival:
         """Return the `Arrival` record of the connection whose first message came from `fd` and carried `number`.
 
-        If the connection has already closed, the result is an `Arrival` without a socket.
+        The record gets the connection's `name`. If the connection has already closed, it is added to `ended`, and the
+        result is an `Arrival` without a socket.
         """
         arrival = self._arrivals.get(fd)
         if arrival is not None and arrival.number < number:  # Otherwise a newer connection has reused the descriptor.
             arrival.name = name
+            # Look again, because the gate's thread may have removed the connection before it had a name.
             if self._arrivals.get(fd) is arrival:
                 return arrival
         self.ended.append((time.monotonic(), name))
@@ -189,11 +192,13 @@ class ConnectionGate:
     # -- the gate's thread -------------------------------------------------------------------------------------------
 
     def _run(self) -> None:
+        """Run the gate's thread: admit new clients and enforce the limits, until `close` is called."""
         poller = zmq.Poller()
         for source in (self._zap, self._monitor, self._stopped):
             poller.register(source, zmq.POLLIN)
         try:
             while self._stopped.fileno() not in (ready := self._wait(poller)):
+                # Connections that are reported from now on get higher numbers. They are not checked in this iteration.
                 number_limit = next(self._numbers)
                 # libzmq reports a connection before it sends the ZAP request for it. So read the ZAP requests first,
                 # then the events, and answer last.
@@ -201,6 +206,8 @@ class ConnectionGate:
                 for event in self._read(self._monitor):
                     self._on_monitor_event(event)
 
+                # Answer the new requests, those that were waiting for the keys, and the delayed requests that are due.
+                # The items of `_delayed_requests` and `revoked` start with their due time.
                 if self._undecided:
                     requests = [*self._undecided, *requests]
                     self._undecided.clear()
@@ -232,13 +239,16 @@ class ConnectionGate:
         """Block until there is something to do, and return the sources that are readable."""
         now_s = time.monotonic()
         backlog = self._backlog
+        # Ignore incoming traffic until the next backlog check is allowed.
         is_resting = now_s < backlog.next_check_s
         poller.register(backlog.fileno(), 0 if is_resting else zmq.POLLIN)
         # This short timeout also serves delayed authentication requests, whose connections have not sent a hello yet.
         if self._ungreeted or self.revoked:
             return dict(poller.poll(POLL_INTERVAL_MS * (1 + len(self._ungreeted) // 20)))
+        # Wake up for the next backlog check. Without connections, there is no timeout.
         until_s = backlog.next_check_s if is_resting else backlog.next_full_check_s
-        return dict(poller.poll(math.ceil(max(0, until_s - now_s) * 1000) if self._arrivals or is_resting else None))
+        timeout_ms = math.ceil(max(0, until_s - now_s) * 1000) if self._arrivals or is_resting else None
+        return dict(poller.poll(timeout_ms))
 
     def _on_monitor_event(self, message: list[bytes]) -> None:
         """Handle a socket monitor event: a connection was accepted or closed, or an endpoint was unbound."""
@@ -263,8 +273,12 @@ class ConnectionGate:
 
         The frames of the reply are: version, request id, status code, status text, user id and metadata.
         """
+        # The frames of the request are: routing id, delimiter, version, request id, domain, address, identity,
+        # mechanism and credentials. The reply repeats the first four.
         *envelope, _, address, _, _ = request[:8]
         key = request[8] if request[8:] else NO_KEY  # With CURVE, the only credential is the public key.
+        # A private broker has no users, but may have guests. A guest has a key that is listed in `guests`, or connects
+        # to the read-only endpoint, whose domain is READERS. The guest's role is appended to the key.
         if self.keys is None and (key or request[4] == READERS):
             if (role := self.guests.get(key) if key else READERS) is None:
                 self._refuse(request, BAD_KEY, f"a client at {address.decode()}", "its key is not of this run")
@@ -273,6 +287,8 @@ class ConnectionGate:
         if self.keys is not None and not self._may_connect(request, key, address.decode(), has_waited):
             return
 
+        # Attach the key to the connection's messages. A property is encoded as name length, name, value length and
+        # value.
         metadata = bytes([len(KEY)]) + KEY + len(key.hex()).to_bytes(4) + key.hex().encode()
         self.last_number = number = next(self._numbers)
         self._zap.send_multipart([*envelope, ACCEPTED_KEY, b"", b"%d" % number, metadata], NOBLOCK)
@@ -280,7 +296,8 @@ class ConnectionGate:
     def _may_connect(self, request: list[bytes], key: bytes, address: str, has_waited: bool) -> bool:
         """Return whether a client with this key may connect now.
 
-        If not, it has been refused or its reply is delayed.
+        If not, this method has refused the request or queued it to be answered later. `has_waited` is true if the
+        request has already been delayed.
         """
         # Read `knows_all_keys` before looking at the keys, because the broker's loop may replace both at any moment.
         may_refuse = self.knows_all_keys
@@ -291,6 +308,7 @@ class ConnectionGate:
             self._undecided.append(request)
             return False
 
+        # Slow down password guessing. A wrong password looks like any other unknown key.
         if not has_waited and (not is_accepted or (caller is not None and caller.kind == PASSWORD)):
             now_s = time.monotonic()
             wait_s = self._guesses.wait_s(address, key, is_accepted, now_s)
@@ -322,13 +340,17 @@ class ConnectionGate:
         return key in keys and (until_ms is None or time.time() * 1000 < until_ms)
 
     def _check_user_limits(self, caller: Caller) -> str:
-        """Return the reason why this user may not open another connection, or count the connection and return ""."""
+        """Return the reason why this user may not open another connection, or count the connection and return "".
+
+        The last RESERVED file descriptors are kept for admins.
+        """
         load = self.loads.setdefault(caller.user, UserLoad())
         now_s = time.monotonic()
         if not caller.is_admin and len(self._arrivals) > self._free_files - RESERVED:
             return "the process may not open more files: raise its limit (ulimit -n)"
         if load.count_connections(now_s - self.hello_timeout_s) >= self.user_connections:
             return f"[limits] user_connections is {self.user_connections}"
+        # `load.arrivals` limits the rate of the user's new connections.
         if not load.arrivals.allowance(self.user_connection_rate, now_s):
             return f"[limits] user_connection_rate is {self.user_connection_rate}"
         load.arrivals.count(self.user_connection_rate, now_s, 1)

@@ -7,9 +7,8 @@ import logging
 from ..node.internal_errors import Unexpected
 from ..node.node import Node
 
-REPEAT_INTERVAL_MS = (
-    60_000  # A repeated error is logged again after this time, together with the number of occurrences.
-)
+# A repeated error is logged again after this time, together with the number of occurrences.
+REPEAT_INTERVAL_MS = 60_000
 logger = logging.getLogger("penstock.daemon")
 
 
@@ -21,18 +20,20 @@ class ErrorLog:
 
     def __init__(self) -> None:
         self._logged_ms: dict[str, int] = {}  # Maps each error id to the time when it was last logged.
-        self._repeat_counts: dict[
-            str, int
-        ] = {}  # Maps each error id to its number of occurrences since it was last logged.
-        self._failed_index = (
-            0  # The index of the last replicated log entry for which a "cannot be applied" error was logged.
-        )
+        # Maps each error id to its number of occurrences since it was last logged.
+        self._repeat_counts: dict[str, int] = {}
+        # The index of the last replicated log entry for which a "cannot be applied" error was logged.
+        self._failed_index = 0
         # The indexes of the skipped entries of the replicated log for which an error was already logged.
         self._skipped: set[int] = set()
 
     def log_new_errors(self, node: Node, now_ms: int) -> None:
-        """Log new errors. Call this when `node.errors.unlogged` is not empty."""
+        """Log new unexpected exceptions, and new log entries that could not be applied or were skipped.
+
+        Call this when `node.errors.unlogged` is not empty.
+        """
         for unexpected in node.errors.take():
+            # The default makes sure that an error is logged the first time that it occurs.
             if now_ms - self._logged_ms.get(unexpected.id, -REPEAT_INTERVAL_MS) >= REPEAT_INTERVAL_MS:
                 self._logged_ms[unexpected.id] = now_ms
                 self._log(unexpected, self._repeat_counts.pop(unexpected.id, 0))

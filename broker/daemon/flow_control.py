@@ -79,8 +79,8 @@ class FlowControl:
     """
 
     def __init__(self, gate: ConnectionGate, counters: Counters) -> None:
-        self.unread_bytes = 0
-        self.unread_timeout_s = 0.0
+        self.unread_bytes = 0  # The most bytes of undelivered replies before a connection is paused.
+        self.unread_timeout_s = 0.0  # How long a paused client may read nothing before its connection is closed.
         self.request_rate = 0  # The limit on requests per second for each user.
         self.paused: set[bytes] = set()
         self.held_connections: dict[bytes, Connection] = {}
@@ -110,6 +110,10 @@ class FlowControl:
         self.held_connections[connection.name] = connection
 
     def _has_caught_up(self, connection: Connection) -> bool:
+        """Return whether the connection's undelivered replies are within the limit.
+
+        This asks the kernel how much has been delivered, and updates the connection's byte counts and `progress_s`.
+        """
         send_counters = acked, queued = connection.arrival.socket.count_outgoing_bytes()
         # Everything was delivered. Correct `sent_bytes`, which assumes the largest possible frame headers.
         if not queued:
@@ -147,7 +151,10 @@ class FlowControl:
                     )
 
     def hold(self, connection: Connection, frames: Frames) -> None:
-        """Queue a request from a connection that is paused or rate-limited, or that already has requests waiting."""
+        """Queue a request from a connection that is paused or rate-limited, or that already has requests waiting.
+
+        A paused or rate-limited connection is closed if its queued requests exceed HELD_MAX_BYTES.
+        """
         if not connection.is_served:
             return
         connection.arrival.held_bytes += _size_of(frames)
@@ -183,6 +190,7 @@ class FlowControl:
             if len(requests) >= messages_max or bytes_max <= 0:
                 break
             del self.lines[connection.name]
+            # The connection was paused while it waited, so put its line in front of its held-back requests.
             if connection.name in self.paused:
                 connection.held_requests[:0] = connection.line
                 connection.line.clear()
@@ -196,6 +204,7 @@ class FlowControl:
                 if bytes_max <= 0:
                     break
 
+            # A connection that has more requests goes to the back.
             if connection.line:
                 self.lines[connection.name] = connection
             else:
@@ -203,7 +212,11 @@ class FlowControl:
         return requests
 
     def release(self) -> None:
-        """Resume paused and rate-limited connections where possible, and pass on their held-back requests."""
+        """Resume paused and rate-limited connections where possible, and pass on their held-back requests.
+
+        A paused connection is closed if its client has read nothing for too long. The checks run at most once per
+        POLL_INTERVAL_MS.
+        """
         now_s = time.monotonic()
         if now_s < self._next_poll_s:
             return
@@ -225,6 +238,10 @@ class FlowControl:
                 self._resume(connection)
 
     def _release_slowly(self, connection: Connection, load: UserLoad, now_s: float) -> None:
+        """Move as many held-back requests to the connection's line as its user's rate limit allows.
+
+        The rate limiting ends once no request is held back and the user has regained half of the full allowance.
+        """
         allowance = load.requests.allowance(self.request_rate, now_s)
         requests = connection.held_requests[: min(SLOWED_COUNT, allowance)]
         if requests:

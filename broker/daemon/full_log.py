@@ -25,6 +25,8 @@ class FullLog:
             return
         self._due_ms = now_ms + REPEAT_INTERVAL_MS
 
+        # `passed_over` has the nodes that have been full for so long that publishing continues without them.
+        # `full_node` is the node with the least free space.
         passed_over = context.cluster_room.passed_over
         if passed_over:
             logger.warning(

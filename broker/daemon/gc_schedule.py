@@ -36,6 +36,7 @@ class GcSchedule:
     ) -> None:
         self._collect = collect
         self._return_memory = return_memory
+        # The times of the last client request, the last full collection and the last release of memory.
         self._received_ms = self._full_ms = self._returned_ms = now_ms
 
     def __enter__(self) -> Self:
@@ -63,6 +64,7 @@ class GcSchedule:
         is_idle = now_ms - self._received_ms >= QUIET_MS
         if now_ms - self._full_ms >= (DUE_MS if is_idle else FORCED_MS):
             self.collect_now(now_ms)
+        # Memory is released only if there have been requests since the last release.
         if is_idle and self._returned_ms < self._received_ms and now_ms - self._returned_ms >= TRIM_MS:
             self._return_memory()
             self._returned_ms = now_ms

@@ -31,7 +31,7 @@ def source_of(address: str) -> Hashable:
     if address.startswith("localhost:"):  # An IPC address has the form localhost:UID:GID:PID. Use the UID.
         return address.split(":")[1]
     try:
-        ip = ipaddress.ip_address(address.partition("%")[0])
+        ip = ipaddress.ip_address(address.partition("%")[0])  # An IPv6 address may end with "%" and an interface.
     except ValueError:
         return address
     if isinstance(ip, ipaddress.IPv6Address):
@@ -46,9 +46,8 @@ class _Source:
 
     def __init__(self) -> None:
         self.refilled_s = 0.0  # The time at which this client address may again try BURST_MAX keys without delay.
-        self.tried_keys: dict[
-            bytes, None
-        ] = {}  # The unknown keys that this client address has tried, most recent last.
+        # The unknown keys that this client address has tried, most recent last.
+        self.tried_keys: dict[bytes, None] = {}
 
 
 class Guesses:
@@ -71,8 +70,10 @@ class Guesses:
             source = self._sources[name] = _Source()
 
         if key in source.tried_keys:
-            source.tried_keys[key] = source.tried_keys.pop(key)
+            source.tried_keys[key] = source.tried_keys.pop(key)  # Move the key to the end, as the most recent.
             return 0.0
+        # Each unknown key moves `refilled_s` PAUSE_S into the future. A client waits only for the part beyond its
+        # burst.
         wait_s = max(0.0, source.refilled_s - now_s - (BURST_MAX - 1) * PAUSE_S)
         if wait_s > WAIT_MAX_S:
             return None

@@ -65,7 +65,8 @@ logger = logging.getLogger("penstock.daemon")
 def serve(config: Config, source: str | None = None, is_private: bool = False, guests: Guests | None = None) -> None:
     """Run a node until SIGTERM or SIGINT. `source` is the configuration file, which is reloaded on SIGHUP.
 
-    The clients of a broker that `is_private` share its disk, and keep large values in files.
+    A private broker is one that a program has started for itself. Its clients share its disk, and keep large values in
+    files. `guests` says which other clients may connect to it.
 
     Raises StartError if the node cannot start. Raises OSError, lmdb.Error, CorruptEntry or CorruptRow if the node must
     stop, since the contents of the disk are unknown after a failed write.
@@ -90,6 +91,10 @@ class Daemon:
     def __init__(
         self, config: Config, source: str | None, exit_stack: contextlib.ExitStack, is_private: bool = False
     ) -> None:
+        """Open the storage and the sockets, and load the node. `exit_stack` closes everything again.
+
+        `source` and `is_private` are as in `serve`.
+        """
         self.settings = settings = Settings(config, source)
         self.clock = Clock()
         self._started_s = time.monotonic()
@@ -100,6 +105,7 @@ class Daemon:
         )
         exit_stack.callback(self.store.close)
 
+        # Load the stored state, and listen for clients. `client_keys` is None if authentication is disabled.
         start = read_data(config, self.store)
         client_keys = keys_for_clients(config, source, start.state_machine.state)
         self.client_socket = ClientSocket(
@@ -107,6 +113,7 @@ class Daemon:
         )
         exit_stack.callback(self.client_socket.close)
 
+        # Create the node. A private broker tells its clients in which directory to store large values.
         self._value_files = ValueFiles.of(self.store.directory, is_private)
         self._is_private = is_private
         self.node = make_node(
@@ -118,6 +125,7 @@ class Daemon:
                 "durable": storage.durability != "interval",
             }
 
+        # Let signals interrupt the wait for requests, and connect to the other nodes, if there are any.
         self.signals = exit_stack.enter_context(Signals())
         self.client_socket.watch(self.signals.fileno())
         self.peer_io: PeerIo | None = None
@@ -127,6 +135,7 @@ class Daemon:
             )
             self._add_flusher()
 
+        # Set up the periodic tasks and the warnings.
         now_ms = self._flush_ms = self._next_check_ms = self.clock.now_ms()
         self.gc_schedule = exit_stack.enter_context(GcSchedule(now_ms))
         addresses = {} if self.peer_io is None else self.peer_io.transport.addresses
@@ -136,6 +145,7 @@ class Daemon:
         self._full_log = FullLog()
         self._audit_hash = AuditHash()
 
+        # Set up authentication. The address file exists only if there are users.
         self._files = LateFiles(self.store.directory)
         self._client_access: ClientAccess | None = None
         if client_keys is None:
@@ -158,6 +168,7 @@ class Daemon:
         client_socket = self.client_socket
         clock = self.clock
 
+        # Run the first turn. On a new broker, a second turn creates the first user.
         node.declared = self.settings.declared
         self._write_and_send(node.begin(clock.now_ms()))
         if node.first_user is not None:
@@ -165,13 +176,16 @@ class Daemon:
         self._sweep_value_files()
         self._log_started()
 
-        lost: list[bytes] = []
+        lost: list[bytes] = []  # The connections that turned out to be closed in the previous turn.
         while not self.signals.stopping:
             limits = self.settings.config.limits
+            # Wait for requests, unless lost connections must be handled. The `heard_` limits bound how much one turn
+            # reads.
             received_max = 0 if node.pauses_requests else limits.heard_max
             received = client_socket.receive(_no_wait if lost else self._wait_ms, received_max, limits.heard_bytes)
 
             now_ms = clock.now_ms()
+            # Detect changes of the wall clock and suspensions of the machine.
             if now_ms >= clock.check_ms:
                 clock.check(now_ms)
                 node.wall_ahead_ms = clock.wall_ahead_ms
@@ -183,6 +197,8 @@ class Daemon:
             if self.peer_io is None:
                 turn = node.turn(now_ms, received, lost)
             else:
+                # `broken` lists the nodes whose connection broke. `drained` says whether all messages from nodes were
+                # read.
                 peer_messages, broken, drained = self.peer_io.receive(now_ms)
                 has_flush_ended = node.overlap.is_flushing and store.check_flush()
                 turn = node.turn(now_ms, received, lost, peer_messages, broken, drained, has_flush_ended)
@@ -190,6 +206,7 @@ class Daemon:
             self._between_turns(now_ms)
             self.gc_schedule.run_if_due(now_ms, bool(received))
 
+        # Shut down: write the last changes and answer the waiting requests.
         if not self._is_private:
             tell_systemd("STOPPING=1")
         turn = node.close(clock.now_ms())
@@ -218,6 +235,7 @@ class Daemon:
         if peer_io is not None:
             peer_io.publish(turn)
 
+        # Replies that do not depend on this turn's writes can be sent before the write.
         lost = []
         replies = turn.replies
         if replies and turn.may_reply_first:
@@ -225,11 +243,13 @@ class Daemon:
             lost = self.client_socket.send(replies)
             replies = []
 
+        # `commit` returns False if the flush continues in the background.
         if self.store.commit(turn.writes, turn.may_flush_later):
             replies = replies + node.writes_durable()
         else:
             node.overlap.mark_flushing()
 
+        # `greeted` lists the connections whose hello was accepted. A realm exists once the broker has users.
         if turn.greeted or self._client_access is not None or node.context.state.access.realm:
             self._admit_clients(turn)
         lost += self.client_socket.send(replies)
@@ -238,8 +258,10 @@ class Daemon:
         if turn.postponed:
             self.client_socket.put_back(turn.postponed)
 
+        # A client has asked for a crash, as a test.
         if turn.crash:
             os.kill(os.getpid(), signal.SIGKILL)
+        # Replace the state if this node is no longer the primary, or if it has installed a snapshot.
         if turn.deposed:
             self._reset(load_state_machine(self.store))
         if peer_io is not None and (state_machine := peer_io.send(turn, self.clock.now_ms())) is not None:
@@ -247,7 +269,8 @@ class Daemon:
         return lost
 
     def _admit_clients(self, turn: Turn) -> None:
-        """Prepare for what clients do as soon as they have their replies."""
+        """Update the accepted keys and mark the accepted hellos. Call this before the turn's replies are sent."""
+        # The realm is set once the log has users.
         if self._client_access is None and self.node.context.state.access.realm:
             self._client_access = self._enable_authentication()
         if self._client_access is not None:
@@ -275,27 +298,32 @@ class Daemon:
         self.gc_schedule.collect_now(self.clock.now_ms())
 
     def _wait_ms(self) -> int:
-        """Return how long the broker may wait for the next request."""
+        """Return how long the broker may wait for the next request before other work is due."""
+        # A background flush has just ended, and the next turn must handle that.
         if self.node.overlap.is_flushing and self.store.check_flush():
             return 0
         now_ms = self.clock.now_ms()
         wait_ms = self.node.wait_ms(now_ms)
         if self.peer_io is not None:
             wait_ms = min(wait_ms, self.peer_io.wait_ms(now_ms))
+        # With interval durability, unflushed writes must be flushed at `_flush_ms`.
         if self.store.durability == "interval" and self.store.dirty:
             wait_ms = min(wait_ms, max(0, self._flush_ms - now_ms))
         return wait_ms
 
     def _between_turns(self, now_ms: int) -> None:
+        """Do the work that is not part of a turn: logging, periodic flushes and checks, cleanup, and signals."""
         if self.peer_io is not None:
             awaited = self.peer_io.awaited if self.peer_io.founders else ()
             self._cluster_log.log_changes(now_ms, self.node.surroundings.connected, awaited)
         if self.store.durability == "interval" and now_ms >= self._flush_ms:
             self.store.flush()
             self._flush_ms = self.clock.now_ms() + self.settings.config.storage.interval_ms
+        # Warn if a publish was refused for lack of space, or if the cluster continues without a full node.
         if self.node.context.full or self.node.context.cluster_room.passed_over:
             self._full_log.warn_if_due(self.node.context, self.store, now_ms)
 
+        # Run the periodic checks, such as whether the data files still exist and whether users send too many requests.
         if now_ms >= self._next_check_ms:
             self._next_check_ms = now_ms + CHECK_INTERVAL_MS
             self.store.check_in_place()
@@ -311,6 +339,7 @@ class Daemon:
             self._error_log.log_new_errors(self.node, now_ms)
         self.store.grow()
 
+        # Handle the connections that have closed, and the signals that have arrived.
         if self.client_socket.gate.ended:
             self.node.forget_connections(self.client_socket.take_ended(), self.clock.now_ms())
         if self.client_socket.signalled:
@@ -320,6 +349,11 @@ class Daemon:
             self._reload()
 
     def _log_started(self) -> None:
+        """Announce that the broker is ready, and log warnings about its configuration.
+
+        The broker writes the file `endpoint`, logs a line and notifies systemd. Raises StartError if a private broker
+        cannot write the file.
+        """
         config = self.settings.config
         node = self.node
         node.surroundings.node_info["recovery_ms"] = recovery_ms = round((time.monotonic() - self._started_s) * 1000)

@@ -42,6 +42,7 @@ def keys_for_clients(config: Config, source: str | None, state: State) -> KeyPai
     differently. A single node generates its keys the first time it starts with authentication. Raises InvalidArgument
     or StartError.
     """
+    # The realm is set once the state has users.
     if not config.has_users and not state.access.realm:
         return None
 
@@ -49,9 +50,12 @@ def keys_for_clients(config: Config, source: str | None, state: State) -> KeyPai
     backup_address = Path(config.node.data, BACKUP_ADDRESS)
     is_new = not path.exists()
     # The key of a cluster node is checked when it opens its sockets to the other nodes.
-    keys = (make_keys if is_new and not config.cluster.peers else read_keys)(path)
+    load_keys = make_keys if is_new and not config.cluster.peers else read_keys
+    keys = load_keys(path)
 
-    if not is_key_of(backup_address, keys) if backup_address.exists() else is_new and state.access.realm:
+    # A restored backup says which key the clients expect. Otherwise the key is wrong if it is new but users exist.
+    is_wrong_key = not is_key_of(backup_address, keys) if backup_address.exists() else is_new and state.access.realm
+    if is_wrong_key:
         log.warning(
             "this data belongs to another node key, so no existing login or token works: stop the broker and put the "
             "saved key at %s, or let everybody log in with the new `penstock address`, and issue new tokens", path,

@@ -10,6 +10,8 @@ because a slow disk or a pause can use up time in which the node neither asks no
 
 When a node greets another node, it also sends the list of members. So a new node, or a node that was down, learns about
 nodes that have joined in the meantime (possibly including the primary), as long as it knows one current member.
+
+`raft.member_history` lists the membership changes as (log index, members), so its last item is the latest change.
 """
 
 from __future__ import annotations
@@ -72,11 +74,12 @@ class PeerIo:
     ) -> None:
         self.node = node
         self.transport = transport
-        self.disks = transport.identities
+        self.disks = transport.identities  # What the nodes have reported about their data directories.
         self._store = store
 
         self.founders = {*founders}
         if self.founders:
+            # This checksum lets the nodes detect that they were configured with different sets of founders.
             self.disks.founders = zlib.crc32(repr(sorted({*founders, node.raft.node})).encode())
         # Wait for the other nodes even if this node has never voted, because its disk may be a stale copy made before
         # its first vote.
@@ -84,15 +87,15 @@ class PeerIo:
 
         # How many more times this starting node greets the other nodes before it stops waiting for their replies.
         self._greetings_left = node.raft.timing.election_ms // heartbeat_ms
+        # The times at which to next save the nodes' reports, greet the nodes, and check the free disk space.
         self._reports_ms = now_ms + REPORTS_MS
         self._greet_ms = 0
         self._room_ms = now_ms
         self._new_bytes = 0  # Bytes received since the last check of free disk space.
         self._missing_bytes = 0  # The size of the log data that arrived while there was no disk space for it.
         self._synced_members: object = None  # The membership state that `_follow_members` last handled.
-        self._reported_members: dict[
-            int, Address
-        ] = {}  # The cluster's members according to the other nodes, as of log index `_reported_index`.
+        # The cluster's members according to the other nodes, as of log index `_reported_index`.
+        self._reported_members: dict[int, Address] = {}
         self._reported_index = 0
 
         node.surroundings.disks = self.disks.disk_ids
@@ -106,7 +109,7 @@ class PeerIo:
         # The address at which other nodes reach this node. The node itself may listen on all interfaces.
         self._own_listen = node.surroundings.addresses[node.raft.node].listen
         self._last_receive_ms = 0
-        self._grace_ms = 0
+        self._grace_ms = 0  # Until this time, `receive` assumes that more messages are in transit.
 
         client_socket.share(transport.register)
         # Apply the membership from the log before receiving anything, because the configuration may still list a
@@ -114,7 +117,11 @@ class PeerIo:
         self._follow_members()
 
     def receive(self, now_ms: int) -> tuple[list[RaftMessage], list[int], bool]:
-        """Return the Raft messages received, the nodes whose connection broke, and whether all messages were read."""
+        """Return the Raft messages received, the nodes whose connection broke, and whether all messages were read.
+
+        Snapshot and repair messages are kept for `send`. This method also checks the identities of the nodes' disks and
+        the free disk space. While a starting node is waiting for other nodes (`awaited`), it discards all messages.
+        """
         if now_ms - self._last_receive_ms > 2 * self._heartbeat_ms:
             # This process was stalled (by a long fsync or SIGSTOP), so messages may still be in transit in the kernel.
             self._grace_ms = now_ms + self._heartbeat_ms
@@ -136,8 +143,10 @@ class PeerIo:
             else:
                 peer_messages.append(message)
 
-        for node, way in self.transport.moving:
-            self._on_transfer_progress(node, way, now_ms)
+        # Report the progress of large transfers, and update the state of the connections.
+        for node, direction in self.transport.moving:
+            self._on_transfer_progress(node, direction, now_ms)
+        # Large entries may be split into several frames only if all nodes can read them.
         self.transport.cuts_frames = self.node.context.state.protocol >= FRAMES_PROTOCOL
         self.node.surroundings.connected = self.transport.get_connected()
         self._check_disk_identities(now_ms)
@@ -166,7 +175,10 @@ class PeerIo:
             self.repair.on_data_arriving(node, now_ms)
 
     def _check_disk_space(self, now_ms: int) -> None:
-        """Report this node's free disk space to the other nodes, and pass their reports to the `Node`."""
+        """Report this node's free disk space to the other nodes, and pass their reports to the `Node`.
+
+        Also tell Raft to stop copying the log when the disk is full, and to continue when there is space again.
+        """
         self._room_ms = now_ms + ROOM_MS
         self._new_bytes = 0
         room_bytes = self._store.room_bytes(self.transport.received_bytes)
@@ -182,7 +194,8 @@ class PeerIo:
             self._missing_bytes = 0
         # The log data that did not fit will be sent again, so the disk counts as full until at least that much is free.
         self._missing_bytes = max(self._missing_bytes, received_bytes)
-        if raft.has_room is not self._store.has_room_for_log(self._missing_bytes, raft.has_room):
+        has_room_changed = raft.has_room is not self._store.has_room_for_log(self._missing_bytes, raft.has_room)
+        if has_room_changed:
             raft.set_has_room(not raft.has_room)
             if raft.has_room:
                 logger.info("the disk has room again: this node copies the log")
@@ -190,9 +203,10 @@ class PeerIo:
                 logger.error("the disk is full: this node copies no more of the log until there is room again")
 
     def _check_disk_identities(self, now_ms: int) -> None:
-        """Save the id of each other node's data directory, before processing any message that relies on the id.
+        """Save the id of each other node's data directory, and send the greetings that are due.
 
-        Raises StartError if another node remembers this node with a different directory, or with newer data.
+        Call this before processing any message that relies on an id. Raises StartError if another node remembers this
+        node with a different directory, or with newer data.
         """
         disks = self.disks
         if disks.refusal is not None:
@@ -206,6 +220,7 @@ class PeerIo:
             self._reports_ms = now_ms + REPORTS_MS
             self._store.keep_reports(disks.reports)
 
+        # Greet the nodes that have not answered yet, and those that refuse this node for now, once per heartbeat.
         to_greet = self.awaited | disks.objecting
         is_greeting_due = to_greet and now_ms >= self._greet_ms
         if is_greeting_due:
@@ -252,8 +267,10 @@ class PeerIo:
     def send(self, turn: Turn, now_ms: int) -> StateMachine | None:
         """Send the messages to other nodes that had to wait until this loop iteration's changes were on disk.
 
-        Returns the new state machine if a snapshot has replaced the state, and otherwise None.
+        Then continue the transfers of snapshots and the repair of damaged log entries. Returns the new state machine if
+        a snapshot has replaced the state, and otherwise None.
         """
+        # Report this disk's count of writes, with which other nodes can detect an older copy of the disk.
         if (written := self._store.write_number) != self.disks.local_report.written:
             self.disks.local_report = self.disks.local_report._replace(written=written)
         self.transport.send(turn.peer_messages)
@@ -273,6 +290,7 @@ class PeerIo:
         self.snapshots.handle(snapshot_messages, now_ms)
         self.snapshots.start(turn.snapshot_targets, now_ms)
         state_machine = self.snapshots.install(now_ms)
+        # Keep the log entries that a node will need after it has received its snapshot.
         self.node.floor_max = self.snapshots.floor_max(now_ms)
 
         repair_messages = self._repair_messages
@@ -293,8 +311,10 @@ class PeerIo:
         wait_ms = max(0, self.transport.transfers.due_ms - now_ms)
         if self.snapshots.is_busy or self.repair.is_busy:
             wait_ms = min(wait_ms, self.snapshots.wait_ms(now_ms), self.repair.wait_ms(now_ms))
+        # A node that is waiting to be accepted repeats its greetings once per heartbeat.
         if self.awaited or self.disks.objecting:
             return self._heartbeat_ms
+        # After a stall, wake up when the grace period for messages in transit ends.
         return min(wait_ms, self._grace_ms - now_ms) if now_ms < self._grace_ms else wait_ms
 
     def _follow_members(self) -> None:
@@ -308,12 +328,13 @@ class PeerIo:
         raft = self.node.raft
         state = self.node.context.state
         transport = self.transport
-        change = raft.member_history[-1]
+        change = raft.member_history[-1]  # The latest change, as (log index, members).
         is_final = change[0] <= min(raft.log.commit, state.applied)
         if self._synced_members == (change, is_final, self._reported_index):
             return
         self._synced_members = change, is_final, self._reported_index
 
+        # Disconnect the removed nodes, once the change is committed and applied.
         addresses = state.addresses | raft.addresses
         members = raft.members.everyone
         # Node ids are never reused, but a state written by version 0.2 may list nodes that had not joined yet.
@@ -329,6 +350,7 @@ class PeerIo:
         # primary.
         if self._reported_index > change[0]:
             current_members = self._reported_members
+        # Connect to new members, after dropping any other node that had the same address.
         for node in find_superseded_peers(transport.addresses, current_members, current_members):
             transport.remove_peer(node)
         for node, (_, listen, publish, key) in current_members.items():
@@ -352,6 +374,7 @@ class PeerIo:
 
 def make_disk_conflict_error(node: int, disk: int, conflict: IdentityConflict) -> StartError:
     """Build the error that stops `node`, whose disk id is `disk`, after another node has rejected that disk."""
+    # `conflict.by` is the node that objects, and `conflict.known` is the disk id that it has on record.
     if conflict.known == disk:
         return StartError(
             f"node {conflict.by} has received later data of node {node} than this directory had at the start: it is "

@@ -43,6 +43,7 @@ def read_data(config: Config, store: Store) -> Start:
     cluster = config.cluster
     members = first_members([peer.id for peer in cluster.peers], config.node.id, cluster.join)
     try:
+        # Only a cluster node can fetch damaged log entries from other nodes, so only it passes its directory.
         start = recover(store, members, config.limits.cache_bytes, store.directory if cluster.peers else None)
     except (CorruptEntry, CorruptRow) as error:
         hint = give_up_damage_hint(store.directory)
@@ -50,6 +51,7 @@ def read_data(config: Config, store: Store) -> Start:
         if cluster.peers:
             hint = rejoin_hint(config.node.id)
         raise StartError(f"{store.directory}: {error}", hint) from error
+    # `history` has (log index, members) for each membership change, so these are the latest members.
     check_members(config, start.history[-1][1].everyone)
     return start
 
@@ -58,6 +60,11 @@ def make_node(
     settings: Settings, store: Store, start: Start, client_socket: ClientSocket, counters: Counters, now_ms: int,
     files: ValueFiles | None = None,
 ) -> Node:  # fmt: skip
+    """Create the `Node` and its Raft instance from the loaded data and the settings.
+
+    `node_info` is what the node reports about itself, and `Surroundings` is its view of the client connections and of
+    the configuration. `files` holds large values that are stored as files.
+    """
     config = settings.config
     node_info = {
         "node": config.node.id, "cluster": config.cluster.name,
@@ -95,14 +102,15 @@ def connect_to_peers(
     exit_stack: contextlib.ExitStack,
     now_ms: int,
 ) -> PeerIo:
-    """Open the sockets to the other nodes. Raises StartError."""
+    """Open the sockets to the other nodes, and return the `PeerIo` that uses them. Raises StartError."""
     config = settings.config
     state = node.context.state
     cluster = config.cluster
     node_id = config.node.id
     check_address(config, state.addresses | node.raft.addresses)
 
-    # The log comes before the checkpoint, because `force-new` may have appended an entry with a new key.
+    # Find the public key that the cluster has on record for this node, or "" if it has none. The log comes before the
+    # checkpoint, because `force-new` may have appended an entry with a new key.
     expected_key = next(
         (
             addresses_by_node[node_id].key
@@ -120,6 +128,7 @@ def connect_to_peers(
     report = DiskReport(saved.disk, run_id, store.opened, store.write_number, store.room_bytes())
     disks = NodeIdentities(node_id, report, saved.disks, saved.reports)
 
+    # The store and the transport share one cache of encoded log entries.
     store.encoded = entry_cache = EntryCache()
     context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
     exit_stack.callback(context.term)
@@ -132,8 +141,9 @@ def connect_to_peers(
 
     # If an initial member has an empty disk, either the cluster is new or the disk was lost. Only the other nodes can
     # tell.
-    is_empty = saved.hard == HardState(0, 0) and not node.raft.log.last
+    is_empty = saved.hard == HardState(0, 0) and not node.raft.log.last  # No term, no vote and no log entry.
     is_new = is_empty and not cluster.join and not disks.is_admitted
+    # The founders are the nodes that must all meet before a new cluster starts.
     founders = [node for node in addresses if node != node_id] if is_new else []
     if founders:
         logger.info(

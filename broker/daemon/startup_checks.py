@@ -33,6 +33,7 @@ def check_address(config: Config, log_addresses: Mapping[int, Address]) -> None:
     node_id = config.node.id
     configured = next(peer.address for peer in config.cluster.peers if peer.id == node_id)
     recorded = log_addresses.get(node_id, configured)
+    # `[:3]` selects the client, listen and publish endpoints, without the public key.
     if recorded[:3] != configured[:3]:
         raise StartError(
             f"the cluster knows node {node_id} at {', '.join(recorded[:3])}, and its [[cluster.peer]] says "

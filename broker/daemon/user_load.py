@@ -57,9 +57,11 @@ class UserLoad:
         """
         identified = self.identified
         closed = self.closed
+        # Connections that have sent their first message since the last call now count as `identified`.
         for _ in range(min(identified - self._last_identified, len(self._admitted_s))):
             self._admitted_s.popleft()
         self._last_identified = identified
+        # Drop the connections that have been silent for too long.
         while self._admitted_s and self._admitted_s[0] < since_s:
             self._admitted_s.popleft()
         return identified - closed + len(self._admitted_s)

@@ -32,7 +32,7 @@ class AboutNode:
         checkpoint_policy: CheckpointPolicy,
         is_thinning: Callable[[], bool],
     ) -> None:
-        self._is_thinning = is_thinning
+        self._is_thinning = is_thinning  # Returns whether the node is removing unneeded bodies from old log entries.
         self.context = context
         self.raft = context.raft
         self.surroundings = context.surroundings
@@ -42,7 +42,10 @@ class AboutNode:
         self.crash = False
 
     def answer(self, route: bytes, sequence: int, op: str, extra_fields: dict[str, Any]) -> None:
-        """Answer one of NODE_OPERATIONS. `extra_fields` are added to the reply."""
+        """Answer one of NODE_OPERATIONS.
+
+        `route` names the client's connection. `extra_fields` are added to the reply.
+        """
         context = self.context
         if op == "snapshot":  # The reply is sent once the checkpoint is on disk.
             used_bytes = context.disk.usage()["used_bytes"]
@@ -55,7 +58,7 @@ class AboutNode:
                 "now_ms": context.wall_ms, "revision": self.connections.revision, "applied": context.state.applied,
             }  # fmt: skip
             # Include the nodes' addresses and public keys, because clients need a new node's key to connect to it.
-            if context.state.access.realm:
+            if context.state.access.realm:  # The broker has users.
                 body |= self.connections.describe_nodes()
         elif op == "status":
             body = self._status()
@@ -63,6 +66,7 @@ class AboutNode:
             self.crash = True
             body = {}
         else:
+            # The remaining operation is "cluster".
             free_bytes = {**context.cluster_room.reported, self.raft.node: context.disk.room_bytes()}
             surroundings = self.surroundings
             body = membership.cluster_info(
@@ -80,6 +84,7 @@ class AboutNode:
         policy = self.checkpoint_policy
         for request in policy.finished:
             freed_bytes = max(0, request.used_bytes - context.disk.usage()["used_bytes"])
+            # `floor` is the index up to which the log is deleted, so `entries` is the number of newly deleted entries.
             body = {"node": self.raft.node, "applied": policy.covered, "floor": floor}
             body |= {
                 "entries": floor - request.floor,
@@ -90,19 +95,27 @@ class AboutNode:
         policy.finished = []
 
     def not_primary_error(self) -> PenstockError:
-        """Build the error for a request that only the primary can answer."""
+        """Build the error for a request that only the primary can answer.
+
+        This is NotPrimary, with the primary's endpoint and public key, if another node is the primary. Otherwise it is
+        NoQuorum, with the likely reason why there is no primary.
+        """
         primary = self.raft.primary
         state = self.context.state
         surroundings = self.surroundings
-        if primary and primary != self.raft.node:
-            client = self._client_of(primary)
-            key = (
-                nodes_for_clients(self.raft, state, surroundings.node_info).get(client or "", "")
+        if primary and primary != self.raft.node:  # `primary` is 0 if no primary is known.
+            primary_endpoint = self._client_of(primary)
+            primary_key = (
+                nodes_for_clients(self.raft, state, surroundings.node_info).get(primary_endpoint or "", "")
                 if state.access.realm
                 else ""
             )
             return NotPrimary(
-                f"node {self.raft.node} is a replica", "ask the primary", client, key, surroundings.machine
+                f"node {self.raft.node} is a replica",
+                "ask the primary",
+                primary_endpoint,
+                primary_key,
+                surroundings.machine,
             )
 
         node = self.raft.node
@@ -124,6 +137,7 @@ class AboutNode:
         return address.client if address is not None else None
 
     def _status(self) -> dict[str, Any]:
+        """Return the reply to a `status` request: this node's role, storage, statistics and problems."""
         context = self.context
         state = self.context.state
         node_info = self.surroundings.node_info
@@ -131,9 +145,11 @@ class AboutNode:
         primary = node_info["primary"] if self.raft.is_primary else self._client_of(self.raft.primary)
         counters = {**vars(context.counters), "internal_errors": context.errors.count}
         activity = {"refuses_results": context.refuses_results, "thinning": self._is_thinning()}
+        # The durations of the slow disk commits of the last minute.
         slow_commits_ms = [
             round(ms) for at_ms, ms in counters.pop("latest_slow") if abs(context.wall_ms - at_ms) < 60_000
         ]
+        # These fields are included only if there is a problem.
         troubles = {
             "slow_disk_ms": max(slow_commits_ms) if sum(slow_commits_ms) >= SLOW_DISK_MS else None,
             "failing_pools": self.blocking.pools.failures.list_repeated(context.now_ms),

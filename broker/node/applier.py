@@ -98,10 +98,10 @@ class Applier:
         state.addresses = with_configured(state.addresses, state.applied)
 
     def apply(self, entries: Iterable[Entry], final_index: int, now_ms: int) -> None:
-        """Apply log entries until one fails.
+        """Apply log entries until one fails, and set `failed` to that entry or to None.
 
-        The log is final up to `final_index`. If a `SkipEntries` command up to that index names the failing entry, the
-        entry is skipped.
+        After an exception, the state is rebuilt and the entry is tried once more. The log is final up to `final_index`.
+        If a `SkipEntries` command up to that index names the failing entry, the entry is skipped.
         """
         state = self.state_machine.state
         for entry in entries:
@@ -118,9 +118,9 @@ class Applier:
         self.failed = None
 
     def _retry(self, index: int, final_index: int) -> bool:
-        """Rebuild the state through entry `index`, leaving out skipped entries.
+        """Rebuild the state through entry `index`, leaving out skipped entries, and return whether that succeeded.
 
-        Returns False if the entry fails again.
+        If the entry fails again, the state is rebuilt up to the entry before it.
         """
         try:
             self.rebuild(index, final_index)
@@ -140,7 +140,7 @@ class Applier:
     def rebuild(self, end: int, final_index: int) -> None:
         """Rebuild the state from the last checkpoint and the log, up to entry `end`.
 
-        Raises StateLost if an entry fails.
+        Entries that a `SkipEntries` command up to `final_index` names are skipped. Raises StateLost if an entry fails.
 
         The `State` remains the same object. Timers and wake-ups that the primary has yet to process in this turn are
         kept.
@@ -149,6 +149,7 @@ class Applier:
         groups_to_wake = state.groups_to_wake
         timers = state.timers
         figures = state.job_figures
+        # Reset the state in place, but keep the job statistics. They must not count the replayed entries again.
         state.__init__(state.rows.disk)  # type: ignore[misc]
         state.job_figures, figures.after = figures, max(figures.after, end)
 
@@ -160,7 +161,8 @@ class Applier:
                 index for entry in self._read_unapplied(final_index) for index in _get_skipped_indexes(entry)
             }
             for entry in self._read_unapplied(end):
-                (self.state_machine.skip if entry.index in skipped else self.state_machine.apply)(entry)
+                handle_entry = self.state_machine.skip if entry.index in skipped else self.state_machine.apply
+                handle_entry(entry)
         except self._errors.fatal:
             raise
         except Exception as error:

@@ -6,6 +6,8 @@ a user's own jobs are not recorded.
 
 Refused requests are aggregated per user and operation for a minute, so that they cannot flood the log. A failover loses
 the totals of the last minute.
+
+An `Act` is the content of one audit record. A `route` names a client's connection.
 """
 
 from __future__ import annotations
@@ -78,21 +80,22 @@ class AuditRecorder:
         """Build the audit record for an operation, without its arguments."""
         public = self._connections.keys.get(route, b"")
         key = self._connections.key_of(route)
-        name = "" if key is None or key.kind != TOKEN else key.name
+        token_name = "" if key is None or key.kind != TOKEN else key.name  # Only tokens have a name.
         user = caller.user_name
         return Act(
             user,
             caller.kind,
-            name,
+            token_name,
             self._context.surroundings.host_of(route),
             op,
-            {},
+            {},  # The operation's arguments.
             fingerprint=_fingerprint_of(public, caller.kind),
         )
 
     def _describe_args(self, op: str, args: Mapping[str, Any]) -> dict[str, Any]:
         """Return the request arguments for an audit record, adding readable names for keys and session ids."""
         defaults = OPERATIONS[op].defaults if op in OPERATIONS else {}
+        # Leave out user data, empty values and arguments that have their default.
         recorded = {
             name: value
             for name, value in args.items()
@@ -103,6 +106,7 @@ class AuditRecorder:
         sessions = self._context.state.sessions
         if op == "key_remove" and (key := access.keys.get(args.get("public", b""))) is not None:
             recorded |= {"user": access.users[key.user].name, "kind": key.kind, "name": key.name}
+        # A key of unknown kind is treated as a password, whose fingerprint must not be recorded.
         if key_fingerprint := _fingerprint_of(args.get("public"), recorded.get("kind", PASSWORD)):
             recorded["fingerprint"] = key_fingerprint
         if op == "client_kick" and (session := sessions.get(args["session"])) is not None:
@@ -122,12 +126,14 @@ class AuditRecorder:
         The combined audit record keeps the arguments of the first refused request.
         """
         sender: tuple[Any, ...] = act.user, act.kind, act.key, act.address, act.fingerprint
+        # There are too many senders, so count this one under OTHERS, without its key and arguments.
         if sender not in self._sums and len(self._sums) >= SENDERS_MAX:
             act = Act(act.user, None, "", OTHERS, act.op, {}, act.outcome, act.count)
             args = {}
             sender = act.user, act.outcome, OTHERS
         sums = self._sums.setdefault(sender, {})
 
+        # This sender has too many different operations, so count the rest together under FURTHER.
         if act.op not in sums and act.op not in SEPARATELY_COUNTED and len(sums) >= OPS_MAX:
             act = act._replace(op=FURTHER)
             args = {}
@@ -141,11 +147,13 @@ class AuditRecorder:
     def write_sums(self) -> None:
         """Write audit records for the requests and handshakes that were refused since the last call."""
         for address, count in Counter(self._context.surroundings.take_refused()).items():
+            # A refused handshake has no user, key kind, key name or arguments.
             self._add(Act(None, None, "", address, HANDSHAKE, {}, Unauthenticated.__name__, count), {})
 
         sums = self._sums
         self._sums = {}
         self.due_ms = self._context.now_ms + SUM_MS
+        # The two zeros mean that the command has no session and no sequence number.
         for act in (act for by_op in sums.values() for act in by_op.values()):
             self._context.propose(0, 0, cmd.AddRecord(), act=act)
 

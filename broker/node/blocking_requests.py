@@ -9,6 +9,11 @@ Pulls with the same source (a queue or group, plus the kinds of jobs wanted) wai
 finds nothing, neither will the rest. A pull from several queues is in several lines. If authentication is enabled, each
 user has separate lines, and the user who holds the fewest messages of the group is served first. So a user cannot
 starve others by sending many pulls.
+
+A `Waiter` is one waiting request. Its `route` names the client's connection, and its `keys` say what it waits for: the
+sources of a pull, or tuples that start with the name of a queue for a read. A pull is *passed over* if it is denied
+jobs that other pools may get. It then moves to *private* lines, so that it blocks no other pull. An *incarnation* is a
+string that tells a queue from an earlier queue with the same name. `access.realm` is set if the broker has users.
 """
 
 from __future__ import annotations
@@ -108,6 +113,7 @@ class BlockingRequests:
     # -- pulls --------------------------------------------------------------------------------------------------------
 
     def pull(self, route: bytes, session: Session, sequence: int, args: dict[str, Any]) -> None:
+        """Handle a pull: deliver messages at once if there are any, or else let the request wait for them."""
         state = self.context.state
         leasing = self._leasing
         sources = leasing.parse_sources(args, session.user)
@@ -115,6 +121,7 @@ class BlockingRequests:
         self._latest_sources[session.id] = sources
         self.waiting.remove(session.id, sequence)  # A repeated request replaces the original.
 
+        # Look for a lease that this request has already been granted.
         lease_id = session.leases.get(sequence)
         if args["shared"] and (shared := state.shared_leases.get(session.user)) is not None:
             lease_id = shared.leases.get((session.id, sequence))
@@ -126,6 +133,7 @@ class BlockingRequests:
         waiter = Waiter(
             sources, "pull", route, session.id, sequence, bounds_of(args, self.bounds), deadline_ms, session.user
         )
+        # Try to answer the pull now, but not ahead of older pulls.
         self._serve_older_pulls(sources)
         if self._try_pull(waiter):
             return
@@ -147,6 +155,7 @@ class BlockingRequests:
         for source in sources:
             name, group, *_ = source
             has_other_lines = any(line != source for line in self.waiting.lines(name, group))
+            # A group in `to_wake` has new messages in this turn. The group None stands for all groups.
             if has_other_lines and (
                 (name, group) in to_wake or (name, None) in to_wake or (has_users and self._leasing.has_more(source))
             ):
@@ -157,10 +166,12 @@ class BlockingRequests:
 
         Raises NotFound if one of the queues or groups has been deleted.
         """
+        # A pool waits for a moment while a program submits jobs in a loop; see `gathering.py`.
         if self._gathering.until_ms and self._lets_jobs_gather(waiter):
             return False
         for source in waiter.keys:
             first = self.waiting.first(source)
+            # Do not overtake an older pull in the same line, unless its client is not reading its replies.
             is_next = first is None or first is waiter or first.route in self.paused
             if is_next and self._leasing.grant(waiter, source):
                 return True
@@ -182,9 +193,10 @@ class BlockingRequests:
         return not any(map(self._leasing.has_more, other_sources))
 
     def find_consumers(self, name: str, pools: Mapping[int, frozenset[str | None]]) -> Consumers:
-        """Return the consumers of a queue that this node knows: those with waiting pulls or leases, and pools.
+        """Describe the consumers of a queue that this node knows, to explain why a job is waiting.
 
-        `pools` has the tasks that each pool of the queue has announced, by session.
+        The result has the job filter of each consumer, which says what it accepts. Drained pools take no new jobs, so
+        they are listed separately. `pools` has the tasks that each pool of the queue has announced, by session.
         """
         state = self.context.state
         queue = state.queue(name)
@@ -195,6 +207,7 @@ class BlockingRequests:
             if any(waiter.session not in drained for waiter in self.waiting.all(source))
         ]
 
+        # Collect the filters of the waiting pulls, and of the consumers that hold leases or have recently got one.
         filters = {source.job_filter for source in waiting_sources}
         busy = {lease.session for lease in state.leases_of(queue)}
         recent_ms = self.context.now_ms - PULL_GAP_MS
@@ -205,6 +218,7 @@ class BlockingRequests:
                 if session not in drained and (session in busy or (session in state.sessions and at_ms > recent_ms)):
                     filters.add(job_filter)
 
+        # Add each pool's filters from its latest pull, or else from the tasks that it has announced.
         for session, tasks in pools.items():
             if session in drained:
                 continue
@@ -218,7 +232,9 @@ class BlockingRequests:
             ):
                 filters.add(JobFilter(tasks | {None}))
 
-        state.work += (len(self._leasing.grants) + len(waiting_sources) + len(pools)) >> 3
+        state.work += (len(self._leasing.grants) + len(waiting_sources) + len(pools)) >> 3  # Charge the cost.
+
+        # The most messages that may be leased at once. It is 0 if all waiting users have used up their share.
         window = self.context.limits.in_flight_max
         if waiting_sources and not any(map(self._leasing.has_share_left, waiting_sources)):
             window = 0
@@ -240,7 +256,7 @@ class BlockingRequests:
         grants = self._leasing.grants
         queue = state.queue(name)
         after_ms = self.context.now_ms - PULL_GAP_MS
-        state.work += (len(state.leases) + len(grants)) >> 5
+        state.work += (len(state.leases) + len(grants)) >> 5  # Charge the cost of the scans below.
 
         waiting = [
             waiter
@@ -249,13 +265,13 @@ class BlockingRequests:
             for line in self.waiting.lines(name, group)
             for waiter in self.waiting.all(line)
         ]
-        busy = {lease.session for lease in state.leases_of(queue) if only_group in (None, lease.group.name)}
-        served = {
+        lease_holders = {lease.session for lease in state.leases_of(queue) if only_group in (None, lease.group.name)}
+        recently_served = {
             session
             for (id, group, _, session), at_ms in grants.items()
             if id == queue.id and at_ms > after_ms and only_group in (None, group) and session in state.sessions
         }
-        return len({*busy, *served, *pools, *(waiter.session for waiter in waiting)})
+        return len({*lease_holders, *recently_served, *pools, *(waiter.session for waiter in waiting)})
 
     def release_undelivered(self, lost: Sequence[bytes], deliveries: Sequence[Delivery]) -> None:
         """Release the leases whose messages were just sent to connections that turned out to be closed.
@@ -267,6 +283,7 @@ class BlockingRequests:
             if route in routes and lease in self.context.state.leases:
                 # An internal error here has already been counted and logged, and the lease will expire anyway.
                 with suppress(InternalError):
+                    # 0 means that the command has no sequence number, and None releases all messages of the lease.
                     self.context.propose(session, 0, cmd.Release(lease, None))
         self.waiting.remove_routes(routes)
 
@@ -275,23 +292,25 @@ class BlockingRequests:
     def read(
         self, route: bytes, session: Session, sequence: int, op: str, args: dict[str, Any], reply_fields: Args
     ) -> None:
-        """Answer a read, or let it wait. `reply_fields` has further fields for the reply."""
-        self.waiting.remove(session.id, sequence)
+        """Answer a read, or let it wait until there is something to return. `reply_fields` are added to the reply."""
+        self.waiting.remove(session.id, sequence)  # A repeated request replaces the original.
         if op == "read":
             args = reads.with_first_offset(self.context.state, args)
         keys = reads.wait_keys(op, args)
-        args["asked"] = reply_fields
+        args["asked"] = reply_fields  # Keep these fields until the request is answered.
         waiter = Waiter(
             keys, op, route, session.id, sequence, args, self.context.now_ms + args["wait_ms"], session.user
         )
         if not self._try_read(waiter):
-            if op != "rows_changes":  # The queue may be deleted and created again within one turn.
+            # Remember the incarnation, because the queue may be deleted and created again within one turn.
+            if op != "rows_changes":
                 args[INCARNATION] = self.context.state.queue(keys[0][0]).incarnation
             self._wait_or_answer(waiter)
 
     def call(self, route: bytes, session: Session, sequence: int, args: dict[str, Any]) -> None:
         """Wait for the outcome of the job that a `call` request has appended."""
-        self.waiting.remove(session.id, sequence)
+        self.waiting.remove(session.id, sequence)  # A repeated request replaces the original.
+        # The session has kept the reply to the append, which identifies the job. "asked" holds extra reply fields.
         answer, queue, _ = session.calls[sequence]
         read_args = {"queue": queue, "offset": answer.body["offset"], "inline_max": args.get("inline_max")}
         read_args[INCARNATION] = answer.body.get(INCARNATION, "")
@@ -308,13 +327,19 @@ class BlockingRequests:
             self._answer_nothing(waiter)
 
     def _try_read(self, waiter: Waiter) -> bool:
+        """Answer a read if it has something to return, and return whether it was answered.
+
+        Raises NotFound if the queue was deleted while the request was waiting.
+        """
         context = self.context
         caller = self._caller_of(waiter.route, ANYONE)
         if INCARNATION in waiter.args:
+            # `keys[0][0]` is the name of the queue.
             check_incarnation(context.state, waiter.op, waiter.keys[0][0], waiter.args[INCARNATION])
         reply = reads.WAITING_READS[waiter.op](context.state, waiter.args, context.now_ms, context.payload, caller)
         if reply is None:
             return False
+        # "asked" holds the extra fields for the reply.
         context.reply(waiter.route, waiter.sequence, reply.body | waiter.args["asked"], reply.payload)
         return True
 
@@ -322,6 +347,7 @@ class BlockingRequests:
 
     def watch(self, route: bytes, session: Session, sequence: int, args: dict[str, Any]) -> None:
         """Reply with the events that follow the position given in the request, as soon as there are any."""
+        # Move the newest events into the buffer, and charge the cost of expanding the wildcard patterns.
         self.event_buffer.take(self.context.state.events)
         self.context.state.work += PATTERN_WORK * len({*args["patterns"]} - TYPES)
         args = {
@@ -345,10 +371,13 @@ class BlockingRequests:
         return self.event_buffer.last if after == "now" else position_of(after)
 
     def _try_watch(self, waiter: Waiter) -> bool:
+        """Answer a watch if there are matching events or some events were dropped. Return whether it was answered."""
         args = waiter.args
         event_buffer = self.event_buffer
+        # This is false if events after the requested position have already been dropped from the buffer.
         is_complete = event_buffer.holds(args["after"])
         caller = self._caller_of(waiter.route, ANYONE)
+        # With users, the caller gets only the events of the queues that the caller may see.
         may_see = None
         if caller is not None:
             may_see = lambda queue: SEE in caller.on(EVERYTHING if queue is None else queue)  # noqa: E731
@@ -382,6 +411,10 @@ class BlockingRequests:
     # -- waiting ------------------------------------------------------------------------------------------------------
 
     def _wait_or_answer(self, waiter: Waiter) -> None:
+        """Let a request wait, or send an empty reply if its deadline has already passed.
+
+        Raises LimitReached if too many requests are waiting.
+        """
         if waiter.deadline_ms <= self.context.now_ms:
             self._answer_nothing(waiter)
             return
@@ -393,6 +426,7 @@ class BlockingRequests:
             waiter.deadline_ms = min(waiter.deadline_ms, self.context.now_ms + remaining_ms)
         self.waiting.add(waiter)
         if waiter.op in RESULT_OPERATIONS:
+            # Somebody needs a result now, so stop delaying the queue's jobs; see `gathering.py`.
             self._gathering.on_reader_waiting(self.context.state, waiter.args["queue"], self.context.now_ms)
 
     def end_turn(self) -> None:
@@ -400,11 +434,13 @@ class BlockingRequests:
         context = self.context
         state = self.context.state
         waiting = self.waiting
+        # Retry the requests that could not be answered in earlier turns.
         if self._unanswered:
             self._answer_leftovers()
         if waiting.set_aside:
             self._resume_held()
 
+        # Wake the requests for new messages, for finished jobs and for changed rows.
         while state.groups_to_wake:
             (name, group), _ = state.groups_to_wake.popitem()
             for group_name in waiting.groups(name) if group is None else (group,):
@@ -447,6 +483,8 @@ class BlockingRequests:
         has_users = bool(self.context.state.access.realm)
         leased_by_user = self._leasing.count_leased_by_user(queue, group) if has_users else NOTHING_HELD
         first_waiters = [waiting.first(line) for line in lines]
+        # Build a heap with the first pull of each line, as (messages that its user holds, arrival number, index of the
+        # line).
         heads = [
             (leased_by_user.get(lines[index].user, 0), first.number, index)
             for index, first in enumerate(first_waiters)
@@ -455,7 +493,7 @@ class BlockingRequests:
         heapify(heads)
 
         while heads:
-            if self.context.reply_bytes >= REPLY_BYTES_MAX:
+            if self.context.reply_bytes >= REPLY_BYTES_MAX:  # Continue in the next turn.
                 self._unanswered[queue, group] = None
                 self.has_more = True
                 return
@@ -463,7 +501,7 @@ class BlockingRequests:
             line = lines[index]
             waiter = waiting.first(lines[index])
             if waiter is not None and not self._leasing.may_serve(waiter, line):
-                waiting.hold(line)
+                waiting.hold(line)  # This client cannot take messages now, so set its pull aside.
             elif waiter is not None and not self._try_answer(waiter) and not self._move_to_private_lines(waiter):
                 heappop(heads)
                 # Nothing is left for this pull, so skip all pulls that accept the same tasks and resource needs. There
@@ -473,6 +511,7 @@ class BlockingRequests:
                     heads = [head for head in heads if self._leasing.numbers_of(lines[head[-1]]) != kind_numbers]
                     heapify(heads)
                 continue
+            # The first pull has left the line, so continue with the next one, if any.
             if (waiter := waiting.first(line)) is None:
                 heappop(heads)
             else:
@@ -511,6 +550,7 @@ class BlockingRequests:
         self._unanswered = {}
         self.has_more = False
         for key in keys:
+            # A key with one item belongs to reads or watches. The key for pulls is (queue, group).
             if len(key) == 1:
                 self._answer_all(key)
             else:
@@ -557,6 +597,7 @@ class BlockingRequests:
             self.context.refuse(waiter.route, waiter.sequence, error, waiter.op)
 
     def _answer_nothing(self, waiter: Waiter) -> None:
+        """Send the empty reply that a request gets when its wait has ended without a result."""
         context = self.context
         if waiter.op == "pull":
             body: dict[str, Any] = {"lease": None, "ends_ms": 0, "ranges": []}
@@ -564,6 +605,7 @@ class BlockingRequests:
             body = {"events": [], "next": cursor(waiter.args["after"]), "dropped": False}
         else:
             if INCARNATION in waiter.args:
+                # `keys[0][0]` is the name of the queue, which may have been deleted. "asked" holds extra reply fields.
                 check_incarnation(context.state, waiter.op, waiter.keys[0][0], waiter.args[INCARNATION])
             body = reads.empty_answer(waiter.op, waiter.args, context.state, context.now_ms) | waiter.args["asked"]
         context.reply(waiter.route, waiter.sequence, body)
@@ -589,4 +631,5 @@ def _subject_of(args: dict[str, Any]) -> Subject | None:
         if first is not None:
             raise InvalidArgument("first is given, and queue is missing", "name the queue or topic of the message")
         return None
+    # The range (0, 0) stands for the whole queue.
     return Subject(queue, 0, 0) if first is None else Subject(queue, first, first + (count or 1))

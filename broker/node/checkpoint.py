@@ -89,6 +89,7 @@ def take(state_machine: StateMachine, consensus: Consensus) -> Checkpoint:
     for lease in state.leases.values():
         leases.setdefault(lease.queue_id, []).append(lease)
 
+    # Write the changed queues, tables and sessions. "state" and "cells" are the names of two tables on disk.
     state.distribute_touched()
     for queue in filter(None, map(state.queues.with_id, sorted(state.unsaved_queues))):
         queue.save_submitters()
@@ -100,22 +101,26 @@ def take(state_machine: StateMachine, consensus: Consensus) -> Checkpoint:
     rows.write("state", b"meta", _pack_meta(state))
     rows.write("state", b"consensus", pack_consensus(consensus))
 
+    # Collect the log entries that have become needed or unneeded. Skipped entries are always kept.
     used, unused = state.references.take()
     checkpoint = Checkpoint(
         state.applied, PROTOCOLS[state.protocol].disk_format, consensus.floor, rows.take(),
         used | state.skipped.keys(), unused,
     )  # fmt: skip
 
+    # Start tracking the changes for the next checkpoint.
     state.unsaved_queues, state.touched_tables, state.touched_sessions = set(), set(), set()
     state.changes = 0
     return checkpoint
 
 
 def _restore_tables(state: State) -> None:
+    """Load the tables and the holds (leases without messages) from a checkpoint. The sessions must be loaded first."""
     for _, raw in read_cells(state.rows, TABLE):
         table = Table.unpack(raw, state.rows)
         state.tables_by_id[table.id] = table
         if table.deleted:
+            # The rows of a deleted table still have to be removed from disk.
             state.unswept_tables[table.id] = table
         else:
             state.tables[table.name] = table
@@ -123,6 +128,7 @@ def _restore_tables(state: State) -> None:
     state.holds.restore()
     for (lease_id,), hold in sorted(state.holds.values.items()):
         state.sessions[hold.session].holds.append(lease_id)
+    # Rebuild the index of what is deleted when a lease ends, and start a new history of row changes.
     state.restore_bound()
     state.row_changes = RowChanges(state.applied)
 
@@ -145,6 +151,7 @@ def digest(state_machine: StateMachine) -> str:
     for lease in state.leases.values():
         leases.setdefault(lease.queue_id, []).append(lease)
 
+    # Hash the packed form of everything: general fields, queues, tables, holds, pools, large values and sessions.
     parts: list[Any] = [_pack_meta(state)]
     for id, queue in state.queues.load_all().items():
         parts.append(row_of(queue, leases.get(id, [])))
@@ -160,6 +167,10 @@ def digest(state_machine: StateMachine) -> str:
 
 
 def _pack_meta(state: State) -> bytes:
+    """Pack the `meta` row, which holds all parts of the state that have no rows of their own.
+
+    The last four fields are stored only if they are in use.
+    """
     packed: bytes = msgpack.packb(
         {
             "applied": state.applied,
@@ -167,6 +178,7 @@ def _pack_meta(state: State) -> bytes:
             "stamp_ms": state.stamp_ms,
             "clock_offset_ms": state.clock.offset_ms,
             "next_queue_id": state.next_queue_id,
+            # An empty `cause` is left out, so that earlier releases can read the item.
             "parent_ends": [end if end.cause else end[:-1] for end in state.parent_ends],
             "last_event": state.last_event,
             "schedules": state.schedules.pack(),
@@ -194,7 +206,7 @@ def _pack_session(session: Session) -> bytes:
 
 
 def restore(state_machine: StateMachine, meta: bytes | None, queues: list[bytes], sessions: list[bytes]) -> None:
-    """Fill an empty state machine from the rows of a checkpoint."""
+    """Fill an empty state machine from the rows of a checkpoint. `meta` is None if there is no checkpoint yet."""
     state = state_machine.state
     if meta is None:
         return
@@ -232,13 +244,19 @@ def restore(state_machine: StateMachine, meta: bytes | None, queues: list[bytes]
     state.pools.drains = {Drain(*drain_fields) for drain_fields in fields.get("drains", ())}
     state.values.restore(fields.get("values", 0))
 
+    # Queues come last, because their leases refer to the sessions. Cells are a queue's additional rows, such as its
+    # pending messages.
     with_cells = queues_with_cells(state.rows)
     for raw in queues:
         _restore_queue(state, unpack_row(raw), with_cells)
 
 
 def _restore_queue(state: State, row: QueueRow, with_cells: set[int]) -> None:
-    """Load a queue if it has leases, pending messages or data to delete. Other queues are loaded on first use."""
+    """Load a queue if it has leases, pending messages or data to delete. Other queues are loaded on first use.
+
+    `with_cells` has the ids of the queues with additional rows, such as pending messages or job dependencies.
+    """
+    # Old releases did not store the counts of job outcomes. That does not matter if the queue has no outcomes.
     is_counted = has_counts(row.outcomes) or next(Outcomes(row.id, state.rows).steps_after(0), None) is None
     if row.id not in with_cells and row.is_quiet() and is_counted:
         state.queues.add(IdleQueue(row))
@@ -251,6 +269,7 @@ def _restore_queue(state: State, row: QueueRow, with_cells: set[int]) -> None:
     for fields in row.groups:
         _restore_leases(state, queue, GroupRow(*fields))
     queue.restore_cells()
+    # If the queue has data that is no longer needed, register it so that the data is deleted.
     if queue.deleted or queue.dropped < queue.first_needed or queue.job_records.to_drop:
         state.unswept[row.id] = queue
 

@@ -36,8 +36,7 @@ RETRY_MS = 60_000  # The delay before retrying a checkpoint that failed because 
 class CheckpointRequest(NamedTuple):
     """A client's request for a checkpoint.
 
-    `used_bytes` (the disk usage) and `choose_floor` (the last deleted log index) are as they were when the request
-    arrived.
+    `used_bytes` (the disk usage) and `floor` (the last deleted log index) are as they were when the request arrived.
     """
 
     route: bytes
@@ -66,7 +65,7 @@ class CheckpointPolicy:
         self.covered = covered
         self.is_overdue = False
         self.retry_ms = 0
-        self._rows_max = ROWS_MAX
+        self._rows_max = ROWS_MAX  # A checkpoint is due when it would write this many rows.
         self._applied = covered
         self._applied_ms = now_ms  # The time at which the latest entry was applied.
         self._last_checkpoint_ms = now_ms - FULL_MS
@@ -74,7 +73,8 @@ class CheckpointPolicy:
     def is_due(self, applied: int, rows: int, now_ms: int, entries_max: int, bytes_max: int, room_bytes: int) -> bool:
         """Return whether a checkpoint is due. This is called in every iteration of the main loop.
 
-        `rows` is the number of changed rows, and `room_bytes` is the space left for new messages.
+        `applied` is the index of the last applied log entry. `rows` is the number of changed rows, and `room_bytes` is
+        the space left for new messages. The module's docstring lists the conditions.
         """
         if applied != self._applied:
             self._applied = applied
@@ -89,6 +89,7 @@ class CheckpointPolicy:
         logged_bytes = self.log.bytes_after(self.covered)
         if entries >= entries_max or logged_bytes >= bytes_max or now_ms - self._applied_ms >= IDLE_MS:
             return True
+        # The storage is almost full, and a checkpoint lets the node delete log entries.
         return room_bytes <= logged_bytes and now_ms - self._last_checkpoint_ms >= FULL_MS
 
     def add_request(self, request: CheckpointRequest) -> None:
@@ -109,14 +110,18 @@ class CheckpointPolicy:
     def record_checkpoint(self, checkpoint: Checkpoint, is_alone: bool, floor_max: int, now_ms: int) -> None:
         """Record that a checkpoint was made.
 
-        Clients that asked for a checkpoint keep waiting if the log could not be trimmed far enough yet.
+        Clients that asked for a checkpoint keep waiting if the log could not be trimmed far enough yet. `is_alone` is
+        true if there are no replicas for which entries must be kept. `floor_max` is the highest index that may be
+        deleted.
         """
         applied = checkpoint.applied
+        # If every checkpoint has a large fixed cost, let more rows accumulate before the next one.
         self._rows_max = max(ROWS_MAX, _estimate_repacked_bytes(checkpoint) // STATE_BYTES_PER_ROW)
         self.covered = applied
         self._last_checkpoint_ms = now_ms
         self.is_overdue = False
-        if self.log.floor >= min(applied if is_alone else applied - RETAIN_ENTRIES_ON_REQUEST, floor_max):
+        is_log_trimmed = self.log.floor >= min(applied if is_alone else applied - RETAIN_ENTRIES_ON_REQUEST, floor_max)
+        if is_log_trimmed:
             self.finished += self.requested
             self.requested = []
 

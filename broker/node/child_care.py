@@ -1,4 +1,10 @@
-"""Proposes the commands that follow when a child finishes, or when the queue of its parents is deleted."""
+"""Proposes the commands that follow when a child finishes, or when the queue of its parents is deleted.
+
+A *child* is a job that waits for other jobs, its parents. If a user forgets a parent, its result is *retained* until no
+child needs it. `children.released` has the retained jobs that have just lost a child. An *orphan* is an unfinished job
+with a parent in a deleted queue. An *incarnation* is a string that tells a queue from an earlier queue with the same
+name. It is empty for queues that were created before protocol 6.
+"""
 
 from __future__ import annotations
 
@@ -33,13 +39,18 @@ def has_work(state: State) -> bool:
 
 
 def due_commands(context: TurnContext) -> Iterator[cmd.Command]:
-    """Yield a bounded number of commands. The caller must apply each command before taking the next one."""
+    """Yield a bounded number of commands that forget released parents and end orphans.
+
+    The caller must apply each command before taking the next one.
+    """
     state = context.state
     children = context.state.children
+    # Only a complete index of children shows that no child needs a job.
     if children.continue_indexing():
         yield from _forget_released(state)
 
     work_max = state.work + WORK_MAX
+    # Handle orphans until the work budget is used up. Pending notices to dependent jobs (`parent_ends`) go first.
     while children.orphans and state.protocol >= LONG_LIFE_PROTOCOL and state.work < work_max and not state.parent_ends:
         (queue_id, first), _ = children.orphans.popitem()
         state.work += WORK_MAX // COMMANDS_MAX
@@ -54,12 +65,15 @@ def _forget_released(state: State) -> Iterator[cmd.Command]:
     for _ in range(COMMANDS_MAX):
         if not released:
             return
+        # Take the first range of released jobs from the first queue.
         jobs = released[queue_id := next(iter(released))]
         (first, end), queue = jobs.pop_first(), state.queues.with_id(queue_id)
         if queue and not queue.deleted:
+            # Handle only the first retained range within it, if any, and at most CANCEL_MAX jobs. Put the rest back.
             for start, stop in [*islice(queue.outcomes.retained.within(first, end), 1)]:
                 assert queue is not None
                 jobs.include(stop := min(stop, start + CANCEL_MAX), end)
+                # A command is useful only if some of these jobs are no longer needed.
                 if (needed := state.children.find_needed(queue, start, stop)).total < stop - start:
                     yield cmd.ForgetJobs(queue.name, start, stop - start, needed.to_count_pairs())
         if not jobs:
@@ -71,18 +85,22 @@ def _end_orphans(context: TurnContext, queue: Queue, batch: Extent) -> Iterator[
     state = context.state
     for name, incarnation in parents_in(batch.properties):
         parent_queue = state.queues.get(name)
-        is_unmarked = parent_queue is not None and parent_queue.incarnation == incarnation
-        if parent_queue is not None and is_unmarked:
+        has_same_incarnation = parent_queue is not None and parent_queue.incarnation == incarnation
+        if parent_queue is not None and has_same_incarnation:
+            # The parents' queue still exists, unless its incarnation is empty and it is younger than the batch. Then it
+            # has replaced the deleted queue, and the command must record that in the batch.
             if incarnation or parent_queue.created_ms <= _read_submission_ms(context, batch):
                 continue
         elif parent_queue is not None and parent_queue.paused and not parent_queue.next:
             continue  # An import creates all queues first, and each gets its incarnation together with its jobs.
 
         # A dead letter stays for people to look at. Its job is ended if it is retried.
-        jobs = () if queue.name.endswith(DEAD_SUFFIX) else _find_jobs_using_results(context.payload, queue, batch, name)
-        is_needed = jobs or is_unmarked or (batch.first,) in queue.waiting_batches.values
+        jobs_to_cancel = (
+            () if queue.name.endswith(DEAD_SUFFIX) else _find_jobs_using_results(context.payload, queue, batch, name)
+        )
+        is_needed = jobs_to_cancel or has_same_incarnation or (batch.first,) in queue.waiting_batches.values
         if is_needed and queue.groups[""].count_unfinished_between(batch.first, batch.end):
-            yield cmd.EndOrphans(queue.name, batch.first, jobs, name)
+            yield cmd.EndOrphans(queue.name, batch.first, jobs_to_cancel, name)
 
 
 def _read_submission_ms(context: TurnContext, batch: Extent) -> int:
@@ -99,6 +117,7 @@ def _find_jobs_using_results(payloads: PayloadReader, queue: Queue, batch: Exten
     for first, end in waiting_ranges(payloads.state, queue, batch.first, batch.end):
         bodies, headers = payloads.messages(batch.entry_index, batch.start + first - batch.first, end - first)
         payloads.state.work += end - first
+        # A batch without headers has no such jobs, so the loop is empty.
         for offset, body, header in zip(range(first, end), bodies, headers or (), strict=False):
             if header and FROM_PARENTS in header and ParentValue.is_in(body, parent):
                 jobs.add(offset, offset + 1)

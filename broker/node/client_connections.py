@@ -4,7 +4,8 @@ A session is replicated, and survives lost connections and failovers. A connecti
 identifies it by its route.
 
 If authentication is enabled, the broker knows the key of each connection, and `caller` returns the key's owner. The key
-is checked on every request, so a revoked or expired key stops working on open connections too.
+is checked on every request, so a revoked or expired key stops working on open connections too. `access.realm` is set if
+authentication is enabled.
 """
 
 from __future__ import annotations
@@ -95,6 +96,8 @@ class ClientConnections:
         if caller is None:
             raise Unauthenticated("this connection was not made with a known key", "log in: penstock login ADDRESS")
         if caller.expires_ms is not None and caller.expires_ms <= self.context.wall_ms:
+            # Some operations accept an expired key for as long as a lease can last, so that the client can finish its
+            # work.
             grace_ms = self.context.limits.lease_max_ms if rule.expired else 0
             if caller.expires_ms + grace_ms <= self.context.wall_ms:
                 name = key.name if (key := access.keys.get(caller.public)) and key.kind == TOKEN else ""
@@ -131,10 +134,11 @@ class ClientConnections:
         """Compare two access tables. Return the connections whose key was revoked, and those whose rights changed."""
         revoked: list[bytes] = []
         changed: list[bytes] = []
-        if (old_access.users, old_access.roles) == (
+        has_only_new_keys = (old_access.users, old_access.roles) == (
             access.users,
             access.roles,
-        ) and old_access.keys.keys() <= access.keys.keys():
+        ) and old_access.keys.keys() <= access.keys.keys()
+        if has_only_new_keys:
             return revoked, changed  # Keys were only added, typically by a login, so no connection is affected.
 
         for route in self.keys:
@@ -183,6 +187,7 @@ class ClientConnections:
         return {"items": items, "more": len(ids) > len(items)}
 
     def _describe_client(self, route: bytes) -> dict[str, Any]:
+        """Return the item of the client list that describes one connection and its session."""
         connection = self._connections[route]
         access = self.context.state.access
         session = self.context.state.sessions[connection.session]
@@ -193,6 +198,7 @@ class ClientConnections:
             "user": None if caller is None else caller.user_name,
             "kind": None if caller is None else caller.kind,
             "token": key.name if key is not None and key.kind == TOKEN else None,
+            # Convert the time of the hello to wall-clock time.
             "since_ms": self.context.wall_ms - self.context.now_ms + connection.since_ms, "leased": session.leased,
         }  # fmt: skip
 
@@ -209,7 +215,7 @@ class ClientConnections:
         return [id for id in self.housekeeping.last_request_ms if id not in self.context.state.sessions]
 
     def session_of(self, route: bytes, op: str) -> Session:
-        """Return a connection's session.
+        """Return a connection's session, and record that the session has just sent a request.
 
         Raises ProtocolError before hello, and SessionExpired if the session has ended.
         """
@@ -223,9 +229,10 @@ class ClientConnections:
         return session
 
     def hello(self, route: bytes, request: wire.Request, request_crc: int) -> Session:
-        """Open or resume a session.
+        """Open a session, or resume the session whose token is in the request. Send the reply and return the session.
 
-        A client with an expired key can only resume, so that it can finish its leased messages.
+        A client with an expired key can only resume, so that it can finish its leased messages. `request_crc` is the
+        request's checksum, with which a repeated request is recognized.
         """
         sequence = request.sequence
         context = self.context
@@ -237,13 +244,16 @@ class ClientConnections:
         if token is None:
             check_sessions(context.state, context.limits, caller)
             secret = f"{self.random.getrandbits(64):016x}"
+            # The command has no session or sequence number yet. The new session's id is the index of its log entry.
             context.propose(0, 0, cmd.OpenSession(secret, args["client"], max(0, sequence), user))
             session = context.state.sessions[context.state.applied]
         else:
             session = self._resume(token, user)
+            # Use up the request's sequence number, unless the request is a repeat.
             if sequence > 0 and session.recall(sequence) is None:
                 context.propose(session.id, sequence, cmd.UseSequence(), b"", request_crc)
 
+        # Attach the connection to the session, which no longer counts as disconnected.
         self._connections[route] = Connection(session.id, context.now_ms)
         self.housekeeping.disconnected.pop(session.id, None)
         self.greet(route, args)
@@ -316,6 +326,7 @@ class ClientConnections:
         answer = session.recall(sequence, request_crc)
         is_new = answer is None
         if answer is None:
+            # False means that the session was closed and has not expired.
             answer = self.context.propose(session.id, sequence, cmd.EndSession(session.id, False))
         self.context.answer(route, sequence, answer)
         return is_new
@@ -334,6 +345,7 @@ class ClientConnections:
         ended = {self._connections.pop(route).session for route in routes if route in self._connections}
         without_bye = ended & self.context.state.sessions.keys()
         if without_bye:
+            # Start the reconnect timeout for the sessions that have no other connection.
             connected = {connection.session for connection in self._connections.values()}
             until_ms = now_ms + self.context.limits.reconnect_timeout_ms
             self.housekeeping.disconnected.update(dict.fromkeys(sorted(without_bye - connected), until_ms))

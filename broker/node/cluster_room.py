@@ -57,7 +57,8 @@ class ClusterRoom:
     def find_fullest(self, size: int, local_bytes: int, now_ms: int) -> NodeRoom:
         """Return the voting node with the least free disk space, ignoring nodes that have been full for too long.
 
-        `size` is the number of bytes about to be published, and `local_bytes` is the free space of this node.
+        `size` is the number of bytes about to be published, and `local_bytes` is the free space of this node. This
+        method also updates `passed_over` and `successor`.
         """
         this_node = self._raft.node
         voters = self._raft.members.voters
@@ -71,6 +72,8 @@ class ClusterRoom:
         }
         with_room = {node: free_bytes for node, free_bytes in free_by_node.items() if node not in timed_out}
         self.successor, self.passed_over = 0, set()
+        # If the other voters form a majority, continue without the full nodes. A full primary hands over its role
+        # instead.
         if timed_out and len(with_room) >= quorum.size(voters):
             if this_node in timed_out:
                 self.successor = max(with_room, key=lambda node: (with_room[node], node))

@@ -25,7 +25,10 @@ class DeclaredQueues:
         self.term = 0  # The term of the latest comparison.
 
     def create_missing(self, context: TurnContext) -> None:
-        """Create what is missing, and log what differs."""
+        """Create the declared queues and topics that do not exist, and log a warning for those that differ.
+
+        If the broker is not ready for this yet, `term` stays unchanged, so that the caller tries again.
+        """
         state = context.state
         # Some options need a recent protocol, or users. A new broker has both after a moment.
         if self._commands and (state.protocol < LONG_LIFE_PROTOCOL or (self._needs_users and not state.access.realm)):
@@ -46,7 +49,10 @@ class DeclaredQueues:
 
 
 def _create(context: TurnContext, declared: cmd.Create) -> None:
+    """Create a declared queue or topic, and log whether that succeeded."""
     try:
+        # Check the configured limits. The broker itself sends the command, so there is no caller, session or sequence
+        # number.
         CREATION_CHECKS[cmd.Create](context.state, declared, context.limits, None)
         answer = context.propose(0, 0, declared)
         problem = "" if answer.status == "ok" else f"{answer.body['message']} ({answer.body['hint']})"
@@ -62,13 +68,14 @@ def _create(context: TurnContext, declared: cmd.Create) -> None:
 
 
 def _warn_if_different(queue: Queue, declared: cmd.Create) -> None:
+    """Log a warning if a queue's options differ from its declaration, and say how to resolve that."""
     stored = queue.options._asdict()
     differences = {name: value for name, value in declared.options.items() if not is_same(name, stored[name], value)}
     if not differences:
         return
 
     flags = " ".join(_format_flag(name, value) for name, value in differences.items())
-    is_fixed = any(OPTIONS[name].fixed for name in differences)
+    is_fixed = any(OPTIONS[name].fixed for name in differences)  # A fixed option cannot be changed later.
     logger.warning(
         "the %s %s keeps %s, which differs from the configuration: correct the file, or %s",
         queue.kind, queue.name, ", ".join(option_text(name, stored[name]) for name in differences),

@@ -46,16 +46,19 @@ def handle_fairly(
         if not handle(route, frames):
             postponed.append(message)
 
+        # Charge the work that this request has caused to its payer.
         if state.work != counted_work:
             payer = payer_of(route)
             work_by_payer[payer] = work_by_payer.get(payer, 0) + state.work - counted_work
             counted_work = state.work
             if work_by_payer[payer] >= SHARE_MAX:
                 is_any_share_spent = True
+        # The whole turn's budget is used up, so postpone all remaining requests.
         if context.reply_bytes >= REPLY_BYTES_MAX or counted_work >= WORK_MAX:
             postponed += received[count:]
             break
 
     if postponed and work_by_payer:
+        # A message is (route, frames). The sort is stable, so each connection's requests stay in order.
         postponed.sort(key=lambda message: work_by_payer.get(payer_of(message[0]), 0))
     return postponed

@@ -18,9 +18,8 @@ from ...peers.entry import Entry
 from ...peers.raft.core import Raft
 from .checkpoint import Writes, has_only_entries
 
-COLLECTED_BYTES_MAX: Final = (
-    128 << 10
-)  # With more waiting data, the primary waits for its disk. A record holds no more.
+# With more waiting data, the primary waits for its disk. A record holds no more.
+COLLECTED_BYTES_MAX: Final = 128 << 10
 LONE_WRITES_MAX: Final = 4  # After this many writes in a row without an overlap, flushes return to the main thread.
 NO_WRITES: Final = Writes(None, [], None, None)
 
@@ -40,6 +39,7 @@ class FlushOverlap:
         if not self.is_flushing:
             return writes, bool(writes.entries) and self._do_requests_overlap(writes.entries)
 
+        # A flush is running. Keep the new entries in memory for a later turn, unless too many bytes have accumulated.
         log = self._raft.log
         if log.bytes_after(log.last - len(writes.entries)) > COLLECTED_BYTES_MAX:
             return writes, False

@@ -33,7 +33,11 @@ OVERDRAFT_BYTES: Final = 4 << 20
 
 
 def check_growth(context: TurnContext, op: str, command: cmd.Command, size: int) -> None:
-    """Reserve space for one of GROWING_OPERATIONS, whose payload has `size` bytes. Raises StorageFull."""
+    """Reserve space for one of GROWING_OPERATIONS, whose payload has `size` bytes. Raises StorageFull.
+
+    If the storage is full, the command is still accepted if it frees space, or if it is small and fits into the
+    reserve.
+    """
     if type(command) is cmd.Transact and not command.completes:
         return
     try:
@@ -47,6 +51,7 @@ def check_growth(context: TurnContext, op: str, command: cmd.Command, size: int)
         if is_freeing or (size <= SMALL_BYTES * count and _take_spare(context, needed_bytes)):
             return
 
+        # Refuse the command. For a job's outcome, replace the error with one that explains it in terms of results.
         if op not in OUTCOME_OPERATIONS:
             raise
         context.result_refused_ms = context.now_ms
@@ -61,7 +66,7 @@ def check_growth(context: TurnContext, op: str, command: cmd.Command, size: int)
             message,
             "delete results with `penstock job forget`, free some of its disk, or give a larger [storage] map_size",
         ) from None
-    context.overdrawn_bytes = 0
+    context.overdrawn_bytes = 0  # There is room again, so reset the count of bytes accepted beyond the limit.
 
 
 def _unwritten_bytes(context: TurnContext) -> int:
@@ -79,7 +84,11 @@ def _take_spare(context: TurnContext, size: int) -> bool:
 
 
 def _measure_settled_jobs(state: State, command: cmd.Command) -> tuple[int, int]:
-    """Return how many jobs a command settles (at least 1), and the bytes of the jobs that it completes."""
+    """Return how many jobs a command settles (at least 1), and the bytes of the jobs that it completes.
+
+    To settle a job means to complete, fail or reject it. Only completing frees the job's space.
+    """
+    # Each part is (lease id, ranges of offsets).
     if isinstance(command, cmd.Transact):
         parts = [completion[:2] for completion in command.completes]
     elif isinstance(command, (cmd.Complete, cmd.Nack, cmd.Reject)):
@@ -90,8 +99,9 @@ def _measure_settled_jobs(state: State, command: cmd.Command) -> tuple[int, int]
     count = size = 0
     for lease_id, ranges in parts:
         if (lease := state.leases.get(lease_id)) is not None and (spans := lease.split(ranges)) is not None:
-            for span in spans[0]:
+            for span in spans[0]:  # These are the leased messages within `ranges`.
                 for extent, first, end in state.queues.of(lease).extents.between(span.first, span.end):
                     count += end - first
+                    # An extent is a batch of messages. Assume that they all have the same size.
                     size += extent.size * (end - first) // extent.count
     return max(1, count), 0 if isinstance(command, (cmd.Nack, cmd.Reject)) else size

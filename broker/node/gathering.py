@@ -38,9 +38,11 @@ class Gathering:
         streak = streak + 1 if now_ms - last_ms <= GATHER_MS else 1
         self._streaks[name] = now_ms, streak
         if streak >= STREAK and self.until_ms.get(name, 0) <= now_ms:
-            group = queue.groups[""]
+            group = queue.groups[""]  # A queue has only this consumer group.
+            # The unfinished jobs are estimated as the leased jobs plus those beyond the delivery cursor.
             if group.leased + queue.next - group.cursor in UNFINISHED:
                 self.until_ms[name] = now_ms + GATHER_MS
+                # Wake the waiting pulls when the time is up.
                 state.timers.append(Timer(now_ms + GATHER_MS, RATE_TIMER, name, ""))
 
     def on_reader_waiting(self, state: State, name: str, now_ms: int) -> None:

@@ -43,7 +43,11 @@ class InternalErrors:
         self.fatal: tuple[type[Exception], ...] = (*fatal, SafetyViolation, StateLost)
 
     def error_of(self, error: Exception, activity: str) -> PenstockError:
-        """Convert an exception into the error that is sent to the client. A fatal exception is re-raised."""
+        """Convert an exception into the error that is sent to the client.
+
+        A PenstockError is returned unchanged, and a fatal exception is re-raised. Any other exception is counted, kept
+        for the log, and turned into an InternalError. `activity` says what the node was doing.
+        """
         if isinstance(error, PenstockError):
             return error
         if isinstance(error, self.fatal):

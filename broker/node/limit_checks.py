@@ -41,6 +41,7 @@ def check_sessions(state: State, limits: Limits, caller: Caller | None) -> None:
 def check_waiting(waiting: WaitQueues, waiter: Waiter, limits: Limits, caller: Caller | None) -> None:
     """Raise LimitReached if there are too many waiting requests to add this one.
 
+    There are limits per session (`parked`), per user (`user_share` percent of the total) and in total (`parked_total`).
     `caller` is None if there are no users.
     """
     session_count = waiting.count(waiter.session)
@@ -88,7 +89,7 @@ def _check_user(
     """
     if caller.user == NODE_USER:
         return
-    state.work += len(existing) >> 4
+    state.work += len(existing) >> 4  # Charge the cost of counting.
     count = sum([item.user == caller.user for item in existing])
     limit = getattr(limits, f"user_{kind}")
     if count >= limit:
@@ -100,6 +101,7 @@ def _check_user(
 
 
 def _check_queues(state: State, command: cmd.Create | cmd.CreateBound, limits: Limits, caller: Caller | None) -> None:
+    """Raise LimitReached if a new queue, topic or table would exceed the broker's limit or the caller's limit."""
     if command.name in state.queues or command.name in state.tables:
         return
     count = len(state.queues) + len(state.tables)
@@ -112,6 +114,7 @@ def _check_queues(state: State, command: cmd.Create | cmd.CreateBound, limits: L
 
 
 def _check_queues_of_user(state: State, limits: Limits, caller: Caller | None) -> None:
+    """Raise LimitReached if the caller may not own another queue, topic or table. Admins have no such limit."""
     if caller is not None and not caller.is_admin:
         _check_user(
             state,
@@ -140,6 +143,7 @@ def _check_groups(state: State, command: cmd.CreateGroup, limits: Limits, caller
 
 
 def _check_schedules(state: State, command: cmd.AddSchedule, limits: Limits, caller: Caller | None) -> None:
+    """Raise LimitReached if a new schedule would exceed the broker's limit or the caller's limit."""
     schedules = state.schedules.by_name
     if command.name in schedules:
         return

@@ -3,6 +3,10 @@
 Only rows on disk are read, so a command that a crash or a failover could undo releases nothing, and no idle queue is
 loaded. A released body is never needed again: commands pass on only unfinished messages of queues, retained messages of
 topics, and what an outcome keeps.
+
+Two types of rows refer to log entries. An *extent* locates consecutive messages of a queue in one log entry. A *step*
+holds the outcomes of the jobs that one log entry finished. The key of either row is the queue's id (4 bytes), followed
+by a number: an offset for an extent, and the log index for a step.
 """
 
 from __future__ import annotations
@@ -52,7 +56,7 @@ class NeededBodies:
 
     def clear(self) -> None:
         self._queues: dict[bytes, Released] = {}
-        self._step: tuple[bytes, dict[int, list[Outcome]]] = b"", {}
+        self._step: tuple[bytes, dict[int, list[Outcome]]] = b"", {}  # The key and result of the last `outcomes` call.
 
     def _get_released(self, key: bytes) -> Released:
         """Return what the queue has released whose id is at the start of `key`."""
@@ -71,36 +75,50 @@ class NeededBodies:
             if (raw := self._disk.row(STEPS.table, key)) is not None:
                 for outcome in STEPS.unpack(raw).values():
                     by_entry.setdefault(outcome.entry_index, []).append(outcome)
+                    # A cancelled job may keep its message, whose first field is the index of the log entry that holds
+                    # it.
                     if outcome.message is not None and outcome.message[0] != outcome.entry_index:
                         by_entry.setdefault(outcome.message[0], []).append(outcome)
             self._step = key, by_entry
         return self._step[1]
 
     def find_needed(self, holder: Holder, index: int) -> tuple[int, list[tuple[int, int]]]:
-        """Return the number of references that a row has to a log entry, and the ranges of bodies that it needs."""
+        """Return the number of references that a row has to log entry `index`, and the bodies that it needs.
+
+        The bodies are given as (first, end) ranges of positions in the entry's payload.
+        """
         table, key = holder
         if table == STEPS.table:
             return self._find_needed_by_step(key, index)
 
         if (raw := self._disk.row(table, key)) is None or (extent := EXTENTS.unpack(raw)).entry_index != index:
             return 0, []
+        # The unfinished messages are needed. Adding `shift` converts an offset to a position in the payload.
         (floor, ended, _) = self._get_released(key)
         shift = extent.start - extent.first
         return 1, [(first + shift, end + shift) for first, end in ended.gaps(max(floor, extent.first), extent.end)]
 
     def _find_needed_by_step(self, key: bytes, index: int) -> tuple[int, list[tuple[int, int]]]:
+        """Return what `find_needed` returns, for a step.
+
+        An outcome that has not been forgotten needs its result or error, and the message that it keeps, if any.
+        """
         outcomes = self.outcomes(key).get(index, [])
         step_index = int.from_bytes(key[4:], "big")
         forgotten = RangeSet(self._get_released(key).forgotten.get(step_index, ()))
+        # A step has one reference to its own log entry, and one more for each kept message.
         references = int(step_index == index and bool(outcomes))
 
         needed = []
         for outcome in outcomes:
             base = outcome.first
+            # The jobs whose outcomes are not forgotten, relative to the outcome's first job.
             retained = [(first - base, end - base) for first, end in forgotten.gaps(base, base + outcome.count)]
+            # `message` starts with (log index, position in the payload).
             if outcome.message is not None and outcome.message[0] == index:
                 references += 1
                 needed += [(outcome.message[1] + first, outcome.message[1] + end) for first, end in retained]
+            # The results or errors are in the step's own entry, from position `start` on. Jobs may share a single one.
             if step_index == index and outcome.start >= 0 and retained:
                 results = retained if outcome.is_per_job else [(0, 1)]
                 needed += [(outcome.start + first, outcome.start + end) for first, end in results]
@@ -111,10 +129,11 @@ class NeededBodies:
 
         The key comes with its extent, or with None for a step. None alone marks a point where the caller can pause.
         """
-        queue_prefix = queue_key[-4:]
+        queue_prefix = queue_key[-4:]  # The queue's id.
         old_released = _parse_released(row_before)
         new_released = self._get_released(queue_prefix)
 
+        # Yield the steps in which more outcomes have been forgotten.
         for index, ranges in new_released.forgotten.items():
             if old_released.forgotten.get(index) != ranges:
                 yield queue_prefix + number(index), None
@@ -124,6 +143,7 @@ class NeededBodies:
             yield None
             if (first := max(first, yielded_end)) >= end:
                 continue
+            # Yield the extents that overlap the newly finished range, going backwards from its end.
             for key, raw in self.read(
                 EXTENTS.table, queue_prefix, queue_prefix + number(end), is_reverse=True, limit=1
             ):
@@ -135,10 +155,16 @@ class NeededBodies:
 
 
 def _find_newly_ended(old_released: Released, new_released: Released) -> Iterator[tuple[int, int]]:
-    """Yield the ranges of messages that have finished in between. Below the floor, only the last extent can be left."""
+    """Yield the ranges of messages that have finished between two versions of a queue's row.
+
+    All messages below `floor` have finished, and their extents are deleted, except possibly the last one. So only the
+    last of these messages is yielded.
+    """
     if new_released.floor > old_released.floor:
         yield new_released.floor - 1, new_released.floor
 
+    # `pack` returns the starts and the ends of the finished ranges as two arrays. Most ranges are unchanged, so compare
+    # slices of the arrays, and look at single ranges only where the slices differ.
     old_starts, old_ends, starts, ends = (
         array("q", raw) for raw in (*old_released.ended.pack(), *new_released.ended.pack())
     )

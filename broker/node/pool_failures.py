@@ -21,6 +21,7 @@ class PoolFailures:
         self._last: dict[tuple[str | None, str, str], tuple[int, int, Mapping[str, Any]]] = {}
 
     def add(self, args: Mapping[str, Any], caller: Caller | None, now_ms: int) -> None:
+        """Record that a pool has exited with an error. Raises PermissionDenied if the caller may not pull at all."""
         # A pool that cannot import its tasks does not know its queues, so the right to pull from any queue is enough.
         if caller and not any(PULL in caller.on(grant.pattern) for grant in (*caller.grants, *(caller.scope or ()))):
             hint = "a pool needs the right to pull"
@@ -28,6 +29,7 @@ class PoolFailures:
                 hint += f", and {describe_scope(caller.scope)}"
             raise PermissionDenied(f"{caller.name} may not pull from any queue", hint)
 
+        # Count the failures that follow each other within RETENTION_MS. Removing the key first moves it to the end.
         key = caller.user_name if caller else None, args["host"], args["tasks"]
         at_ms, count, _ = self._last.pop(key, (now_ms, 0, args))
         self._last[key] = now_ms, count + 1 if now_ms - at_ms < RETENTION_MS else 1, args

@@ -13,7 +13,11 @@ from ..queues.queue import Queue
 
 
 def describe_for_pool(queue: Queue, pieces: Sequence[Piece]) -> dict[str, Any]:
-    """Return the additional keys of a delivery to a pool."""
+    """Return the additional keys of a delivery to a pool. `pieces` are the leased ranges, each with its batch.
+
+    `once` lists the jobs that have only a single attempt, and `last` the retries that are on their last attempt. `fair`
+    is set for a fair queue. Otherwise `priorities` has the priority of each piece, if any piece has one.
+    """
     # This key is sent even if it is empty, so that the pool can tell that the broker reports such jobs.
     hints: dict[str, Any] = {"once": [*_find_only_attempts(queue, pieces)]}
     if last_retries := [retry for _, span in pieces if span.failures for retry in _find_last_retries(queue, span)]:
@@ -29,7 +33,8 @@ def describe_for_pool(queue: Queue, pieces: Sequence[Piece]) -> dict[str, Any]:
 
 def _find_only_attempts(queue: Queue, pieces: Sequence[Piece]) -> Iterator[tuple[int, int]]:
     """Yield (first offset, count) for the jobs that have a single attempt."""
-    may_be_default = 1 in (
+    # A job without its own `max_failures` uses the value of its queue or task.
+    may_default_to_one = 1 in (
         queue.options.max_failures,
         *(options.get("max_failures") for options in queue.task_options.values()),
     )
@@ -37,7 +42,7 @@ def _find_only_attempts(queue: Queue, pieces: Sequence[Piece]) -> Iterator[tuple
         max_failures = (extent.properties or {}).get("max_failures")
         if max_failures == 1 and not span.failures:
             yield span.first, span.end - span.first
-        elif max_failures is None and may_be_default and not span.failures:
+        elif max_failures is None and may_default_to_one and not span.failures:
             yield from ((part.first, part.end - part.first) for part in find_last_attempts(queue, span))
 
 

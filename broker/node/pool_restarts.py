@@ -33,7 +33,10 @@ class PoolRestarts:
         self._recorded: deque[tuple[str | None, int, int]] = deque(maxlen=RECORDED_MAX)
 
     def request(self, route: bytes, args: Mapping[str, Any], caller: Caller | None) -> dict[str, Any]:
-        """Ask a pool to restart. Return {} until the pool has tried the new code, and then the `error` or ""."""
+        """Ask a pool to restart. `args["number"]` identifies the request, which the client repeats.
+
+        The reply is empty until the pool has tried the new code. Then it has `error`, which is "" on success.
+        """
         if "number" not in args:  # The client only wants to know whether it may.
             return {}
         session_id = args["session"]
@@ -44,8 +47,8 @@ class PoolRestarts:
         if "restart" not in report:
             raise InvalidArgument("this pool cannot restart itself", "stop it on its host, and start it again")
 
-        answered, error, directory = report["restart"]
-        if answered == number:
+        answered_number, error, directory = report["restart"]
+        if answered_number == number:
             return {"error": error, "directory": directory} if directory else {"error": error}
         self._record(route, caller, session_id, number, report)
         self._reports.restarts[session_id] = number
@@ -54,13 +57,14 @@ class PoolRestarts:
     def _record(
         self, route: bytes, caller: Caller | None, session_id: int, number: int, report: Mapping[str, Any]
     ) -> None:
-        """Write who has asked to the log, and to the audit log if the broker has users."""
+        """Log who has asked for a restart, and add an audit record if the broker has users. Repeats are ignored."""
         user = None if caller is None else caller.name
         if (user, session_id, number) in self._recorded:
             return
         self._recorded.append((user, session_id, number))
 
         address = self._context.surroundings.host_of(route) or "this machine"
+        # The names come from the pool, so make sure that they cannot forge a log line.
         pool = visible(f"{report['name']} on {report['host']}").replace("\n", " ")
         logger.info("%s at %s asks the pool %s (pid %d) to restart", user or "a client", address, pool, report["pid"])
         if caller is not None:

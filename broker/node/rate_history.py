@@ -45,19 +45,22 @@ class RateHistory:
             return
 
         minute = now_ms // MINUTE_MS
+        # The array has three numbers per minute, so the last three are the latest (minute, published, finished).
         minutes = self._minutes.setdefault(queue.id, array("I"))
         if not minutes or minutes[-3] != minute:
             minutes.extend((minute, 0, 0))
-        for index in (-2, -1):  # The total of finished messages drops when a consumer group is deleted.
+        # Add to the published and the finished count. A total can drop when a consumer group is deleted.
+        for index in (-2, -1):
             minutes[index] = min(COUNT_MAX, minutes[index] + max(0, new_totals[index] - old_totals[index]))
+        # Drop the minutes that are more than a day old.
         while minutes[0] < minute - MINUTES:
             del minutes[:3]
 
     def describe(self, queue: Queue, now_ms: int) -> dict[str, Any]:
-        """Return the reply to a `rates` request."""
+        """Return the reply to a `rates` request, with [wall-clock time, published, finished] for each active minute."""
         to_wall_ms = self._state.clock.at
         minutes = self._minutes.get(queue.id, array("I"))
-        self._state.work += len(minutes) >> 3
+        self._state.work += len(minutes) >> 3  # Charge the cost of building the reply.
         rows = [
             [to_wall_ms(minutes[index] * MINUTE_MS), minutes[index + 1], minutes[index + 2]]
             for index in range(0, len(minutes), 3)

@@ -105,19 +105,21 @@ class Refusals:
         self._enforce_limits()
         refusals = self.queues.setdefault(queue.id, QueueRefusals())
         refusals.refused.setdefault(outline, RangeSet()).include(first, end)
-        if (left_jobs := refusals.awaiting.get(outline)) is not None:
-            for start, stop in [*left_jobs.within(first, end)]:
-                left_jobs.cut(start, stop)
+        # The jobs no longer wait for the version that has just refused them.
+        if (awaiting_jobs := refusals.awaiting.get(outline)) is not None:
+            for start, stop in [*awaiting_jobs.within(first, end)]:
+                awaiting_jobs.cut(start, stop)
         for other_outline in awaited:
             refusals.awaiting.setdefault(other_outline, RangeSet()).include(first, end)
             self._additions += 1
         self._additions += 1
 
     def find_unfinished(self, queue: Queue) -> QueueRefusals | None:
-        """Return the refusals of a queue, unless all its refused jobs are known to have finished."""
+        """Forget the refusals of a queue's finished jobs, and return the rest, or None if there are none."""
         refusals = self.queues.get(queue.id)
         if refusals is None:
             return None
+        # All jobs below the floor of the queue's only consumer group have finished.
         refusals.forget_below(queue.groups[""].floor)
         if not refusals.refused:
             del self.queues[queue.id]

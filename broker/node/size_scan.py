@@ -6,6 +6,10 @@ reads the sizes of the unfinished messages, and puts them into a `Measure` comma
 - all unmeasured messages of a queue with `max_bytes`, which it has after an upgrade, an import or a new limit;
 - messages that are about to move into such a queue;
 - messages that stay behind in a large batch of any other queue, so that its reported size is right.
+
+An *extent* is a batch of consecutive messages in one log entry. In a queue's only consumer group, `groups[""]`, all
+messages below `floor` or in `ended` have finished, so the gaps of `ended` are the unfinished messages. `state.work`
+counts the cost of a turn. `has_room` is false if the storage is too full for a command.
 """
 
 from __future__ import annotations
@@ -50,6 +54,7 @@ class SizeScan:
     def measure_limited_queues(self, has_room: bool) -> Iterator[cmd.Measure]:
         """Yield at most one command, for the next unmeasured extents of one of the queues in `State.unmeasured`."""
         unmeasured = self._state.unmeasured
+        # Take the first queue. If it has more to measure, it is added again at the end.
         del unmeasured[queue_id := next(iter(unmeasured))]
         queue = self._state.queues.with_id(queue_id)
         if not has_room or queue is None or not self._state.counts_sizes(queue):
@@ -58,6 +63,7 @@ class SizeScan:
         sizes = queue.sizes
         offsets = []
         offset = max(sizes.searched, queue.first_needed)
+        # Collect the next unmeasured extents, skipping measured ranges and holes, whose messages are no longer stored.
         for _ in range(RANGES_MAX):
             if offset < queue.next and (end := sizes.measured.end_at(offset) or queue.holes.end_at(offset)):
                 offset = end
@@ -65,6 +71,7 @@ class SizeScan:
                 offsets.append((extent := queue.extents.at(offset)).first)
                 offset = extent.end
 
+        # The next search starts at the first of these extents, because the command may not measure all of them.
         sizes.searched = offsets[0] if offsets else offset
         if sizes.searched < queue.next:
             unmeasured[queue_id] = None
@@ -75,27 +82,33 @@ class SizeScan:
         """Continue the search for messages that stay behind, and yield at most one command."""
         self.due_ms = now_ms + STEP_MS
         if has_room and self._state.protocol >= LONG_LIFE_PROTOCOL:
+            # Each call takes one step, which ends with a command or after RANGES_MAX ranges.
             for count, command in enumerate(self._search):
                 if command is not None:
                     yield command
                 if command is not None or count == RANGES_MAX:
                     return
+        # The search has ended or cannot run now. Start a new one after a pause.
         self.due_ms, self._search, self._seen = now_ms + SCAN_MS, self._search_left_behind(self._seen), set()
 
     def _search_left_behind(self, seen_earlier: set[tuple[int, int]]) -> Iterator[cmd.Measure | None]:
         """Yield a command for each partly finished extent that is also in `seen_earlier`, and None in between.
 
-        The state may change at each yield.
+        `seen_earlier` has the partly finished extents of the previous search, so only messages that stay behind are
+        measured. The state may change at each yield.
         """
         for id in [*self._state.queues.loaded]:
             offset = 0
             while (queue := self._state.queues.loaded.get(id)) is not None:
+                # If the two byte counts are equal, all stored messages have been measured.
                 if queue.kind != QUEUE or queue.deleted or queue.bytes == queue.sizes.bytes:
                     break
                 if self._state.counts_sizes(queue):  # It was skipped, for example because the storage was full.
                     self._state.request_measurement(queue)
                     break
 
+                # Take the next (first, end) run of unfinished messages. Only the extents at its two ends can be partly
+                # finished.
                 group = queue.groups[""]
                 if (run := next(group.ended.gaps(max(offset, group.floor), queue.next), None)) is None:
                     break
@@ -128,10 +141,12 @@ def measure_before_moving(command: cmd.Command, payloads: PayloadReader) -> list
         if isinstance(command, cmd.Move):
             parts = find_oldest_ready(state, job_queue(state, command.queue), command.limit)
         else:
+            # `[:3]` is (dead-letter queue, first offset, end offset).
             parts = [letters[:3] for letters in letters_of(state, target, command)]
     except PenstockError:
         return []  # The command will be refused for the same reason.
 
+    # Collect the first offsets of the extents whose sizes are only estimates. The inner dictionaries are ordered sets.
     offsets_by_queue: dict[int, dict[int, None]] = {}
     for queue, start, stop in parts:
         for extent, first, end in queue.extents.between(start, stop):
@@ -156,12 +171,15 @@ def with_sizes(command: cmd.Measure, payloads: PayloadReader, work: int = STEP_W
 
 
 def _sizes_of(queue: Queue, extent: Extent, payloads: PayloadReader) -> tuple[int, ...]:
+    """Return the size in bytes of each message of an extent. Finished messages have the size 0."""
     group = queue.groups[""]
     runs = [*group.ended.gaps(max(extent.first, group.floor), extent.end)]
     payloads.state.work += extent.count >> 3
+    # There is no need to read the payload if all messages have finished, or if it has only one message.
     if not runs or extent.total == 1:
         return (extent.size if runs else 0,) * extent.count
 
+    # Read the unfinished messages from the log, and get the sizes of their bodies, headers and large values.
     raw = payloads(extent.entry_index)
     shift = extent.start - extent.first
     bounds = payloads.bounds(extent.entry_index, raw)
@@ -169,6 +187,7 @@ def _sizes_of(queue: Queue, extent: Extent, payloads: PayloadReader) -> tuple[in
     payloads.state.work += len(unfinished) >> 11
     weights = weights_of(payloads.state, *unpack_payload(unfinished))
 
+    # Divide the total size among them. If they are only a part of the payload, compute their total first.
     total = extent.size
     if len(weights) < extent.total:
         # A listed value counts only as far as the extent has counted it, because other batches may share it.
