@@ -422,3 +422,22 @@ def test_the_gate_also_notices_what_a_client_sends_that_reads_no_replies() -> No
             client.sendall(bytes(2000))
             accepted.recv(2000, socket.MSG_WAITALL)
         assert backlog.check(1000, number_limit=2) is arrival
+
+
+def test_postponed_and_new_requests_share_the_bytes_of_one_turn() -> None:
+    server = ClientSocket(["ipc://*"], 1 << 20, Limits(), Counters())
+    with zmq.Context() as context, ExitStack() as stack:
+        stack.callback(server.close)
+        slow, fast = (stack.enter_context(context.socket(zmq.DEALER)) for _ in range(2))
+        for client in (slow, fast):
+            client.connect(server.endpoints[0])
+        slow.send(b"s" * 100)
+        server.put_back(server.receive(lambda: 10_000, 1, 1 << 20) * 9)
+
+        def receive_with_a_new_request() -> list[bytes]:
+            fast.send(b"f" * 100)
+            assert server._socket.poll(10_000)
+            return [frames[0][:1] for _, frames in server.receive(lambda: 0, 100, 150)]
+
+        assert receive_with_a_new_request() == [b"f", b"s"]
+        assert receive_with_a_new_request() == [b"s", b"s"]

@@ -174,3 +174,26 @@ def test_no_lease_ends_while_the_hello_of_its_client_waits_unread(monkeypatch: p
         world.turn()
     world.advance(10_000)
     assert client.do("ack", lease=lease, ranges=[[0, 1]]).ok == {}
+
+
+def test_a_pull_whose_sequence_leaves_a_gap_is_refused_and_leases_nothing() -> None:
+    _, client = start()
+    client.append("jobs", b"x")
+    assert client.call("pull", client.sequence + 2, {"queue": "jobs", "messages": 1}).status == "ProtocolError"
+    assert client.pull("jobs").offsets == [0]
+
+
+def test_adjacent_messages_in_one_delivery_keep_their_own_attempts() -> None:
+    _, client = start()
+    client.append("jobs", b"again", b"new")
+    client.do("release", lease=client.pull("jobs").ok["lease"])
+    assert [fields[:3] for fields in client.pull("jobs", 2).ok["ranges"]] == [(0, 1, 2), (1, 1, 1)]
+
+
+@pytest.mark.parametrize("priority", [0, 3])
+def test_an_expired_message_is_not_delivered_even_before_housekeeping_has_seen_it(priority: int) -> None:
+    world, client = start()
+    assert client.do("append", wire.pack_payload([b"old"]), queue="jobs", count=1, priority=priority, ttl_ms=100).ok
+    client.append("jobs", b"new")
+    world.now_ms += 200
+    assert client.pull("jobs", 2).bodies == [b"new"]

@@ -7,6 +7,7 @@ from random import Random
 import pytest
 from kit.world import Client, World
 
+from penstock.broker.commands import dependencies
 from penstock.broker.commands.state_machine import StateMachine
 from penstock.broker.node import checkpoint
 from penstock.broker.node.turn_context import Limits
@@ -186,3 +187,21 @@ def test_a_child_of_an_array_waits_for_all_of_it_also_after_restarts(clean: bool
         world.turn()
         found = ana.do("job_status", queue="late", offsets=[0, 1]).ok["jobs"]
         assert [job["status"] for job in found] == status
+
+
+def test_a_request_leaves_a_backlog_of_dependent_jobs_to_housekeeping(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(dependencies, "RESOLVED_MAX", 1)
+    world = World()
+    ana = Client(world, "ana")
+    ana.do("create", name="jobs", kind="queue")
+    ana.append("jobs", b"parent")
+    for _ in range(5):
+        assert ana.do("append", wire.pack_payload([b"child"]), queue="jobs", count=1, after=[["jobs", 0, 1]]).ok
+    lease = ana.pull("jobs").ok["lease"]
+    world.node.housekeeping.resume_ms = world.now_ms + 1_000
+
+    ana.do("ack", lease=lease, ranges=[[0, 1]])
+    parent_ends = world.node.context.state.parent_ends
+    assert len(parent_ends) == 4
+    ana.append("jobs", b"unrelated")
+    assert len(parent_ends) == 4

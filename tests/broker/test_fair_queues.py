@@ -220,3 +220,53 @@ def test_no_job_of_a_paused_queue_is_called_the_next_one():
     assert [*reasons(ana, 1)] == ["next"]
     ana.do("pause", name="q")
     assert [*reasons(ana, 1)] == ["paused"]
+
+
+def test_a_pull_sets_aside_a_limited_number_of_ranges(monkeypatch):
+    monkeypatch.setattr(consumer_group, "BLOCKED_MAX", 3)
+    world, ana = ordered(*[("big", 1)] * 6, ("small", 1))
+    take(ana)
+    assert take(ana)[1] == []
+    assert world.node.context.state.queue("q").groups[""].cursor == 4
+
+
+def test_a_waiting_pull_goes_on_after_it_has_only_set_messages_aside(monkeypatch):
+    monkeypatch.setattr(consumer_group, "BLOCKED_MAX", 3)
+    world, ana = ordered(*[("big", 1)] * 20, ("small", 1))
+    take(ana)
+    ana.ask("pull", queue="q", messages=1, wait_ms=60_000)
+    world.advance(10)
+    assert [reply.bodies for reply in ana.heard()] == [[b"small"]]
+
+
+def test_a_limited_number_of_jobs_of_other_tasks_are_set_aside_and_stay_ready(monkeypatch):
+    monkeypatch.setattr(consumer_group, "BLOCKED_MAX", 3)
+    _, ana = ordered()
+    ana.append("q", *[b"x"] * 6, headers=[{KEY: str(number), TASK: task} for number, task in enumerate("xxxxxy")])
+    assert take(ana, tasks=["y"])[1] == []
+    assert take(ana, 9, tasks=["x"])[0].offsets == [0, 1, 2, 3, 4]
+
+
+def test_one_pull_is_divided_among_the_tenants():
+    _, ana = fair()
+    for tenant in "ab":
+        send(ana, tenant, 9)
+    assert Counter(take(ana, 6)[1]) == {"a": 3, "b": 3}
+
+
+def test_a_tenant_earns_no_credit_while_no_pull_accepts_its_jobs():
+    world, ana = fair()
+    send(ana, "idle", 20, task="x")
+    send(ana, "busy", 20, task="y")
+    for _ in range(10):
+        reply, _ = take(ana, tasks=["y"])
+        world.advance(100)
+        ack(ana, reply)
+
+    served = []
+    for _ in range(6):
+        reply, names = take(ana)
+        served += names
+        world.advance(100)
+        ack(ana, reply)
+    assert "busy" in served

@@ -231,3 +231,24 @@ def test_a_lease_that_is_extended_again_and_again_has_few_timers_and_ends_in_tim
     assert set(state.leases) == {*leases}
     world.advance(2_000)
     assert set(state.leases) == {leases[0]}
+
+
+def test_no_session_ends_right_after_the_broker_was_stalled() -> None:
+    world = World(limits=Limits(session_timeout_ms=10_000))
+    Client(world, "ana")
+    world.advance(9_900)
+    world.now_ms += housekeeping.PAUSE_MS
+    world.turn()
+    world.advance(housekeeping.GRACE_MS - 1)
+    assert len(world.node.context.state.sessions) == 1
+    world.advance(housekeeping.SESSIONS_MS)
+    assert not world.node.context.state.sessions
+
+
+def test_more_silent_sessions_than_one_turn_ends_are_ended_without_a_pause(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(housekeeping, "SILENT_MAX", 1)
+    world = World(limits=Limits(session_timeout_ms=10_000))
+    for name in ("ana", "bob", "eve"):
+        Client(world, name)
+    world.advance(10_000 + housekeeping.SESSIONS_MS // 2)
+    assert not world.node.context.state.sessions

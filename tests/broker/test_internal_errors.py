@@ -10,10 +10,12 @@ from kit.world import Client, World
 
 from penstock.broker.commands import state_machine
 from penstock.broker.node import checkpoint, leasing
+from penstock.broker.node.declared_queues import DeclaredQueues
 from penstock.broker.node.turn_context import Limits
 from penstock.broker.requests import reads
 from penstock.broker.storage.recovery import load_state_machine
 from penstock.peers import commands as cmd
+from penstock.peers.commands import Create
 from penstock.peers.entry import Entry
 from penstock.protocol import wire
 
@@ -201,3 +203,13 @@ def test_a_checkpoint_that_fails_is_made_later(world: World, ana: Client, monkey
     world.advance(60_000)
     assert world.node.checkpoint_policy.covered >= world.node.raft.log.last - 1
     assert Client(world, "bob").pull("jobs", 5).bodies == [b"one", b"two", b"three"]
+
+
+def test_declared_queues_are_not_created_while_housekeeping_pauses_after_a_bug() -> None:
+    world = World()
+    world.node.declared = DeclaredQueues([Create("orders", "queue", {})])
+    world.node.housekeeping.resume_ms = world.now_ms + 1_000
+    world.advance(999)
+    assert "orders" not in world.node.context.state.queues
+    world.advance(1)
+    assert "orders" in world.node.context.state.queues

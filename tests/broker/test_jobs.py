@@ -12,6 +12,7 @@ from penstock.broker.node import checkpoint
 from penstock.broker.node.turn_context import Limits
 from penstock.broker.queues.extents import Extents
 from penstock.broker.requests import job_explain
+from penstock.broker.requests.proposals import BULK_WORK
 from penstock.broker.state import job_status
 from penstock.broker.state.sessions import WINDOW
 from penstock.broker.storage.recovery import load_state_machine
@@ -595,3 +596,42 @@ def test_a_job_that_begins_emits_one_event_for_each_attempt(world: World, ana: C
 def test_each_job_of_a_batch_shows_its_own_id(ana: Client) -> None:
     ana.do("append", wire.pack_payload([b"a", b"b"]), queue="jobs", count=2, ids=["first", "second"])
     assert [info(ana, offset)["own_id"] for offset in range(2)] == ["first", "second"]
+
+
+def test_a_pull_that_has_reached_its_bytes_names_the_backlog_of_an_ordered_queue(ana: Client) -> None:
+    ana.do("create", name="ordered", kind="queue", options={"ordered_by": "key"})
+    ana.append("ordered", *[b"x" * 1_000] * 10)
+    assert ana.do("pull", queue="ordered", messages=9, bytes=2_500, tasks=[None]).ok["backlog"] == (8, 0)
+
+
+def test_a_pull_that_reaches_the_limit_of_its_queue_names_no_backlog(ana: Client) -> None:
+    ana.do("create", name="limited", kind="queue", options={"max_leased": 2})
+    ana.append("limited", *[b"x"] * 10)
+    assert "backlog" not in ana.do("pull", queue="limited", messages=2, tasks=[None]).ok
+
+
+def test_a_job_whose_result_was_refused_is_explained_by_the_full_storage(world: World, ana: Client) -> None:
+    ana.append("jobs", b"x")
+    lease = pulled(ana, 1)["lease"]
+    state = world.node.context.state
+    world.node.context.refused_results.record(state, state.leases[lease].session, lease, ((0, 1),), "StorageFull")
+    assert "storage_full" in [reason["code"] for reason in ana.do("job_explain", queue="jobs", offset=0).ok["reasons"]]
+
+
+def test_a_rerun_counts_as_a_published_message(world: World, ana: Client) -> None:
+    ana.append("jobs", b"x")
+    ana.do("job_cancel", queue="jobs", offset=0)
+    assert ana.do("job_rerun", queue="jobs", offset=0).ok
+    assert world.node.counters.appended == 2
+
+
+def test_cancelling_a_range_of_jobs_is_charged_by_their_number() -> None:
+    world = World()
+    ana = Client(world, "ana")
+    ana.do("create", name="jobs", kind="queue")
+    ana.append("jobs", *[b"x"] * 1_000)
+    state = world.node.context.state
+    old_work = state.work
+    request = wire.request("job_cancel", ana.number("job_cancel"), {"queue": "jobs", "offset": 0, "count": 1_000})
+    world.node.requests.handle(ana.route, request)
+    assert state.work - old_work >= 1_000 * BULK_WORK

@@ -13,6 +13,7 @@ from shutil import copy, copytree
 
 import lmdb
 import pytest
+from kit.peers import report
 
 from penstock.broker.node.checkpoint import Writes
 from penstock.broker.offline.backup import back_up
@@ -407,3 +408,16 @@ def test_a_record_as_disk_format_8_has_it_is_read() -> None:
     """A broker of any later release may be started on the directory of one that has crashed."""
     record = bytes.fromhex("3132333435363738616263646566676860dc749d0000000f9401070792c4036f6e65c40374776f")
     assert journal.read(record, b"12345678abcdefgh") == (1, {7: b"one", 8: b"two"})
+
+
+def test_a_new_protocol_and_the_reports_of_other_nodes_bypass_the_journal(tmp_path: Path) -> None:
+    """A journal record has only the entries, and would lose what is written along with them."""
+    node = Node(tmp_path / "node")
+    node.write(b"journaled")
+    old_commits = node.store._env.info()["last_txnid"]
+    node.store.keep_reports({2: report(200, written=50)})
+    node.write(b"with a report")
+    assert node.store._env.info()["last_txnid"] == old_commits + 1
+    node.store.commit(Writes(None, [Entry(4, 1, 0, 0, 0, SetProtocol(PROTOCOL), b"")], None, None))
+    assert node.store._env.info()["last_txnid"] == old_commits + 2
+    node.store.close()

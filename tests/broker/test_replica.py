@@ -469,3 +469,50 @@ def test_a_node_without_a_primary_advises_starting_only_unreachable_nodes(connec
     assert reply.status == "NoQuorum"
     assert reply.body["message"].endswith(reason)
     assert ("start" in reply.body["hint"]) == (connected != {2, 3})
+
+
+def test_a_transfer_to_a_node_that_is_no_longer_a_voter_is_dropped() -> None:
+    replica = Replica()
+    replica.elect()
+    replica.node.requests.transfer_target = 4
+    replica.turn()
+    assert not replica.node.pauses_requests
+
+
+def test_a_primary_proposes_nothing_while_it_hands_over_its_role() -> None:
+    replica = Replica()
+    replica.elect()
+    replica.node.first_user = Secure("0f", "admin", b"k" * 32)
+    replica.node.requests.transfer_target = 2
+    assert not replica.turn().writes.entries
+
+
+def test_a_deposed_primary_applies_no_entry_of_its_successor_to_its_uncommitted_state() -> None:
+    replica = Replica()
+    replica.elect()
+    state = replica.node.context.state
+    old_applied = state.applied
+    entries = tuple(Entry(index, 2, 0, 0, 0, Noop(), b"") for index in range(2, old_applied + 3))
+    last = entries[-1].index
+    assert replica.turn(AppendEntries(2, 2, 1, 1, entries, last, 1, last, False)).deposed
+    assert state.applied == old_applied
+
+
+def test_a_primary_confirms_nothing_that_only_the_replicas_have_flushed() -> None:
+    replica = Replica()
+    replica.elect()
+    raft = replica.node.raft
+    assert not replica.turn(heard=[(b"client", _frames("hello", 0, {"version": 1, "client": "test"}))]).replies
+    turn = replica.turn(*(AppendEntriesResponse(1, node, raft.log.last, raft.round) for node in (2, 3)))
+    assert raft.log.stable < raft.log.commit == raft.log.last
+    assert not turn.replies
+
+
+def test_the_last_turn_of_a_primary_does_not_leave_its_write_to_the_background() -> None:
+    replica = Replica()
+    replica.elect()
+    replica.node.context.propose(0, 0, Noop())
+    replica.node.overlap.mark_flushing()
+    turn = replica.node.close(replica.now_ms)
+    assert turn.writes.entries
+    assert not turn.may_flush_later

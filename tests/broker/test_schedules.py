@@ -463,3 +463,22 @@ def test_due_times_stay_in_order_whatever_changes() -> None:
     assert first is not None
     assert first.next_ms == min(it.next_ms for it in book.by_name.values())
     assert len(book._due) <= 2 * len(book.by_name) + schedules.STALE_MAX + 1
+
+
+def test_a_schedule_submits_no_job_while_the_storage_is_full(world: World, ana: Client) -> None:
+    add(ana)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(world.disk, "spare_bytes", lambda: 0)
+        world.advance(MINUTE_MS + 1_000)
+        assert world.node.context.state.queue("jobs").next == 0
+    world.advance(2_000)
+    assert world.node.context.state.queue("jobs").next == 1
+
+
+def test_cancelling_a_scheduled_job_can_be_repeated_with_its_key(world: World, ana: Client) -> None:
+    add(ana)
+    world.advance(MINUTE_MS)
+    assert ana.do("job_cancel", queue="jobs", offset=0, once="key").ok["cancelled"] == 1
+    repeated = ana.do("job_cancel", queue="jobs", offset=0, once="key").ok
+    assert repeated["repeated"]
+    assert "differs" not in repeated

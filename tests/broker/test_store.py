@@ -589,3 +589,15 @@ def test_rule_7_what_other_nodes_reported_goes_to_disk_with_the_next_commit(tmp_
     store = Store(tmp_path, 16 * MIB)
     assert store.read_saved_state().reports == {2: report(200, written=50)}
     store.close()
+
+
+def test_the_rows_that_a_checkpoint_writes_again_count_as_unflushed_bytes(tmp_path: Path) -> None:
+    store = Store(tmp_path, 64 * MIB, "interval")
+    world = World(store)
+    store.flush()
+    store._owed_bytes = MIB
+    world.node.context.limits.checkpoint_entries = 1
+    Client(world, "ana")
+    assert store._owed_bytes == 0
+    assert store._open_bytes >= MIB
+    store.close()
