@@ -36,6 +36,7 @@ from .suspects import Suspects
 from .wall_clock import WallClock
 
 Piece = tuple[Extent, Span]  # Messages to deliver, as (their location in the log, their range of offsets).
+Candidate = tuple[Extent, int, int, PendingRange | None]  # Ready messages, as `Group._candidates` yields them.
 # The most pull filters (sets of job kinds) for which the position of the last search for a matching job is cached.
 SEARCHES_MAX = 1_000
 
@@ -163,49 +164,83 @@ class Group:
             candidates = self._chosen_candidates(extents, next_offset, now_ms, only)
         else:
             candidates = self._candidates(extents, next_offset, now_ms, numbers, joins_blocked)
+        keys = self.keys
+        if keys is not None and joins_blocked:
+            candidates = self._skip_blocked(keys, candidates)
 
-        steps_left = BLOCKED_MAX
+        least_count = 1  # A lease gets its first message, however large it is.
         for extent, start, stop, item in candidates:
-            if joins_blocked and item is None and self.keys is not None and self._block(self.keys, extent, start, stop):
-                if not (steps_left := steps_left - 1):  # The primary pulls again, so that no command takes long.
-                    break
-                continue
-
             average_size = extent.size // extent.count or 1
-            take_count = min(stop - start, count, max(size_max // average_size, 0 if pieces else 1))
-            if self.keys is not None and take_count:
-                take_count = 1
-                is_free = self.keys.claim(extent.key_of(start), start)
-                if not is_free or (numbers is not None and self.kinds.number_at(start) not in numbers):
-                    self._set_aside(start, item, READY if is_free else BLOCKED)
-                    continue
+            take_count = min(stop - start, count, max(size_max // average_size, least_count))
             if take_count == 0:
                 break
+            if keys is not None:
+                if not self._claim_or_set_aside(keys, extent, start, item, numbers):
+                    continue
+                take_count = 1  # The next message may have another key.
 
-            end = start + take_count
             if count_wait is not None:
                 since_ms = extent.stamp_ms if item is None else self._ready_since(extent, item)
                 if since_ms is not None:
                     count_wait(now_ms - since_ms, take_count)
+            self._lease(pieces, extent, start, start + take_count, item)
 
-            if item is None:
-                self._skip_in_cursor(start, end)
-                span = Span(start, end, 1, 0)
-            else:
-                self.pending.cut(item, start, end)
-                span = Span(start, end, item.attempt + 1, item.failures)
-            if pieces and pieces[-1][0] is extent and pieces[-1][1][1:] == (start, *span[2:]):
-                pieces[-1] = extent, pieces[-1][1]._replace(end=end)
-            else:
-                pieces.append((extent, span))
-
+            least_count = 0
             count -= take_count
             size_max -= take_count * average_size
-            self.leased += take_count
             ranges_max -= 1
             if count <= 0 or size_max <= 0 or ranges_max <= 0:
                 break
         return pieces
+
+    def _lease(self, pieces: list[Piece], extent: Extent, first: int, end: int, item: PendingRange | None) -> None:
+        """Count the ready messages [first, end) as leased, and add them to `pieces`.
+
+        `item` is None if they are not in `pending`.
+        """
+        if item is None:
+            if self.cursor == first:  # This inlines `_skip_in_cursor`, since it runs for every range.
+                self.cursor = end
+            else:
+                self.skipped.add(first, end)
+            attempt = 1
+            failures = 0
+        else:
+            self.pending.cut(item, first, end)
+            attempt = item.attempt + 1
+            failures = item.failures
+        self.leased += end - first
+
+        if pieces and pieces[-1][0] is extent:
+            last = pieces[-1][1]
+            if last.end == first and last.attempt == attempt and last.failures == failures:
+                pieces[-1] = extent, Span(last.first, end, attempt, failures)
+                return
+        pieces.append((extent, Span(first, end, attempt, failures)))
+
+    def _skip_blocked(self, keys: KeyOrder, candidates: Iterator[Candidate]) -> Iterator[Candidate]:
+        """Yield the candidates, except new messages whose key is in use. Those are set aside, a range at a time."""
+        steps_left = BLOCKED_MAX
+        for candidate in candidates:
+            extent, start, stop, item = candidate
+            if item is None and self._block(keys, extent, start, stop):
+                steps_left -= 1
+                if steps_left == 0:  # The primary pulls again, so that no command takes long.
+                    return
+            else:
+                yield candidate
+
+    def _claim_or_set_aside(
+        self, keys: KeyOrder, extent: Extent, offset: int, item: PendingRange | None, numbers: Numbers | None
+    ) -> bool:
+        """Claim a message's ordering key, and return whether the pull may have the message. If not, set it aside."""
+        if not keys.claim(extent.key_of(offset), offset):
+            self._set_aside(offset, item, BLOCKED)
+            return False
+        if numbers is not None and self.kinds.number_at(offset) not in numbers:
+            self._set_aside(offset, item, READY)
+            return False
+        return True
 
     def _ready_since(self, extent: Extent, item: PendingRange) -> int | None:
         """Return the time at which the messages in `item` became ready for delivery.
@@ -239,9 +274,7 @@ class Group:
         """Return whether so many messages wait for their keys that no further new message is examined."""
         return self.keys is not None and (self.keys.ranges if joins_blocked else self.pending.blocked) >= BLOCKED_MAX
 
-    def _chosen_candidates(
-        self, extents: Extents, next_offset: int, now_ms: int, only: Ranges
-    ) -> Iterator[tuple[Extent, int, int, PendingRange | None]]:
+    def _chosen_candidates(self, extents: Extents, next_offset: int, now_ms: int, only: Ranges) -> Iterator[Candidate]:
         """Like `_candidates`, but yield the ready messages among `only`."""
         for first, count in only:
             end = min(first + count, next_offset)
@@ -271,7 +304,7 @@ class Group:
 
     def _candidates(
         self, extents: Extents, next_offset: int, now_ms: int, numbers: Numbers | None, joins_blocked: bool
-    ) -> Iterator[tuple[Extent, int, int, PendingRange | None]]:
+    ) -> Iterator[Candidate]:
         """Yield the ready messages in delivery order, as (location in the log, first, end, `PendingRange`).
 
         The last field is None for messages that are not in `pending`. The caller must take the yielded messages before
@@ -280,13 +313,8 @@ class Group:
         pending = self.pending
         kinds = self.kinds.numbers if numbers is None else numbers
         if pending.total:
-            for priority in pending.priorities():
-                while priority and (item := pending.next_ready(priority, now_ms, kinds)) is not None:
-                    if item.is_over(now_ms):
-                        pending.skip_expired(item)
-                        continue
-                    extent = extents.at(item.first)
-                    yield extent, item.first, min(item.end, extent.end), item
+            for priority in filter(None, pending.priorities()):  # Priority 0 is interleaved with the new messages.
+                yield from self._candidates_with_priority(extents, priority, now_ms, kinds)
 
         # In a queue ordered by key, `grant` must also see the jobs that the pull does not accept, because they hold up
         # their keys.
@@ -294,27 +322,35 @@ class Group:
         while True:
             fresh = self._first_fresh(next_offset, searched)
             is_jammed = pending.blocked and self.is_jammed(joins_blocked)
-            if is_jammed or (searched is not numbers and pending.ready >= BLOCKED_MAX):
+            has_many_unaccepted = searched is not numbers and pending.ready >= BLOCKED_MAX
+            if is_jammed or has_many_unaccepted:
                 # Too many messages already wait for their ordering key or for another consumer, so look at no further
                 # new messages.
                 fresh = next_offset
 
-            item_without_priority = self._next_without_priority(fresh, now_ms, kinds) if pending.total else None
-            if item_without_priority is not None and item_without_priority.is_over(now_ms):
-                pending.skip_expired(item_without_priority)
-            elif item_without_priority is not None:
-                extent = extents.at(item_without_priority.first)
-                yield (
-                    extent,
-                    item_without_priority.first,
-                    min(item_without_priority.end, extent.end),
-                    item_without_priority,
-                )
+            item = self._next_without_priority(fresh, now_ms, kinds) if pending.total else None
+            if item is not None and item.is_over(now_ms):
+                pending.skip_expired(item)
+            elif item is not None:
+                extent = extents.at(item.first)
+                yield extent, item.first, min(item.end, extent.end), item
             elif fresh < next_offset:
                 extent = extents.at(fresh)
                 yield extent, fresh, self._fresh_end(fresh, min(extent.end, next_offset), searched), None
             else:
                 return
+
+    def _candidates_with_priority(
+        self, extents: Extents, priority: int, now_ms: int, numbers: Numbers
+    ) -> Iterator[Candidate]:
+        """Like `_candidates`, but yield only the messages with one priority above 0."""
+        pending = self.pending
+        while (item := pending.next_ready(priority, now_ms, numbers)) is not None:
+            if item.is_over(now_ms):
+                pending.skip_expired(item)
+            else:
+                extent = extents.at(item.first)
+                yield extent, item.first, min(item.end, extent.end), item
 
     def _next_without_priority(self, fresh: int, now_ms: int, numbers: Numbers) -> PendingRange | None:
         """Return the next returned or delayed messages of priority 0 to deliver before the new one at `fresh`."""

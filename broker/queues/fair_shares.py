@@ -12,7 +12,7 @@ group before it is used, and dropped if it is stale. The group gives a new hint 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from heapq import heapify, heappop, heappush, nlargest
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -32,6 +32,7 @@ SCAN_MAX: Final = 1_000
 PASSED_MAX: Final = 32  # The most ranges of a tenant that one choice passes over.
 FIRST_JOB_MS: Final = 100.0  # The assumed duration of a job until one has finished.
 LEAST_MS: Final = 0.001
+NO_LIMIT: Final = 1 << 62
 
 Key = str | int  # The name of a tenant, which is "" for jobs without one, or the id of a user.
 Lane = tuple[int, int]  # The negated priority, and the number of the job kind.
@@ -50,6 +51,11 @@ class Tenant:
         self.since_ms = 0  # The sum of the times at which its leased jobs were leased.
         self.lanes: dict[Lane, list[tuple[int, int]]] = {}  # A heap of hints for each lane.
         self.turn = 0  # The number of its valid entry in `FairShares._turns`, or 0.
+
+
+Turn = tuple[float, int, Tenant]  # The account of a tenant without leased jobs, the number of its turn, and the tenant.
+# The account of a tenant with leased or chosen jobs, two numbers that break ties, and the tenant.
+Rival = tuple[float, int, int, Tenant]
 
 
 class Pick(NamedTuple):
@@ -75,7 +81,7 @@ class FairShares:
         self._job_ms = FIRST_JOB_MS
         # Tenants with hints and no leased job are in the heap `_turns`, as (account, number, tenant). Those with leased
         # jobs are in `_busy`, because their accounts grow as time passes.
-        self._turns: list[tuple[float, int, Tenant]] = []
+        self._turns: list[Turn] = []
         self._busy: dict[Key, Tenant] = {}
         self._last_turn = 0
         # Heaps of (due time, first, end) of delayed jobs, in log time and in wall-clock time.
@@ -269,55 +275,64 @@ class FairShares:
         self._promote_due_jobs(now_ms)
 
         leased_max = self._queue.options.max_leased_per_tenant
+        if leased_max is None:
+            leased_max = NO_LIMIT
+        portion = max(1, count // max(1, len(self.tenants)))
+        rivals = self._rank_busy_tenants(now_ms)
+
+        picks: list[Pick] = []
+        popped_turns: list[Turn] = []
+        chosen_counts: dict[Key, int] = {}
+        pass_counts: dict[Key, int] = {}
+        while count > 0 and len(picks) < ranges_max:
+            is_rival_next = rivals and (not self._turns or rivals[0][0] < self._turns[0][0])
+            if is_rival_next:
+                tenant = heappop(rivals)[-1]
+            elif self._turns:
+                _, turn, tenant = entry = heappop(self._turns)
+                if turn != tenant.turn:  # The entry is stale.
+                    continue
+                popped_turns.append(entry)
+            else:
+                break
+
+            self.work += 1
+            key = tenant.key
+            chosen_count = chosen_counts.get(key, 0)
+            job_count = tenant.leased + chosen_count
+            share = portion if rivals or self._turns else count
+            pick = self._pick(tenant, min(count, share, leased_max - job_count), numbers, now_ms)
+
+            if pick is not None:
+                picks.append(pick)
+                admitted_count = pick.end - pick.first if admits is None or admits(pick) else 0
+                count -= admitted_count
+                chosen_counts[key] = chosen_count + admitted_count
+                pass_counts[key] = pass_counts.get(key, 0) + (not admitted_count)
+                if pass_counts[key] < PASSED_MAX:
+                    account_ms = self._account_ms(tenant, job_count + admitted_count, now_ms)
+                    heappush(rivals, (account_ms, 1, len(picks), tenant))
+            elif key not in chosen_counts:  # A tenant earns no credit while its jobs cannot run.
+                tenant.used_ms = max(tenant.used_ms, self._level_ms)
+
+        self._put_back_turns(popped_turns, chosen_counts)
+        return picks
+
+    def _rank_busy_tenants(self, now_ms: int) -> list[Rival]:
+        """Return a heap of the tenants that have leased jobs, with the lowest account first."""
         rivals = [
             (self._account_ms(tenant, tenant.leased, now_ms), 0, index, tenant)
             for index, tenant in enumerate(self._busy.values())
         ]
         heapify(rivals)
         self.work += len(rivals)
+        return rivals
 
-        picks = list[Pick]()
-        chosen_counts = dict[Key, int]()
-        popped_turns = list[tuple[float, int, Tenant]]()
-        portion = max(1, count // max(1, len(self.tenants)))
-        pass_counts = dict[Key, int]()
-
-        while count > 0 and len(picks) < ranges_max:
-            if self._turns and not (rivals and rivals[0][0] < self._turns[0][0]):
-                entry = heappop(self._turns)
-                if entry[1] != (tenant := entry[2]).turn:
-                    continue
-                popped_turns.append(entry)
-            elif rivals:
-                tenant = heappop(rivals)[-1]
-            else:
-                break
-
-            self.work += 1
-            job_count = tenant.leased + chosen_counts.get(tenant.key, 0)
-            allowed = min(
-                count,
-                portion if rivals or self._turns else count,
-                count if leased_max is None else leased_max - job_count,
-            )
-            pick = self._pick(tenant, allowed, numbers, now_ms) if allowed > 0 else None
-            if pick is not None:
-                picks.append(pick)
-                admitted_count = pick.end - pick.first if admits is None or admits(pick) else 0
-                count -= admitted_count
-                chosen_counts[tenant.key] = chosen_counts.get(tenant.key, 0) + admitted_count
-                pass_counts[tenant.key] = pass_counts.get(tenant.key, 0) + (not admitted_count)
-                if pass_counts[tenant.key] < PASSED_MAX:
-                    heappush(
-                        rivals, (self._account_ms(tenant, job_count + admitted_count, now_ms), 1, len(picks), tenant)
-                    )
-            elif tenant.key not in chosen_counts:  # A tenant earns no credit while its jobs cannot run.
-                tenant.used_ms = max(tenant.used_ms, self._level_ms)
-
+    def _put_back_turns(self, popped_turns: list[Turn], chosen: Container[Key]) -> None:
+        """Return tenants to the heap of turns if they still have hints, or `restore` may give them some back."""
         for _, turn, tenant in popped_turns:
-            if tenant.lanes or tenant.key in chosen_counts:
+            if tenant.lanes or tenant.key in chosen:
                 heappush(self._turns, (tenant.used_ms, turn, tenant))
-        return picks
 
     def restore(self, picks: Sequence[Pick]) -> None:
         """Give back the hints of the chosen jobs that have not been leased."""
@@ -353,6 +368,9 @@ class FairShares:
 
     def _pick(self, tenant: Tenant, count: int, numbers: Numbers | None, now_ms: int) -> Pick | None:
         """Take a tenant's next ready jobs out of its hints: the highest priority first, and then the lowest offset."""
+        if count <= 0:
+            return None
+
         while lanes := [
             (lane[0], lane_hints[0], lane)
             for lane, lane_hints in tenant.lanes.items()
@@ -401,7 +419,7 @@ class FairShares:
             tenant.key: (self._account_ms(tenant, tenant.leased, now_ms), tenant.turn)
             for tenant in self.tenants.values()
             if tenant.key == key
-            or (tenant.lanes and tenant.unfinished > tenant.leased and tenant.leased < (leased_max or 1 << 62))
+            or (tenant.lanes and tenant.unfinished > tenant.leased and tenant.leased < (leased_max or NO_LIMIT))
         }
         return sorted((other_key for other_key, rank in ranks.items() if rank < ranks[key]), key=ranks.__getitem__)
 
