@@ -174,8 +174,8 @@ class StateMachine:
             if session is None:
                 return refusal(SessionExpired("the session has ended", "open a new one: send hello without a session"))
             state.touched_sessions.add(session.id)
-            stored_answer = session.recall(sequence) if sequence > 0 and sequence != session.last + 1 else None
-            if stored_answer is not None:
+            is_out_of_sequence = sequence > 0 and sequence != session.last + 1
+            if is_out_of_sequence and (stored_answer := session.recall(sequence)) is not None:
                 return stored_answer
             session.is_silent = False
 
@@ -186,13 +186,8 @@ class StateMachine:
                 answer = Answer("ok", HANDLERS[type(entry.command)](state, entry, entry.command))
                 if state.stopping:
                     job_arrays.stop_arrays(state)
-                if entry.values:
-                    values.hold(state, entry)
-                if entry.once:
-                    keep_answer(state, entry, answer.body)
-                # Only a command that took effect is added to the audit log here. Refused and repeated requests are not.
-                if entry.act is not None and state.access.realm:
-                    state.audit.add(entry.act, entry.index, state.stamp_ms, state.clock.at(state.stamp_ms))
+                if entry.values or entry.once or entry.act is not None:
+                    _store_extras(state, entry, answer)
             # If dependent jobs were already waiting to be released or cancelled, leave them all to later
             # `ResolveDependencies` commands.
             if state.parent_ends and not had_parent_ends:
@@ -213,6 +208,17 @@ class StateMachine:
         answer = self.apply(entry._replace(command=refusal_command, payload=b"", act=None, values=()))
         self.state.skipped[entry.index] = title_of(entry)
         return answer
+
+
+def _store_extras(state: State, entry: Entry, answer: Answer) -> None:
+    """Store the large values, the `once` key and the audit record of an entry whose command has taken effect."""
+    if entry.values:
+        values.hold(state, entry)
+    if entry.once:
+        keep_answer(state, entry, answer.body)
+    # Only a command that took effect is added to the audit log here. Refused and repeated requests are not.
+    if entry.act is not None and state.access.realm:
+        state.audit.add(entry.act, entry.index, state.stamp_ms, state.clock.at(state.stamp_ms))
 
 
 def title_of(entry: Entry) -> str:

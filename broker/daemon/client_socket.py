@@ -249,12 +249,9 @@ class ClientSocket:
         if flow.held_connections:
             flow.release()
         if flow.lines and messages_max:
-            self._reads_new_first = not self._reads_new_first
-            if not self._reads_new_first:
-                received = flow.take(messages_max, bytes_max)
-                size = sum([len(frame) for _, frames in received for frame in frames])
-                new_max = messages_max if size < bytes_max else 0
+            received, size, new_max = self._take_postponed_in_turn(messages_max, bytes_max)
         elif not (messages_max and zmq_poll(self._socket_poll_list, 0)) and not self._wait(wait_ms(), messages_max > 0):
+            # No request was waiting, and none has arrived during the wait.
             self._is_drained = messages_max > 0
             return received
 
@@ -276,7 +273,8 @@ class ClientSocket:
                 frame = receive(NOBLOCK, copy=False)
                 frames.append(frame.bytes)
                 length = len(frame.bytes) + connection.seal_bytes
-                read_bytes += length + (2 if length < 256 else 9)  # Include the frame header.
+                header_bytes = 2 if length < 256 else 9
+                read_bytes += header_bytes + length
 
             size += read_bytes
             connection.arrival.read_bytes += read_bytes
@@ -286,17 +284,30 @@ class ClientSocket:
             else:
                 received.append((connection.name, frames))
 
-            if size >= bytes_max:
-                break
+            is_full = size >= bytes_max
             # The first request is usually the only one waiting, and polling for more is cheaper than catching
             # `zmq.Again`.
-            if not count and not zmq_poll(self._socket_poll_list, 0):
-                self._is_drained = True
+            self._is_drained = count == 0 and not is_full and not zmq_poll(self._socket_poll_list, 0)
+            if is_full or self._is_drained:
                 break
 
         if self._reads_new_first and flow.lines and size < bytes_max:
             received += flow.take(messages_max, bytes_max - size)
         return received
+
+    def _take_postponed_in_turn(self, messages_max: int, bytes_max: int) -> tuple[list[Message], int, int]:
+        """Take postponed requests before the new ones, in every second call.
+
+        Returns them, their size in bytes, and the number of new requests that may still be read.
+        """
+        self._reads_new_first = not self._reads_new_first
+        if self._reads_new_first:
+            return [], 0, messages_max
+
+        postponed = self.flow.take(messages_max, bytes_max)
+        size = sum([len(frame) for _, frames in postponed for frame in frames])
+        new_max = messages_max if size < bytes_max else 0
+        return postponed, size, new_max
 
     def _wait(self, wait_ms: int, with_clients: bool) -> bool:
         """Wait for any input, and return whether there is a request."""

@@ -209,11 +209,8 @@ class Housekeeping:
         if now_ms >= self._grace_ms and self._timers and self._timers[0].due_ms <= now_ms:
             yield from self._fire_timers(now_ms)
 
-        if self.state.unswept:
-            for queue_id in list(islice(self.state.unswept, SWEEPS_MAX)):
-                yield cmd.Sweep(queue_id)
-        for table_id in list(islice(self.state.unswept_tables, TABLES_MAX)):
-            yield cmd.Sweep(table_id)
+        if self.state.unswept or self.state.unswept_tables:
+            yield from self._sweep()
         if self.state.parent_ends:
             yield cmd.ResolveDependencies()
         if self.state.unmeasured:
@@ -222,28 +219,44 @@ class Housekeeping:
             yield from self._values.due_commands(now_ms)
 
         if self.state.schedules.by_name and now_ms >= self._schedules_ms:
-            if self.schedule_runner.next_due_ms() <= now_ms and not spare_bytes():
-                self._schedules_ms = now_ms + RESUME_MS  # The schedules treat this time like an outage of the broker.
-            else:
-                yield from self.schedule_runner.iter_due_commands(now_ms)
+            yield from self._fire_schedules(now_ms, spare_bytes)
 
         if now_ms < self._grace_ms:
             return
         if self.disconnected:
             yield from self._end_leases(now_ms)
         if now_ms >= self._sessions_ms:
-            silent = (
-                id for id in self.state.pools.open if self.last_request_ms.get(id, now_ms) + POOL_SILENT_MS <= now_ms
-            )
-            yield from map(self._lose_pool, list(islice(silent, SILENT_MAX)))
-            is_behind = yield from self._end_silent(now_ms - session_timeout_ms)
-            is_behind = (yield from self._expire_rows(now_ms)) or is_behind
-            self._sessions_ms = now_ms if is_behind else now_ms + SESSIONS_MS
+            yield from self._check_sessions_and_rows(now_ms, session_timeout_ms)
 
         if now_ms >= self._sizes.due_ms:
             yield from self._sizes.measure_other_queues(now_ms, bool(spare_bytes()))
         if now_ms >= self._scan.due_ms:
             yield from self._scan.due_commands(now_ms)
+
+    def _sweep(self) -> Iterator[Command]:
+        """Yield a `Sweep` command for a limited number of the queues and tables that wait for one."""
+        for queue_id in list(islice(self.state.unswept, SWEEPS_MAX)):
+            yield cmd.Sweep(queue_id)
+        for table_id in list(islice(self.state.unswept_tables, TABLES_MAX)):
+            yield cmd.Sweep(table_id)
+
+    def _fire_schedules(self, now_ms: int, spare_bytes: Callable[[], int]) -> Iterator[Command]:
+        """Yield the commands of the schedules that are due, or put them off while the storage is full."""
+        if self.schedule_runner.next_due_ms() <= now_ms and not spare_bytes():
+            self._schedules_ms = now_ms + RESUME_MS  # The schedules treat this time like an outage of the broker.
+        else:
+            yield from self.schedule_runner.iter_due_commands(now_ms)
+
+    def _check_sessions_and_rows(self, now_ms: int, session_timeout_ms: int) -> Iterator[Command]:
+        """Yield the commands for silent pools, silent sessions and expired rows, and set the time of the next check."""
+        silent_pools = (
+            id for id in self.state.pools.open if self.last_request_ms.get(id, now_ms) + POOL_SILENT_MS <= now_ms
+        )
+        yield from map(self._lose_pool, list(islice(silent_pools, SILENT_MAX)))
+
+        has_more_sessions = yield from self._end_silent(now_ms - session_timeout_ms)
+        has_more_rows = yield from self._expire_rows(now_ms)
+        self._sessions_ms = now_ms if has_more_sessions or has_more_rows else now_ms + SESSIONS_MS
 
     def lose_earlier_pools(self) -> list[Command]:
         """Return the commands that give up the pools from before this primary, for a broker that they cannot rejoin."""

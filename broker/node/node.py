@@ -322,6 +322,7 @@ class Node:
         self.context.begin(now_ms, log_ms, wall_ms, now_ms - self.primary_contact_ms, self.outbox.held_bytes)
 
     def _turn_as_primary(self, now_ms: int, received: Sequence[Message], lost: Sequence[bytes]) -> None:
+        """Handle the requests, propose the commands that are due, and answer waiting requests."""
         if not self._primary_term and (self.raft.transferee or not self._become_primary(now_ms)):
             self._turn_as_replica(received, may_answer=False)
             return
@@ -329,26 +330,23 @@ class Node:
         context = self.context
         raft = self.raft
         if self.requests.transfer_target and not raft.transferee:
-            # The node that was chosen as the next primary may have been removed from the cluster since.
-            if self.requests.transfer_target in raft.members.voters:
-                raft.transfer(self.requests.transfer_target, now_ms)
-            self.requests.transfer_target = 0
+            self._begin_transfer(now_ms)
         if raft.transferee:
             return
 
         may_propose = context.now_ms >= self.housekeeping.resume_ms
         offset_ms = context.wall_ms - context.now_ms
-        if may_propose and not -CLOCK_STEP_MS <= offset_ms - context.state.clock.offset_ms <= CLOCK_STEP_MS:
+        is_clock_steady = -CLOCK_STEP_MS <= offset_ms - context.state.clock.offset_ms <= CLOCK_STEP_MS
+        if may_propose and not is_clock_steady:
             # Record the clock change before handling requests, so that a pull does not get messages that were due only
             # by the old clock.
             self._propose(self.housekeeping.schedule_runner.set_clock(offset_ms, context.now_ms))
-        protocol = raft.common_protocol(PROTOCOL) if context.state.protocol < PROTOCOL else 0
-        if may_propose and protocol > context.state.protocol:
-            self._propose(cmd.SetProtocol(protocol))  # All nodes support a newer protocol version, so switch to it.
-        if self.first_user is not None and may_propose:
+        if may_propose and context.state.protocol < PROTOCOL:
+            self._upgrade_protocol()
+        if may_propose and self.first_user is not None:
             # Create the admin user before handling requests, so that no request is served without authentication.
             self._add_first_user(self.first_user)
-        if self.declared.term != self._primary_term and may_propose:
+        if may_propose and self.declared.term != self._primary_term:
             self.declared.create_missing(context)
 
         if lost:
@@ -360,7 +358,7 @@ class Node:
 
         # No lease may expire before a new primary's first commit, because clients could not extend their leases while
         # there was no primary (rule 10).
-        if raft.has_committed and not self._awaits_commit and may_propose:
+        if may_propose and raft.has_committed and not self._awaits_commit:
             try:
                 self._propose_due(now_ms)
             except Exception as error:
@@ -371,6 +369,19 @@ class Node:
         if context.replies and raft.peers:
             # Confirm with a majority that this node is still the primary before replies to reads are sent.
             raft.request_round()
+
+    def _begin_transfer(self, now_ms: int) -> None:
+        """Start to hand the primary role to the node in `transfer_target`."""
+        # The node that was chosen as the next primary may have been removed from the cluster since.
+        if self.requests.transfer_target in self.raft.members.voters:
+            self.raft.transfer(self.requests.transfer_target, now_ms)
+        self.requests.transfer_target = 0
+
+    def _upgrade_protocol(self) -> None:
+        """Switch to a newer protocol version if all nodes support it."""
+        protocol = self.raft.common_protocol(PROTOCOL)
+        if protocol > self.context.state.protocol:
+            self._propose(cmd.SetProtocol(protocol))
 
     def _propose(self, command: cmd.Command, act: Act | None = None) -> bool:
         """Propose a command that no client has requested.
@@ -572,6 +583,7 @@ class Node:
         return self._end_turn(now_ms, is_last=True)
 
     def _end_turn(self, now_ms: int, deposed: bool = False, is_last: bool = False) -> Turn:
+        """Apply the newly committed entries, make a checkpoint if one is due, and return what to write and send."""
         context = self.context
         raft = self.raft
         state = self.context.state
@@ -590,12 +602,11 @@ class Node:
             raft.request_round()
         ready = raft.take_ready(now_ms, state.applied if self._primary_term or applier.failed else None)
 
-        if not deposed:
-            if ready.committed:
-                applier.apply(ready.committed, raft.log.commit, now_ms)
-                raft.log.applied = state.applied
-            if not self._primary_term:
-                self._discard_primary_work()
+        if ready.committed and not deposed:
+            applier.apply(ready.committed, raft.log.commit, now_ms)
+            raft.log.applied = state.applied
+        if not self._primary_term and not deposed:
+            self._discard_primary_work()
         if state.access is not self.requests.access:
             # Only a replica gets here. A primary has already reacted to the change of users when it applied the
             # command.
@@ -608,11 +619,7 @@ class Node:
 
         replies = context.replies
         if self._primary_term and (raft.peers or self.outbox.pending):
-            self.outbox.put(raft.log.last, raft.round, replies, context.reply_bytes - self.outbox.held_bytes)
-            # The replicas alone may be a majority, but a backup of the primary must have all that it has confirmed.
-            confirmed_index = min(raft.log.commit, raft.log.stable)
-            replies = self.outbox.release(confirmed_index, raft.confirmed_round)
-            replies += self._slow_commits.make_notices(self.surroundings.listeners, now_ms)
+            replies = self._pass_through_outbox(replies, now_ms)
 
         writes = checkpoint.Writes(ready.truncate_from, ready.entries, ready.hard, new_checkpoint, thinned)
         turn = Turn(
@@ -624,6 +631,16 @@ class Node:
         if turn.may_reply_first and not needs_disk:
             turn.writes, turn.may_flush_later = self.overlap.plan(writes)
         return turn
+
+    def _pass_through_outbox(self, replies: list[Message], now_ms: int) -> list[Message]:
+        """Hold back this turn's replies until their entries are confirmed, and return what can be sent now."""
+        raft = self.raft
+        self.outbox.put(raft.log.last, raft.round, replies, self.context.reply_bytes - self.outbox.held_bytes)
+        # The replicas alone may be a majority, but a backup of the primary must have all that it has confirmed.
+        confirmed_index = min(raft.log.commit, raft.log.stable)
+        released = self.outbox.release(confirmed_index, raft.confirmed_round)
+        released += self._slow_commits.make_notices(self.surroundings.listeners, now_ms)
+        return released
 
     def _take_checkpoint(self, now_ms: int, is_last: bool) -> checkpoint.Checkpoint | None:
         """Make a checkpoint if one is due.

@@ -274,12 +274,11 @@ class Store:
             self._end_read()
         may_journal = has_only_entries(writes)
         is_empty = may_journal and not writes.entries
-        if self._is_flushing:
-            if is_empty and may_flush_later:
-                return False
+        may_keep_flushing = is_empty and may_flush_later
+        if self._is_flushing and not may_keep_flushing:
             self._await_flush()
         if is_empty:
-            return True
+            return not self._is_flushing
 
         txn = self._write_txn = self._write_txn or self._env.begin(write=True)
         try:
@@ -291,44 +290,55 @@ class Store:
                 if not txn.put(INDEX.pack(entry.index), raw, db=self._log, append=True):
                     raise AssertionError(f"log entry {entry.index} is not behind the last one")
                 self._open_bytes += len(raw)
-                if type(entry.command) is SetProtocol:
-                    rows.raise_protocol(txn, self._state, entry.command.protocol)
+                command = entry.command
+                if type(command) is SetProtocol:
+                    rows.raise_protocol(txn, self._state, command.protocol)
                     may_journal = False
-                elif type(entry.command) is SaveValue or (type(entry.command) is Transact and entry.command.puts):
+                elif type(command) is SaveValue or (type(command) is Transact and command.puts):
                     self._owed_bytes += len(raw)
 
-            if writes.hard is not None:
-                put(txn, self._state, b"hard", msgpack.packb(writes.hard))
-            if self._reports:
-                put(txn, self._state, b"reports", msgpack.packb(sorted(self._reports.items())))
-                self._reports = {}
+            if self._reports or not may_journal:
+                self._put_rare_writes(txn, writes)
                 may_journal = False
-            if writes.checkpoint is not None:
-                save(txn, self._dbs, writes.checkpoint)
-                self._open_bytes = self._open_bytes + self._owed_bytes
-                self._owed_bytes = 0
-                # Clear out dead readers, such as a killed backup, because they stop LMDB from reusing pages.
-                self._env.reader_check()
-            for index, raw in writes.thinned:
-                # Overwriting alone would keep all pages of an entry that was written in the same transaction.
-                if txn.delete(INDEX.pack(index), db=self._log):
-                    txn.put(INDEX.pack(index), raw, db=self._log)
-                    self._open_bytes += len(raw)
 
-            if may_journal and self._journal is not None and self._journal.add(writes.entries[0].index, encoded):
-                if may_flush_later and self._flusher is not None and self.commits.favours_overlap:
-                    self._flusher.start(self._journal)
-                    self._is_flushing = True
-                else:
-                    started_s = time.perf_counter()  # This inlines `CommitStats.commit`, since every message waits.
-                    self._journal.commit()
-                    self.commits.count((time.perf_counter() - started_s) * 1000)
+            journal = self._journal
+            is_journaled = may_journal and journal is not None and journal.add(writes.entries[0].index, encoded)
+            if is_journaled and may_flush_later and self._flusher is not None and self.commits.favours_overlap:
+                assert journal is not None
+                self._flusher.start(journal)
+                self._is_flushing = True
+            elif is_journaled:
+                assert journal is not None
+                started_s = time.perf_counter()  # This inlines `CommitStats.commit`, since every message waits.
+                journal.commit()
+                self.commits.count((time.perf_counter() - started_s) * 1000)
             elif self.durability != "interval" or self._open_bytes >= HEADROOM_BYTES // 2:
                 self._commit_open(has_news=True)
         except BaseException:
             self._fail(txn)
             raise
         return not self._is_flushing
+
+    def _put_rare_writes(self, txn: Any, writes: Writes) -> None:
+        """Write Raft's term and vote, the disk reports, a checkpoint and thinned entries, if there are any."""
+        if writes.hard is not None:
+            put(txn, self._state, b"hard", msgpack.packb(writes.hard))
+        if self._reports:
+            put(txn, self._state, b"reports", msgpack.packb(sorted(self._reports.items())))
+            self._reports = {}
+
+        if writes.checkpoint is not None:
+            save(txn, self._dbs, writes.checkpoint)
+            self._open_bytes += self._owed_bytes
+            self._owed_bytes = 0
+            # Clear out dead readers, such as a killed backup, because they stop LMDB from reusing pages.
+            self._env.reader_check()
+
+        for index, raw in writes.thinned:
+            # Overwriting alone would keep all pages of an entry that was written in the same transaction.
+            if txn.delete(INDEX.pack(index), db=self._log):
+                txn.put(INDEX.pack(index), raw, db=self._log)
+                self._open_bytes += len(raw)
 
     def use_flusher(self, flusher: Flusher) -> None:
         """Allow flushes in the background. The store closes the flusher."""
