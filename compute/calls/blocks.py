@@ -15,7 +15,7 @@ from ...protocol.headers import TASK
 from ...protocol.values import lost_zones
 from ..process.garbage import garbage
 from ..tasks import forks
-from ..tasks.current_job import running_call
+from ..tasks.current_job import Running, running_call
 from ..tasks.ending import Killed
 from ..tasks.retry_later import RetryLater
 from .results import Encoder
@@ -55,19 +55,20 @@ def run_block(
             else:
                 callee, args, kwargs = load(item)
                 value = callee(*args, **kwargs)
+
             if type(value) not in NUMBERS:
                 zone_count = lost_zones.count
-                value, packed[running.call] = None, (data := encoder.pack_item(value))
+                packed[running.call] = data = encoder.pack_item(value)
+                value = None
                 if lost_zones.count != zone_count:
                     encoder.warn_of_zones(zone_count, callee)
                 size += len(data)
         except BaseException as error:
-            if isinstance(error, Killed | JobCancelled) or generation != forks.generation():
+            if _must_propagate(error, running, generation, is_first_call=not values):
                 raise
             if isinstance(error, Interrupted | RetryLater):  # The call has to run again, and needs a job for that.
-                if not values or (running._saved and running._saved[0].is_used):
-                    raise
                 break
+
             encoder.attach_details(error)
             value = None
             job = running.metadata[0]
@@ -77,9 +78,20 @@ def run_block(
         values.append(value)
         if running.is_killed or size > BYTES_MAX or generation != forks.generation():
             break
-        if running._saved is not None:
-            # A job can save only so many values, so a call that has saved some is the last one of its block.
-            if running._saved[0].is_used:
-                break
-            running._saved = None
+        if running._saved is None:
+            continue
+
+        # A job can save only so many values, so a call that has saved some is the last one of its block.
+        if running._saved[0].is_used:
+            break
+        running._saved = None
     return values, packed, errors
+
+
+def _must_propagate(error: BaseException, running: Running, generation: int, is_first_call: bool) -> bool:
+    """Return whether a call's exception ends the whole job. `generation` is the fork in which the block began."""
+    if isinstance(error, Killed | JobCancelled) or generation != forks.generation():
+        return True
+    if isinstance(error, Interrupted | RetryLater):
+        return is_first_call or bool(running._saved and running._saved[0].is_used)
+    return False
