@@ -281,25 +281,52 @@ def kill_descendants(exits: Ended) -> None:
 
 def _wait(program: int, events: _Events, exits: Ended, patient: bool) -> None:
     """Forward signals to the command until it is time to kill its remaining processes."""
+    if patient:
+        _wait_patiently(program, events, exits)
+        return
+
     deadline_s: float | None = None
     while deadline_s is None or monotonic() < deadline_s:
         numbers = events.signals(None if deadline_s is None else max(0.0, deadline_s - monotonic()))
         if KILL in numbers:
-            if not patient:
-                return
-            _kill_group(program, signal.SIGKILL)
-        if not patient and (signal.SIGTERM in numbers or ASK in numbers):
-            if signal.SIGTERM in numbers:
-                deadline_s = min(deadline_s or float("inf"), monotonic() + TERM_S)
-            _kill_group(program, signal.SIGTERM)
-        if not _reap_children(exits):
             return
-        if program in exits and deadline_s is None and not patient and not _has_mpi_daemon():
-            if not (_HAS_PRCTL and all(map(_reads_pipe, _iter_children()))):
+        if signal.SIGTERM in numbers:
+            deadline_s = min(deadline_s or float("inf"), monotonic() + TERM_S)
+        if signal.SIGTERM in numbers or ASK in numbers:
+            _kill_group(program, signal.SIGTERM)
+
+        has_children = _reap_children(exits)
+        if not has_children:
+            return
+        if program in exits and deadline_s is None:
+            grace_s = _choose_grace_s()
+            if not grace_s:
                 return
-            deadline_s = monotonic() + READERS_S
+            deadline_s = monotonic() + grace_s
+
+
+def _wait_patiently(program: int, events: _Events, exits: Ended) -> None:
+    """Wait for the command, which only KILL ends early, and then give its remaining processes TERM_S to exit."""
+    deadline_s: float | None = None
+    while deadline_s is None or monotonic() < deadline_s:
+        numbers = events.signals(None if deadline_s is None else max(0.0, deadline_s - monotonic()))
+        if KILL in numbers:
+            _kill_group(program, signal.SIGKILL)
+
+        has_children = _reap_children(exits)
+        if not has_children:
+            return
         if program in exits or KILL in numbers:
             deadline_s = deadline_s or monotonic() + TERM_S
+
+
+def _choose_grace_s() -> float:
+    """Return how long the processes that the command has left behind may go on, or 0 to kill them at once."""
+    if _has_mpi_daemon():
+        return TERM_S
+    if _HAS_PRCTL and all(map(_reads_pipe, _iter_children())):
+        return READERS_S
+    return 0.0
 
 
 def _reads_pipe(pid: int) -> bool:
