@@ -85,6 +85,24 @@ def test_a_wide_job_takes_free_ranks_and_leaves_the_others() -> None:
     assert (wide.ranks, narrow.ranks) == ((0, 1), (2,))
 
 
+def test_only_collective_jobs_wait_for_the_mpi_ranks() -> None:
+    scheduler = ChunkScheduler(4)
+    scheduler.add(1, "all", 1, 10, 0, ALL)
+    scheduler.add(2, "heavy", 1, 10, 0, WIDE["heavy"])
+    assert [assignment.batch for assignment in scheduler.assign(0, collective=False)] == [2]
+    assert [assignment.batch for assignment in scheduler.assign(0)] == [1]
+
+
+def test_a_later_wide_job_does_not_replace_the_reservation_of_an_aged_one() -> None:
+    scheduler = learned(2, 1.0)
+    scheduler.add(1, "map", 1, 10, 0)
+    scheduler.assign(0)
+    scheduler.add(2, "all", 1, 10, 0, ALL)
+    scheduler.add(3, "heavy", 1, 10, AGEING_MS, WIDE["heavy"])
+    scheduler.add(4, "map", 1, 10, AGEING_MS)
+    assert scheduler.assign(AGEING_MS) == []
+
+
 def test_independent_jobs_pass_a_wide_one_that_has_to_wait() -> None:
     scheduler = learned(2, 1.0)
     scheduler.add(1, "map", 1, 10, 0)

@@ -19,6 +19,7 @@ from penstock.compute.dispatch.processes import Death
 from penstock.compute.protocol.frames import Fault, Frame, Kind, pack_reports, pack_results
 from penstock.compute.tasks.ending import Ending
 from penstock.compute.tasks.progress import JobReport
+from penstock.compute.tasks.task import Task
 from penstock.protocol.headers import COMMAND
 from penstock.protocol.job_needs import Needs
 
@@ -62,6 +63,14 @@ def test_jobs_that_would_not_end_in_time_are_left_to_other_pools(tmp_path: Path)
     stage.turn()
     assert stage.source.released == [20, 30]
     assert stage.source.left == [("q", {"t", None})]
+
+
+def test_a_job_with_a_short_time_limit_is_kept_although_its_task_takes_too_long(tmp_path: Path) -> None:
+    now_s = time.monotonic()
+    stage = Stage(tmp_path, ending=Ending(now_s + 100, now_s + 110))
+    stage.end(0, 4, seconds=950)
+    messages = stage.prefetcher.give([30], time_limit_s=1)
+    assert [group.messages for group in stage.dispatcher._intake.select_jobs(messages)] == [messages]
 
 
 def test_a_pool_knows_when_none_of_its_tasks_has_time(tmp_path: Path) -> None:
@@ -203,6 +212,17 @@ def test_a_job_that_needs_more_than_the_pool_has_is_left_to_others(tmp_path: Pat
     stage.prefetcher.give([52], needs=Needs(gpus=1))
     stage.turn()
     assert stage.source.delays_s == {51: POSTPONED_S, 52: POSTPONED_S}
+
+
+def test_the_needs_of_a_task_apply_unless_the_job_has_its_own_and_the_log_names_them(stage: Stage) -> None:
+    intake = stage.dispatcher._intake
+    intake._tasks["q"]["large"] = Task(lambda n: n, queue="q", name="large", cores=100)
+    messages = stage.prefetcher.give([50], "large") + stage.prefetcher.give([51], "large", needs=Needs(cores=1))
+    assert [group.needs for group in intake.select_jobs(messages)] == [Needs(cores=1)]
+    assert stage.source.delays_s == {50: POSTPONED_S}
+    ((number, _, lines),) = [report for report in stage.source.reports if report[2]]
+    assert number == 50
+    assert "the task needs more than this pool has" in lines[0]
 
 
 def test_ranks_for_a_task_that_is_not_collective_are_a_mistake(tmp_path: Path) -> None:
