@@ -100,13 +100,8 @@ def prepare_job(
     if name != headers.get(TASK):
         log.warning("job %s ran on MPI ranks, and runs here on a single rank", job.id)
 
-    if pool_option(name) and info["user"] != job._run(ask("whoami"))["user"]:
-        user = info["user"] or "an unknown user"
-        if not trusts(user):
-            raise PermissionDenied(
-                f"job {job.id} runs code that {user} has chosen, and that code could do anything in your name",
-                "if you trust that user, write job.run_here(trust=True), or penstock job debug --trust",
-            )
+    if pool_option(name):
+        _check_trust(job, info["user"], trusts)
 
     origin = _Origin(job)
     reference = reference_in(headers) if pool_option(name) else None
@@ -117,19 +112,8 @@ def prepare_job(
             bundle = fetch_bundle(origin, reference, metadata)
             stack.enter_context(use_bundle(bundle, reference.digest, is_current))
 
-        if name == BUNDLED:
-            task = import_bundled_task(headers.get(TARGET))
-        elif name == COMMAND:
-            task = command_tasks(job.queue, True)[COMMAND]
-        elif pool_option(name):
-            if bundle is None:
-                _use_local_files(job, name, body, None if is_current else info["code"])
-            if (function_task := function_tasks(job.queue, [EVERYTHING]).get(str(name))) is None:
-                # Loading the bytecode could crash this process.
-                raise make_python_mismatch_error(str(name).removeprefix(f"{CALL}."), [PYTHON])
-            task = function_task
-        else:
-            task = _import_pool_task(job, name, module, None if is_current else info["code"])
+        version = None if is_current else info["code"]
+        task = _load_task(job, name, body, headers, module, version, has_bundle=bundle is not None)
 
         hooks = Hooks()
         stack.callback(hooks.close)
@@ -182,6 +166,44 @@ def _fetch(job: Job[Any]) -> tuple[Mapping[str, Any], bytes, dict[str, Any]]:
         body,
         {**job_headers, FIRST_JOB: job.id},
     )  # With FIRST_JOB, the job finds the steps that it has saved.
+
+
+def _check_trust(job: Job[Any], submitter: str | None, trusts: Callable[[str], bool]) -> None:
+    """Raise PermissionDenied unless the job's submitter is the current user or is trusted."""
+    if submitter == job._run(ask("whoami"))["user"]:
+        return
+    user = submitter or "an unknown user"
+    if not trusts(user):
+        raise PermissionDenied(
+            f"job {job.id} runs code that {user} has chosen, and that code could do anything in your name",
+            "if you trust that user, write job.run_here(trust=True), or penstock job debug --trust",
+        )
+
+
+def _load_task(
+    job: Job[Any],
+    name: str | None,
+    body: bytes,
+    headers: Mapping[str, Any],
+    module: str | None,
+    version: str | None,
+    has_bundle: bool,
+) -> Task[..., Any]:
+    """Return the task that runs a job. `version` is the code that ran the job, or None to skip the comparison."""
+    if name == BUNDLED:
+        return import_bundled_task(headers.get(TARGET))
+    if name == COMMAND:
+        return command_tasks(job.queue, True)[COMMAND]
+    if not pool_option(name):
+        return _import_pool_task(job, name, module, version)
+
+    if not has_bundle:
+        _use_local_files(job, name, body, version)
+    function_task = function_tasks(job.queue, [EVERYTHING]).get(str(name))
+    if function_task is None:
+        # Loading the bytecode could crash this process.
+        raise make_python_mismatch_error(str(name).removeprefix(f"{CALL}."), [PYTHON])
+    return function_task
 
 
 def _import_pool_task(job: Job[Any], name: str | None, module: str | None, version: str | None) -> Task[..., Any]:
