@@ -32,26 +32,38 @@ Moment = tuple[float, ...]
 def series_of(table: TableFile) -> tuple[TableFile, list[int]]:
     """Return the table in the order of time, and the indexes of its numeric columns. Raises InvalidArgument."""
     lines = [*table.lines]
-    table = table._replace(lines=lines[:-1] if len(lines) > 1 and is_summary(lines[-1]) else lines)
+    if len(lines) > 1 and is_summary(lines[-1]):
+        lines.pop()
+    table = table._replace(lines=lines)
+
     series_indexes = []
     is_ordered = False
     has_index = _has_index(table)
     for index, name in enumerate(table.header.cells):
         column = table.column(index)
-        dates = [*_parse_dates(column)] if column else []
-        numbers = _parse_numbers(column) if TIME_NAME.fullmatch(name) or (not name and not index) else []
+        is_unnamed_first = index == 0 and not name
+        readings, is_time = _read_moments(name, column, is_unnamed_first)
 
-        if not is_ordered and (dates or numbers):
-            if _is_newest_first(dates or numbers, table, index, must_know=bool(dates or DATE_NAME.fullmatch(name))):
-                table = table._replace(lines=[*table.lines][::-1])
+        if readings and not is_ordered:  # The first column that may tell the time decides the order.
+            if _is_newest_first(readings, table, index, must_know=is_time):
+                table = table._replace(lines=lines[::-1])
             is_ordered = True
 
-        is_time = bool(dates) or (bool(numbers) and DATE_NAME.fullmatch(name) is not None)
-        is_index = not index and (has_index or (not name and all(map(str.isdecimal, column))))
+        is_index = (index == 0 and has_index) or (is_unnamed_first and all(map(str.isdecimal, column)))
         if not (is_time or is_index or _is_remark(column)):
             series_indexes.append(index)
+
     table.check_names(series_indexes)
     return table, series_indexes
+
+
+def _read_moments(name: str, column: list[str], is_unnamed_first: bool) -> tuple[list[list[Moment]], bool]:
+    """Return the ways to read a column as moments, and whether it is certain that the column tells the time."""
+    if column and (dates := [*_parse_dates(column)]):
+        return dates, True
+    if (TIME_NAME.fullmatch(name) or is_unnamed_first) and (numbers := _parse_numbers(column)):
+        return numbers, DATE_NAME.fullmatch(name) is not None
+    return [], False
 
 
 def _has_index(table: TableFile) -> bool:

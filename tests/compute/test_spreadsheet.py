@@ -91,3 +91,13 @@ def test_the_oldest_row_comes_first(tmp_path: Path, dates: str) -> None:
 def test_dates_in_no_order_are_refused(tmp_path: Path) -> None:
     with pytest.raises(InvalidArgument, match="line 4, column 'Date': '2026-01-02' is out of order"):
         read(tmp_path, "Date,Sales\n2026-01-01,1\n2026-01-03,3\n2026-01-02,2\n")
+
+
+def test_serial_dates_in_no_order_are_refused(tmp_path: Path) -> None:
+    with pytest.raises(InvalidArgument, match="line 4, column 'Date': '46083' is out of order"):
+        read(tmp_path, "Date,Sales\n46082,1\n46084,3\n46083,2\n")
+
+
+def test_only_the_first_column_of_dates_decides_the_order(tmp_path: Path) -> None:
+    text = "Ordered,Paid,Sales\n2026-01-01,2026-03-01,1\n2026-01-02,2026-02-01,2\n"
+    assert read(tmp_path, text) == (["Sales"], [[1.0, 2.0]])

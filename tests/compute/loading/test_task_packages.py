@@ -9,6 +9,7 @@ from kit.waiting import wait_for_log, wait_until
 import penstock
 from penstock.cli.local.processes import PENSTOCK
 from penstock.compute.loading.task_module import default_task, load_tasks, skipped, tasks_by_queue
+from penstock.compute.loading.task_packages import may_define_tasks
 from penstock.compute.tasks.known import remembering_tasks
 
 BROKEN = "\nimport missing_library"
@@ -160,3 +161,17 @@ def test_a_submodule_that_has_only_hooks_is_imported(package, monkeypatch):
     )
     assert [*load_tasks("bazaar")] == ["send"]
     assert [hook.function.__module__ for hook in hooks] == ["bazaar.hooks"]
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("if __name__ == '__main__':\n    penstock.task(print)", False),
+        ("if __name__ == '__main__':\n    pass\nelse:\n    penstock.task(print)", True),
+        ("job = penstock.task(print)", True),
+        ("alias: object = penstock.task\n@alias\ndef job(): pass", True),
+    ],
+)
+def test_only_what_an_import_runs_can_define_a_task(package, tmp_path, text, expected):
+    package({"jobs": f"import penstock\n{text}\n"})
+    assert may_define_tasks("bazaar.jobs", str(tmp_path / "bazaar/jobs.py"), "bazaar") == expected
