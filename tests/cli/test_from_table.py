@@ -252,6 +252,13 @@ def test_a_row_that_equals_the_header_is_never_dropped_silently(read, capsys, te
     assert note in capsys.readouterr().err
 
 
+def test_joined_files_of_r_repeat_a_header_that_lacks_the_column_of_row_names(tmp_path):
+    path = tmp_path / "p.csv"
+    path.write_text('"x","y"\n"1",5,6\n"x","y"\n"1",7,8\n')
+    table = read_table(path)
+    assert (table.repeats, table.column(1)) == ([3], ["5", "7"])
+
+
 def test_a_quoted_string_keeps_its_spaces(read):
     rows = read('glue,n,name\n", "," 1 ",a \n" ",2,"say ""b"" "\n"x\ny ",3, c\n')
     assert [[*row.values()] for row in rows] == [[", ", 1, "a"], [" ", 2, 'say "b" '], ["x\ny ", 3, "c"]]

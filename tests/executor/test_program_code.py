@@ -434,3 +434,14 @@ def test_programs_work_if_one_side_is_of_an_earlier_release(desk, version, old):
         done = desk.python(BOTH_RELEASES, **({"PYTHONPATH": str(release.path)} if old == "client" else {}))
         assert ("older than Penstock 0.4.0" in done.stderr) == (version == THIRD and old != "client")
         stop(desk.pools.pop())
+
+
+def test_a_call_with_a_list_as_its_argument_sees_the_latest_state_of_a_module(desk):
+    desk.write("settings.py", "RATE = 1\ndef scale(values): return RATE * sum(values)")
+    done = desk.python("""
+        import penstock, settings
+        with penstock.Executor.local(max_workers=1) as executor:
+            for settings.RATE in 2, 3:
+                print(executor.submit(settings.scale, [1]).result())
+    """)
+    assert done.stdout.split() == ["2", "3"]

@@ -441,3 +441,16 @@ finally:
 @pytest.mark.long
 def test_other_calls_survive_an_interrupted_map_and_sys_exit(desk):
     assert desk.python(GOES_ON).stdout.strip() == "[False, None, None, None, None]"
+
+
+def test_an_iterator_may_change_the_argument_that_it_has_yielded(desk):
+    done = desk.python("""
+        import penstock
+        def grow(items):
+            for item in 1, 2, 3:
+                items.append(item)
+                yield items
+        with penstock.Executor.local("study", max_workers=1) as executor:
+            print([*executor.map(sum, grow([]))])
+    """)
+    assert done.stdout.strip() == "[1, 3, 6]"

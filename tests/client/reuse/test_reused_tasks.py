@@ -10,6 +10,9 @@ from reused_tasks import price, versioned
 
 import penstock
 from penstock import task
+from penstock.client.connection.operations import forget_jobs
+from penstock.executor.futures.reader import FutureReader
+from penstock.executor.reuse import calls as reuse_calls
 
 
 def calls(*sigmas):
@@ -91,6 +94,50 @@ def test_futures_share_a_job_and_only_the_first_can_cancel_it(broker, client):
         assert (first.result(60), twin.result(60), [*results]) == ([7, 7], [7, 7], [[8, 8], [7, 7], [8, 8]])
         assert executor.submit(price, 8).done()
     assert client.describe("reused").next == 2
+
+
+def test_the_future_that_has_submitted_a_job_cancels_it(client):
+    with penstock.Executor(client) as executor:
+        future = executor.submit(price, 7)
+        assert future.cancel()
+        assert client.job(future.job_id).status() == "cancelled"
+
+
+@pytest.mark.slow
+def test_a_result_that_is_deleted_just_after_the_lookup_is_computed_again(broker, client, monkeypatch):
+    price.submit(client, 1)
+    broker.run_tasks("reused", [price])
+    fetch_results = reuse_calls._fetch_results
+
+    def delete_and_fetch(queue, offsets, *args):
+        yield from forget_jobs(queue, [(0, 1)])
+        return (yield from fetch_results(queue, offsets, *args))
+
+    monkeypatch.setattr(reuse_calls, "_fetch_results", delete_and_fetch)
+    with penstock.Executor(client) as executor:
+        future = executor.submit(price, 1)
+        broker.run_tasks("reused", [price])
+        assert (future.job_id, future.result(60)) == ("reused/1", [1, 1])
+
+
+@pytest.mark.slow
+def test_a_joined_job_may_finish_between_the_lookup_and_its_future(broker, client, monkeypatch):
+    price.submit(client, 1)
+    adopt = FutureReader.adopt
+
+    def finish_and_adopt(*args):
+        broker.run_tasks("reused", [price])
+        later.result(60)  # The reader has now passed the outcome of the joined job.
+        return adopt(*args)
+
+    with penstock.Executor(client) as executor:
+        executor.submit(price.options(delay="1d"), 3)  # This keeps the reader and its stream alive.
+        try:
+            later = executor.submit(price, 2)
+            monkeypatch.setattr(FutureReader, "adopt", finish_and_adopt)
+            assert executor.submit(price, 1).result(20) == [1, 1]
+        finally:
+            executor.shutdown(cancel_futures=True)
 
 
 MODEL = """
