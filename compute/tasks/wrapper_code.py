@@ -22,6 +22,7 @@ _LOADS: Final = ("LOAD_FAST", "LOAD_DEREF", "LOAD_GLOBAL")
 _SEQUENCES: Final = ("BUILD_LIST", "BUILD_TUPLE")
 _NEWEST_PYTHON: Final = 3, 15  # The newest Python whose instructions have been checked.
 _SYNTHETIC_OPS: Final = BOTH | {"", "VALUE", "ATTRIBUTE", "STORE", "REBIND", "CELL", "BINARY_SUBSCR"}
+_OTHER_VALUE: Final = Step("VALUE", effect=1)  # It loads a value that holds neither variable.
 _DEPTH_MAX: Final = 4  # How many calls deep the helpers of a wrapper are followed.
 _COLLECTING: Final = frozenset({"list", "tuple", "set", "dict", "sorted", "sum", "join"})
 _RUN_A_LOOP: Final = frozenset({"run", "run_until_complete", "run_until_future", "async_to_sync"})
@@ -85,58 +86,18 @@ class WrapperCode:
         self._inner = inner
         self._depth = depth
         self._flow = flow = Flow(body, inner, self._follow_helper)
-        namespace = {**body.__globals__, **attributes}
-        for name, cell in zip(body.__code__.co_freevars, body.__closure__ or (), strict=True):
-            with suppress(ValueError):  # The variable has no value yet.
-                namespace[name] = cell.cell_contents
 
-        steps = [*_iter_steps(body.__code__, {args: "ARGS", kwargs: "KWARGS"}, namespace, attributes), *[Step("")] * 4]
-        tested_variables = set()
-        flow_steps = [*steps]
-        for index, step in enumerate(steps):
-            previous = steps[index - 1]
-            following = steps[index + 1 :]
-            if (
-                step.op in BOTH
-                and "JUMP" in following[0].op
-                and "_IF_" in following[0].op
-                and "OR_POP" not in following[0].op
-            ):
-                tested_variables.add(step.op)
-                flow_steps[index] = Step("VALUE", effect=1)
-            elif step.op == "ARGS":
-                self._record_additions(previous, following)
-            elif step.op == "KWARGS":
-                if not self._record_kwargs_use(previous, following):
-                    flow_steps[index] = Step("VALUE", effect=1)
-            elif inner is not None and step.value is inner:
-                self.leading = max(self.leading, _count_leading_arguments(following))
-            elif step.op == "VALUE" and previous.op != "KWARGS":
-                names = step.value if type(step.value) is tuple else [step.value]
-                self.supplied.update(name for name in names if type(name) is str)
-            elif step.op == "REBIND" or (step.op == "DICT_MERGE" and previous.op != "KWARGS"):
-                self.adds_unknown = True
+        roles = {args: "ARGS", kwargs: "KWARGS"}
+        steps = [*_iter_steps(body.__code__, roles, _build_namespace(body, attributes), attributes)]
+        steps += [Step("")] * 4  # Every real step can look ahead.
+        flow_steps, tested_variables = self._record_direct_uses(steps)
 
         flow.run(flow_steps)
         self._result = merge_values(flow.returned)
         flow.use(*(value for value in flow.returned if not depth or value.holds != self._result.holds), as_key=True)
 
         ops = {step.op for step in steps}
-        if not depth and len(ops & BOTH) == 1:
-            flow.needs |= ops & BOTH
-        if "ARGS" in tested_variables and not (
-            depth or flow.makes_key or "ARGS" in flow.needs
-        ):  # as in `assert not args`
-            flow.needs |= KWARGS
-        elif "ARGS" in tested_variables and depth and "RAISE_VARARGS" in ops:
-            flow.needs |= BOTH
-        if (
-            sys.version_info[:2] > _NEWEST_PYTHON
-            or sys.implementation.name != "cpython"
-            or ops - dis.opmap.keys() - _SYNTHETIC_OPS
-        ):
-            flow.use(Value(holds=BOTH))  # The instructions may mean anything, so the user is asked.
-        flow.makes_key |= bool(tested_variables)
+        self._record_implied_needs(ops, tested_variables)
 
         self.forwards = STAR_CALL in ops
         self.needs_positions = "ARGS" in flow.needs
@@ -144,6 +105,57 @@ class WrapperCode:
         self.sees_form = bool(flow.needs) or flow.makes_key  # Whether `f(1)` and `f(x=1)` may have different results.
         self.passed = flow.passed
         self.keeps_order &= all(flow.in_order or [not self.needs_positions]) and args not in flow.replaced
+
+    def _record_direct_uses(self, steps: Sequence[Step]) -> tuple[list[Step], set[str]]:
+        """Record the uses that the neighbours of a step reveal.
+
+        Return the steps for `Flow`, without the uses that are understood, and the variables whose truth is tested.
+        """
+        flow_steps = [*steps]
+        tested_variables = set[str]()
+        for index, step in enumerate(steps):
+            previous = steps[index - 1]
+            following = steps[index + 1 :]
+            if step.op in BOTH and _is_truth_test(following[0]):
+                tested_variables.add(step.op)
+                flow_steps[index] = _OTHER_VALUE
+            elif step.op == "ARGS":
+                self._record_additions(previous, following)
+            elif step.op == "KWARGS":
+                if not self._record_kwargs_use(previous, following):
+                    flow_steps[index] = _OTHER_VALUE
+            else:
+                self._record_supplied(previous, step, following)
+        return flow_steps, tested_variables
+
+    def _record_supplied(self, previous: Step, step: Step, following: Sequence[Step]) -> None:
+        """Record the arguments that the wrapper may supply in a step that loads neither `args` nor `kwargs`."""
+        if self._inner is not None and step.value is self._inner:
+            self.leading = max(self.leading, _count_leading_arguments(following))
+        elif step.op == "VALUE" and previous.op != "KWARGS":
+            names = step.value if type(step.value) is tuple else [step.value]
+            self.supplied.update(name for name in names if type(name) is str)
+        elif step.op == "REBIND" or (step.op == "DICT_MERGE" and previous.op != "KWARGS"):
+            self.adds_unknown = True
+
+    def _record_implied_needs(self, ops: set[str], tested_variables: set[str]) -> None:
+        """Record the needs that follow from the function as a whole, once the flow has run."""
+        flow = self._flow
+        is_helper = self._depth > 0
+        loaded_variables = ops & BOTH
+        if not is_helper and len(loaded_variables) == 1:
+            flow.needs |= loaded_variables
+
+        if "ARGS" in tested_variables:
+            uses_args = flow.makes_key or "ARGS" in flow.needs
+            if not is_helper and not uses_args:  # as in `assert not args`
+                flow.needs |= KWARGS
+            elif is_helper and "RAISE_VARARGS" in ops:
+                flow.needs |= BOTH
+
+        if not _are_understood(ops):
+            flow.use(Value(holds=BOTH))  # The instructions may mean anything, so the user is asked.
+        flow.makes_key |= bool(tested_variables)
 
     def _follow_helper(self, helper: FunctionType, arguments: Sequence[Value], is_spread: bool) -> Value | None:
         """Record what a function that gets both variables does. Return its result, or None if that is unknown."""
@@ -214,6 +226,26 @@ class WrapperCode:
         return False
 
 
+def _build_namespace(body: FunctionType, attributes: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the values of a function's globals, attributes and closure by their names."""
+    namespace = {**body.__globals__, **attributes}
+    for name, cell in zip(body.__code__.co_freevars, body.__closure__ or (), strict=True):
+        with suppress(ValueError):  # The variable has no value yet.
+            namespace[name] = cell.cell_contents
+    return namespace
+
+
+def _is_truth_test(step: Step) -> bool:
+    """Return whether a step is a conditional jump that always discards the value that it tests."""
+    return "JUMP" in step.op and "_IF_" in step.op and "OR_POP" not in step.op
+
+
+def _are_understood(ops: set[str]) -> bool:
+    """Return whether this Python's instructions have been checked, and all of `ops` are known."""
+    is_checked_python = sys.version_info[:2] <= _NEWEST_PYTHON and sys.implementation.name == "cpython"
+    return is_checked_python and not ops - dis.opmap.keys() - _SYNTHETIC_OPS
+
+
 def _get_sequence_length(step: Step) -> int:
     """Return the length of the tuple or list that a step creates, or 0."""
     if step.op in _SEQUENCES:
@@ -244,19 +276,11 @@ def _iter_steps(
     for instruction in dis.get_instructions(code):
         op = "BINARY_SUBSCR" if instruction.argrepr == "[]" else instruction.opname
         value = instruction.argval
-        effect = -1 - value if op == "CALL" else dis.stack_effect(instruction.opcode, instruction.arg, jump=False)
-        effect = -1 if op == "RETURN_VALUE" else effect  # Python 3.14 reports 0.
+        effect = _get_stack_effect(instruction)
 
         if op.startswith((*_LOADS, "STORE_FAST", "STORE_DEREF")):
-            # Since Python 3.13, an instruction can name two variables, and LOAD_FAST also loads the cells of closures.
-            for index, name in enumerate(value if type(value) is tuple else [value]):
-                if op.startswith("STORE") and not (index and "LOAD" in op):
-                    yield Step("REBIND" if name in roles else "STORE", None, -1, name)
-                elif "CLEAR" in op or ("FAST" in op and name in (*code.co_cellvars, *code.co_freevars)):
-                    yield Step("CELL", None, 1, name)
-                else:
-                    loaded_value = (attributes if "FAST" in op else namespace).get(name)
-                    yield Step(roles.get(name, "VALUE"), loaded_value, effect if "GLOBAL" in op else 1, name)
+            known_values = attributes if "FAST" in op else namespace
+            yield from _iter_variable_steps(code, Step(op, value, effect), roles, known_values)
         elif op in ("LOAD_ATTR", "LOAD_METHOD"):
             yield Step("ATTRIBUTE", attributes.get(value, value), effect, value)
         elif op not in _IGNORED:
@@ -266,3 +290,31 @@ def _iter_steps(
         if isinstance(nested, CodeType):
             shared: dict[Any, str] = {name: role for name, role in roles.items() if name in nested.co_freevars}
             yield from _iter_steps(nested, shared, namespace, attributes)
+
+
+def _iter_variable_steps(
+    code: CodeType, instruction: Step, roles: Mapping[str | None, str], known_values: Mapping[str, Any]
+) -> Iterator[Step]:
+    """Yield a step for each variable that an instruction loads or stores."""
+    op = instruction.op
+    # Since Python 3.13, an instruction can name two variables, and LOAD_FAST also loads the cells of closures.
+    names = instruction.value if type(instruction.value) is tuple else [instruction.value]
+    load_effect = instruction.effect if "GLOBAL" in op else 1
+
+    for index, name in enumerate(names):
+        is_store = op.startswith("STORE") and not (index and "LOAD" in op)  # as in STORE_FAST_LOAD_FAST
+        if is_store:
+            yield Step("REBIND" if name in roles else "STORE", None, -1, name)
+        elif "CLEAR" in op or ("FAST" in op and name in (*code.co_cellvars, *code.co_freevars)):
+            yield Step("CELL", None, 1, name)
+        else:
+            yield Step(roles.get(name, "VALUE"), known_values.get(name), load_effect, name)
+
+
+def _get_stack_effect(instruction: dis.Instruction) -> int:
+    """Return the change in the depth of the stack if an instruction does not jump."""
+    if instruction.opname == "CALL":
+        return -1 - int(instruction.argval)
+    if instruction.opname == "RETURN_VALUE":  # Python 3.14 reports 0.
+        return -1
+    return dis.stack_effect(instruction.opcode, instruction.arg, jump=False)

@@ -178,56 +178,78 @@ class Flow:
         return _UNKNOWN
 
     def _analyze_call(self, callee: Value, arguments: Sequence[Value], is_spread: bool, has_names: bool) -> Value:
-        function = callee.constant
-        name = callee.name
+        """Record how a call uses the variables, and return what is known about its result."""
         library = library_of(callee.constant)
         result = merge_values([callee, *arguments])
-        carriers = [argument for argument in arguments if argument.holds]
         positional = arguments[0].items if is_spread else arguments
-        is_whole = result.holds == BOTH and all(argument.is_whole for argument in carriers)
-        is_standard = library in sys.stdlib_module_names
-        is_inner = function is not None and function is self._inner
-        gets_inner = self._inner is not None and any(argument.constant is self._inner for argument in positional)
 
+        is_inner = callee.constant is not None and callee.constant is self._inner
         if is_inner:
-            self.passed = {
-                *(self.passed or ()),
-                *(item.name for argument in arguments for item in (argument.items if is_spread else [argument])),
-            }
-        if is_inner or (gets_inner and (is_standard or (function is None and name in _RUNNING))):
-            if is_inner or carriers:
-                self.in_order.append(any(argument.is_whole and argument.holds == ARGS for argument in arguments))
-            self.use(*(argument for argument in carriers if not (argument.is_whole and result.holds == BOTH)))
+            self._record_passed(arguments, is_spread)
+        if is_inner or self._runs_inner(callee, library, positional):
+            self._record_forwarding(arguments, is_inner, result.holds == BOTH)
             return _UNKNOWN
 
         if not result.holds:
             return _UNKNOWN
 
-        if is_whole and not (has_names or is_standard or library in _LIBRARIES):
-            if not issubclass(type(function), (FunctionType, MethodType, type)):
-                function = _get_static_attribute(function, "__call__")
-            if type(function) is MethodType:
-                positional = [Value(function.__self__), *positional]
-                function = function.__func__
-            if (
-                type(function) is FunctionType
-                and (helper_result := self._follow(function, positional, is_spread)) is not None
-            ):
+        is_whole = result.holds == BOTH and all(argument.is_whole for argument in arguments if argument.holds)
+        is_known_library = library in sys.stdlib_module_names or library in _LIBRARIES
+        if is_whole and not has_names and not is_known_library:
+            helper_result = self._follow_callable(callee.constant, positional, is_spread)
+            if helper_result is not None:
                 return helper_result
 
-        if name in _LOGGING or (name in _BINDING and is_whole):
+        if callee.name in _LOGGING or (callee.name in _BINDING and is_whole):
             return _UNKNOWN
-        if (is_standard or callee.constant is None) and not is_spread:
-            if name in _SERIALIZING or callee.is_text or library == "_hashlib":
-                return result._replace(is_text=True)
-            if name in _COPYING:
-                return result
+        if not is_spread and (converted := _recognize_conversion(callee, library, result)) is not None:
+            return converted
 
-        is_trusted = library in _LIBRARIES or (self._is_library and callee.constant is None)
-        if result.holds == BOTH and is_trusted and function is not partial:
-            return _UNKNOWN
-        self.use(callee, *arguments, as_key=name in _TAKING_KEYS and not callee.holds)
+        if not (result.holds == BOTH and self._is_trusted(callee, library)):
+            self.use(callee, *arguments, as_key=callee.name in _TAKING_KEYS and not callee.holds)
         return _UNKNOWN
+
+    def _runs_inner(self, callee: Value, library: str, positional: Sequence[Value]) -> bool:
+        """Return whether a call hands `inner` to something that runs it, as `to_thread(f, *args)` does."""
+        gets_inner = self._inner is not None and any(argument.constant is self._inner for argument in positional)
+        is_runner = library in sys.stdlib_module_names or (callee.constant is None and callee.name in _RUNNING)
+        return gets_inner and is_runner
+
+    def _record_passed(self, arguments: Sequence[Value], is_spread: bool) -> None:
+        """Record the names of the variables that a call of `inner` gets."""
+        items = [item for argument in arguments for item in argument.items] if is_spread else arguments
+        self.passed = {*(self.passed or ()), *(item.name for item in items)}
+
+    def _record_forwarding(self, arguments: Sequence[Value], is_direct: bool, gets_both: bool) -> None:
+        """Record a direct or indirect call of `inner`, which is harmless if it gets both variables whole."""
+        carriers = [argument for argument in arguments if argument.holds]
+        if is_direct or carriers:
+            self.in_order.append(any(carrier.is_whole and carrier.holds == ARGS for carrier in carriers))
+        self.use(*(carrier for carrier in carriers if not (carrier.is_whole and gets_both)))
+
+    def _follow_callable(self, function: Any, positional: Sequence[Value], is_spread: bool) -> Value | None:
+        """Follow the Python function behind a helper, and return its result, or None if that is unknown."""
+        if not issubclass(type(function), (FunctionType, MethodType, type)):
+            function = _get_static_attribute(function, "__call__")
+        if type(function) is MethodType:
+            positional = [Value(function.__self__), *positional]
+            function = function.__func__
+        return self._follow(function, positional, is_spread) if type(function) is FunctionType else None
+
+    def _is_trusted(self, callee: Value, library: str) -> bool:
+        """Return whether a callee is taken to treat positional and named arguments alike."""
+        if callee.constant is partial:
+            return False
+        return library in _LIBRARIES or (self._is_library and callee.constant is None)
+
+
+def _recognize_conversion(callee: Value, library: str, result: Value) -> Value | None:
+    """Return the result of a call that only serializes or copies its arguments, or None for any other call."""
+    if callee.constant is not None and library not in sys.stdlib_module_names:
+        return None
+    if callee.name in _SERIALIZING or callee.is_text or library == "_hashlib":
+        return result._replace(is_text=True)
+    return result if callee.name in _COPYING else None
 
 
 def merge_values(values: Sequence[Value]) -> Value:
