@@ -226,47 +226,63 @@ def _check_rows(
     In a single column of words, a row that equals the header is kept, because the name can be one of the words.
     """
     names = header.cells
-    width = len(header.cells)
-    unused = {index for index in range(width) if not names[index]}
     name_set = {*names}
+    width = len(names)
     repeats = list[int]()
     comments = list[int]()
-    suspect_row = header
+
+    unused = {index for index in range(width) if not names[index]}  # The columns with no name, and no value so far.
+    suspect_row = header  # The first row that is too long, or else the shortest row.
     has_numbers = False
-    has_words = width - len(unused) > 1
+    has_words = width - len(unused) > 1  # The cells matter only in a single column.
 
     for line in rows:
         cells = line.cells
-        if cells[0] in name_set and (cells == names or ["", *cells] == names):
+        if cells[0] in name_set and cells[-1] in name_set and _repeats_header(name, line, names):
             repeats.append(line.number)
-        elif cells[0] in name_set and width > 1 and sorted(cells) == sorted(names):
-            raise InvalidArgument(
-                f"{name}, line {line.number} repeats the header with its columns in another order",
-                "submit the joined files one by one",
-            )
         elif cells[0][:1] == "#" and (len(cells) != width or cells[0].startswith("#q2:")) and _is_comment(cells, width):
             comments.append(line.number)
         elif any(cells[width:]):
             suspect_row = line
             break
         else:
-            suspect_row = line if len(cells) < len(suspect_row.cells) else suspect_row
+            if len(cells) < len(suspect_row.cells):
+                suspect_row = line
             if unused:
                 unused = {index for index in unused if index >= len(cells) or not cells[index]}
             if not has_words:
                 has_numbers = True
                 has_words = not all(map(is_number, filter(None, cells)))
 
-    used = [index for index in range(width) if index not in unused]
-    if not used[-1] < len(suspect_row.cells) <= width:
-        raise InvalidArgument(
-            f"{name}, line {suspect_row.number}: {len(suspect_row.cells)} values",
-            f"there are {width} columns: {', '.join(names[:20])}{hint}",
-        )
-
-    if len(used) == 1 and (has_words or not has_numbers):
+    used = _check_used_columns(name, header, unused, suspect_row, hint)
+    is_column_of_words = len(used) == 1 and (has_words or not has_numbers)
+    if is_column_of_words:
         repeats = [number for number in repeats if number in bom_lines]
     return used, repeats, comments
+
+
+def _repeats_header(name: str, line: Line, names: list[str]) -> bool:
+    """Return whether a row repeats the header. Raises InvalidArgument if it does so in another order."""
+    if line.cells == names or ["", *line.cells] == names:
+        return True
+    if len(names) > 1 and sorted(line.cells) == sorted(names):
+        raise InvalidArgument(
+            f"{name}, line {line.number} repeats the header with its columns in another order",
+            "submit the joined files one by one",
+        )
+    return False
+
+
+def _check_used_columns(name: str, header: Line, unused: set[int], row: Line, hint: str) -> list[int]:
+    """Return the columns in use. Raises InvalidArgument if `row` lacks one of them, or is longer than the header."""
+    width = len(header.cells)
+    used = [index for index in range(width) if index not in unused]
+    if not used[-1] < len(row.cells) <= width:
+        raise InvalidArgument(
+            f"{name}, line {row.number}: {len(row.cells)} values",
+            f"there are {width} columns: {', '.join(header.cells[:20])}{hint}",
+        )
+    return used
 
 
 def _is_comment(cells: list[str], width: int) -> bool:
