@@ -213,32 +213,13 @@ class StoredResults:
 
         A job that a call may not join keeps its id. The call then takes a spare id, which later calls try too.
         """
-        for first in range(0, 0 if reuse.is_forced else len(calls), LOOKUPS_MAX):
-            chunk = calls[first : first + LOOKUPS_MAX]
-            args = {"queue": self.queue, "ids": [call.id for call in chunk], "reuse_ms": reuse.age_ms}
-            body = (yield Request("job_find", args)).body
+        if reuse.is_forced:
+            return
 
-            saved = {*body.get("saved", ())}
-            terms = {row[0]: row[1:] for row in body.get("terms", ())}
-            rows = [
-                row for row in zip(chunk, body["offsets"], body["stored"], strict=True) if _is_not_outdated(*row[:2])
-            ]
-            for call, offset, state in rows:
-                call.state = UNFIT if offset in terms and not call.may_join(terms[offset]) else state
-                call.offset = offset if call.state in (Stored.DONE, Stored.UNFINISHED) else None
-                call.has_saved = offset in saved
-
-            # A broker of 0.4.0 does not say which jobs have a record.
-            recorded = (
-                {*body["inputs"]} if "inputs" in body else {*saved, *(row[1] for row in rows if row[2] == "done")}
-            )
-            if recorded:
-                yield from self._check_saved_inputs([(call, offset) for call, offset, _ in rows if offset in recorded])
-            if self.viewpoint.is_mpi_batch and any(
-                call.state == Stored.DONE and not call.has_all_ranks for call in chunk
-            ):
-                self._warn_once(ONE_RANK_WARNING.format(self.viewpoint.name))
-            accept_reused(self.queue, (call.offset for call in chunk if call.state == Stored.DONE))
+        for start in range(0, len(calls), LOOKUPS_MAX):
+            chunk = calls[start : start + LOOKUPS_MAX]
+            yield from self._look_up(chunk, reuse.age_ms)
+            self._accept_results(chunk)
 
             blocked = [call for call in chunk if call.state in (UNFIT, Stored.FAILED)]
             spares = [ReusableCall(job_id(b"", call.id.encode()), call.batch, call.index) for call in blocked]
@@ -248,6 +229,35 @@ class StoredResults:
                     call.id = spare.id
                     call.offset = spare.offset
                     call.state = spare.state or UNFIT
+
+    def _look_up(self, calls: Sequence[ReusableCall], age_ms: int) -> Steps[None]:
+        """Ask the broker in one request what it has stored under the calls' ids, and check the recorded inputs."""
+        args = {"queue": self.queue, "ids": [call.id for call in calls], "reuse_ms": age_ms}
+        body = (yield Request("job_find", args)).body
+
+        saved = {*body.get("saved", ())}
+        terms = {row[0]: row[1:] for row in body.get("terms", ())}
+        replies = zip(calls, body["offsets"], body["stored"], strict=True)
+        matches = [(call, offset, state) for call, offset, state in replies if _is_not_outdated(call, offset)]
+        for call, offset, state in matches:
+            is_unfit = offset in terms and not call.may_join(terms[offset])
+            call.state = UNFIT if is_unfit else state
+            call.offset = offset if call.state in (Stored.DONE, Stored.UNFINISHED) else None
+            call.has_saved = offset in saved
+
+        if "inputs" in body:
+            recorded = {*body["inputs"]}
+        else:  # A broker of 0.4.0 does not say which jobs have a record.
+            recorded = saved | {offset for _, offset, state in matches if state == Stored.DONE}
+        if recorded:
+            yield from self._check_saved_inputs([(call, offset) for call, offset, _ in matches if offset in recorded])
+
+    def _accept_results(self, calls: Sequence[ReusableCall]) -> None:
+        """Accept the results that the calls reuse, and warn if a record may lack the inputs of some ranks."""
+        done = [call for call in calls if call.state == Stored.DONE]
+        if self.viewpoint.is_mpi_batch and not all(call.has_all_ranks for call in done):
+            self._warn_once(ONE_RANK_WARNING.format(self.viewpoint.name))
+        accept_reused(self.queue, (call.offset for call in done))
 
     def add(
         self, producer: BaseProducer[Any], batch: Batch, calls: Sequence[ReusableCall], reuse: Reuse

@@ -8,7 +8,7 @@ job is never reused.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from ...capture.fingerprint import Digests, Fingerprint, Scope, read_loaded_sources
@@ -21,8 +21,8 @@ from ..connection.queue_ref import QueueRef
 from ..connection.steps import Steps
 from ..jobs.inputs import identify_parents
 from ..jobs.keeping import keep_together
-from ..jobs.spec import JobSpec
-from ..jobs.submit import OnSkip, PackedJobs, batches_of, submit_many
+from ..jobs.spec import JobSpec, Reuse
+from ..jobs.submit import Batch, OnSkip, PackedJobs, batches_of, submit_many
 from ..messages.producer import BaseProducer
 from ..types.job_ids import Span, spans_of
 from .earlier import find_earlier
@@ -88,41 +88,54 @@ def submit_reusing(
 ) -> Steps[tuple[QueueRef, list[Span], int]]:  # fmt: skip
     """Like `submit_many`, but return existing jobs for the calls that have one. `on_reused` gets how many are done."""
     tally = Tally(str(spec))
-    offsets = list[Any]()
     spec, ids, doubt = yield from identify(stored, spec, packed, tally)
     if doubt or spec.reuse is None:
         tally.add([doubt] * len(packed))
         submitted = yield from submit_many(producer, spec, packed, is_single, on_skip)
     else:
         ref = QueueRef(producer.queue)
+        offsets = list[Any]()
         for batch in batches_of(producer, spec, packed):
-            batch_ids = ids[len(offsets) : len(offsets) + len(batch.bodies)]
-            calls = [ReusableCall(id, batch, index, earlier=earlier) for index, (id, earlier) in enumerate(batch_ids)]
-            for call, header in zip(calls, batch.headers or (), strict=True):
-                if header and LABELS in header:  # A job keeps its labels, so other labels need another job.
-                    call.id, call.earlier = (
-                        job_id(call_id.encode(), header[LABELS]) for call_id in (call.id, call.earlier)
-                    )
-
-            yield from ref.tie(stored.find(calls, spec.reuse))
-            if ref.incarnation is None:
-                yield from ref.ask()
-            yield from find_earlier(stored, calls, spec.reuse)
-            if new_indexes := find_missing(calls):
-                yield from stored.add(
-                    producer, part_of(batch, new_indexes), [calls[index] for index in new_indexes], spec.reuse
-                )
-
+            calls = _make_calls(batch, ids[len(offsets) : len(offsets) + len(batch.bodies)])
+            yield from _find_or_submit(stored, producer, ref, batch, calls, spec.reuse)
             tally.add([call.state for call in calls])
             offsets += [(call.first or call).offset for call in calls]
-        submitted = ref, spans_of(offsets), 0
-        yield from keep_together(producer._connection, producer.queue, submitted[1])
+
+        spans = spans_of(offsets)
+        yield from keep_together(producer._connection, producer.queue, spans)
+        submitted = ref, spans, 0
 
     on_reused(tally.reused)
-    if not is_single or (tally.unwatched and tally.name not in stored.reported):
-        stored.reported.update([tally.name] if tally.unwatched else [])
+    has_unreported_inputs = tally.unwatched and tally.name not in stored.reported
+    if has_unreported_inputs:
+        stored.reported.add(tally.name)
+    if has_unreported_inputs or not is_single:
         tally.report()
     return submitted
+
+
+def _make_calls(batch: Batch, ids: Sequence[tuple[str, str]]) -> list[ReusableCall]:
+    """Return a call for each job of a batch, given its id and its id in Penstock 0.4.0."""
+    calls = [ReusableCall(id, batch, index, earlier=earlier) for index, (id, earlier) in enumerate(ids)]
+    for call, header in zip(calls, batch.headers or (), strict=True):
+        if header and LABELS in header:  # A job keeps its labels, so other labels need another job.
+            call.id = job_id(call.id.encode(), header[LABELS])
+            call.earlier = job_id(call.earlier.encode(), header[LABELS])
+    return calls
+
+
+def _find_or_submit(
+    stored: StoredResults, producer: BaseProducer[Any], ref: QueueRef, batch: Batch, calls: Sequence[ReusableCall],
+    reuse: Reuse,
+) -> Steps[None]:  # fmt: skip
+    """Look up the calls of one batch, and submit the jobs that are missing."""
+    yield from ref.tie(stored.find(calls, reuse))
+    if ref.incarnation is None:
+        yield from ref.ask()
+    yield from find_earlier(stored, calls, reuse)
+
+    if missing := find_missing(calls):
+        yield from stored.add(producer, part_of(batch, missing), [calls[index] for index in missing], reuse)
 
 
 def _digest_call(fingerprint: Fingerprint, spec: JobSpec, body: bytes) -> Digests:
