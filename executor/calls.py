@@ -147,6 +147,7 @@ class CallMaker:
         self._evaluators = EvaluatorSearch()
         # The findings of the latest call, the time until which its header may be used again, and that header.
         self._map_header_cache: tuple[object, float, Mapping[str, str]] = None, 0.0, NO_HEADER
+        self._header_reuse_s = 0.0 if self._wishes.env or self._wishes.files else HEADER_REUSE_S
         self._state_header_cache: tuple[object, str, Mapping[str, str]] = (
             None,
             "",
@@ -211,26 +212,35 @@ class CallMaker:
     ) -> tuple[dict[str, Any], PackedJob]:  # fmt: skip
         """Return a call's body, and a job that lacks only this body. `used_values` gets the call's stored values."""
         options = self.options
+        may_send_code = options.wishes is not None
+        is_by_name = not options.is_pickled
         is_final = "max_failures" not in spec.options
+
         with self._lock:
             try:
-                if options.wishes is not None:
+                if may_send_code:
                     self._refresh()
-                if options.wishes is not None and options.is_pickled and not self.program.is_refused:
+
+                if may_send_code and options.is_pickled and not self.program.is_refused:
                     task, body, header = self._pickle_call(function, args, kwargs, prepared, is_final, used_values)
                 else:
                     task, body = function_job(
                         function, args, kwargs, options.is_pickled, is_final, options.pickled_results
                     )
-                    if not options.is_pickled and spec.uses_mpi:
+                    if is_by_name and spec.uses_mpi:
                         warn_of_fortran_order(body["function"], [args, kwargs])
-                    has_bundle = options.wishes is not None and not options.is_pickled
-                    header = self._make_header([body["function"].partition(":")[0]], False) if has_bundle else NO_HEADER
+
+                    header = NO_HEADER
+                    if is_by_name and may_send_code:
+                        module_name = body["function"].partition(":")[0]
+                        header = self._make_header([module_name], False)
                     if header:
                         wrapped = getattr(function, "func", function)
                         self.state.update({id(wrapped): wrapped})
+
                 if spec.uses_mpi and spec.options.get("ranks") != 1:
-                    self._check_ranks(spec, {**self.latest_roots, **(prepared.findings.roots if prepared else {})})
+                    function_roots = prepared.findings.roots if prepared else {}
+                    self._check_ranks(spec, {**self.latest_roots, **function_roots})
             except BaseException:
                 self.release(used_values)
                 raise
@@ -242,21 +252,17 @@ class CallMaker:
             if spec.headers.get(AS_TASK) and spec.uses_mpi:  # Only calls with equal targets share a batch.
                 header = {**header, TARGET: digest_of(values.pack([body["function"], self.state.digest]))}
 
-            if (
-                (cached := self._template_cache) is None
-                or cached[0] is not spec
-                or cached[1] != task
-                or cached[2] is not header
-            ):
-                cached = self._template_cache = (
-                    spec,
-                    task,
-                    header,
-                    spec.with_headers(header)._replace(task=task).pack(b""),
-                )
-                if options.is_study:
-                    cached[3].args[SAVED_VALUES] = DISCARD
+            cached = self._template_cache
+            if cached is None or cached[0] is not spec or cached[1] != task or cached[2] is not header:
+                cached = self._template_cache = spec, task, header, self._make_template(spec, task, header)
         return body, cached[3]
+
+    def _make_template(self, spec: JobSpec, task: str, header: Mapping[str, str]) -> PackedJob:
+        """Return a job that lacks only its body."""
+        template = spec.with_headers(header)._replace(task=task).pack(b"")
+        if self.options.is_study:
+            template.args[SAVED_VALUES] = DISCARD
+        return template
 
     def check_reused(self, spec: JobSpec, function: Any) -> None:
         """Give the warnings about an MPI function whose calls are not sent, because their results are reused."""
@@ -479,44 +485,27 @@ class CallMaker:
         """Return the task, body and header of a pickled call. `used_values` gets the hashes of its stored values."""
         options = self.options
         is_map_call = prepared is not None
-        arguments = _import_pickling().dump_atoms(
-            args, kwargs
-        )  # This also imports cloudpickle, which `_get_cached_pickle` needs.
+        # This also imports cloudpickle, which `_get_cached_pickle` needs.
+        arguments = _import_pickling().dump_atoms(args, kwargs)
         prepared = prepared or self._get_cached_pickle(function)
 
-        if (
-            prepared is not None and arguments is not None and self._initializer_findings is None
-        ):  # Nothing new can be found.
-            findings = prepared.findings
+        if prepared is not None and arguments is not None and self._initializer_findings is None:
             pickled = prepared.pickled
-            roots = {} if is_map_call else prepared.findings.roots
+            findings = prepared.findings  # Nothing new can be found.
+            roots = {} if is_map_call else findings.roots
         else:
-            findings = self._new_findings()
-            pickled = self._dump(function, findings, None) if prepared is None else prepared.pickled
-            if prepared is not None:
-                findings.evaluates_hints = prepared.findings.evaluates_hints
-            arguments = arguments or self._dump(args, findings, kwargs)
-            for other_findings in filter(None, (prepared and prepared.findings, self._initializer_findings)):
-                findings.modules |= other_findings.modules
-                findings.has_code |= other_findings.has_code
-                findings.has_cache |= other_findings.has_cache
-                findings.copies_generator |= other_findings.copies_generator
-                findings.roots |= () if is_map_call else other_findings.roots
+            pickled, arguments, findings = self._dump_missing(function, args, kwargs, prepared, arguments, is_map_call)
             roots = findings.roots
 
         # The calls of a `map` run the code from its start, so a moment without looking at the modules does no harm.
-        if not is_map_call or self._map_header_cache[0] is not findings or time.monotonic() > self._map_header_cache[1]:
-            reuse_s = 0.0 if self._wishes.env or self._wishes.files else HEADER_REUSE_S
-            self._map_header_cache = (
-                findings,
-                time.monotonic() + reuse_s,
-                self._make_header(findings.modules, findings.has_code),
-            )
-        header = self._map_header_cache[2]
+        cached_findings, expiry_s, header = self._map_header_cache
+        if not is_map_call or cached_findings is not findings or time.monotonic() > expiry_s:
+            expiry_s = time.monotonic() + self._header_reuse_s
+            header = self._make_header(findings.modules, findings.has_code)
+            self._map_header_cache = findings, expiry_s, header
 
-        make_old_format = partial(function_job, function, args, kwargs, True, is_final, options.pickled_results)
         if self.program.is_refused or self._has_only_old_pools:
-            return *make_old_format(), header
+            return *function_job(function, args, kwargs, True, is_final, options.pickled_results), header
 
         self.latest_roots = findings.roots
         self._copies_generator = findings.copies_generator
@@ -538,7 +527,29 @@ class CallMaker:
         needs_new_pool = pickled.is_large or arguments.is_large or findings.has_cache
         if task in self._offered_tasks or self._wishes.is_isolated or needs_new_pool:
             return task, body | {"final": is_final, "pickled_results": options.pickled_results}, header
-        return *make_old_format(body), header
+        return *function_job(function, args, kwargs, True, is_final, options.pickled_results, body), header
+
+    def _dump_missing(
+        self, function: Any, args: Sequence[Any], kwargs: Any, prepared: Prepared | None, arguments: Pickled | None,
+        is_map_call: bool,
+    ) -> tuple[Pickled, Pickled, Findings]:  # fmt: skip
+        """Pickle the function and the arguments unless they are given. Return both, and the findings of the call."""
+        findings = self._new_findings()
+        if prepared is None:
+            pickled = self._dump(function, findings, None)
+        else:
+            pickled = prepared.pickled
+            findings.evaluates_hints = prepared.findings.evaluates_hints
+        arguments = arguments or self._dump(args, findings, kwargs)
+
+        for earlier in filter(None, (prepared and prepared.findings, self._initializer_findings)):
+            findings.modules |= earlier.modules
+            findings.has_code |= earlier.has_code
+            findings.has_cache |= earlier.has_cache
+            findings.copies_generator |= earlier.copies_generator
+            if not is_map_call:  # For a `map`, `prepare` has added these roots to the state.
+                findings.roots |= earlier.roots
+        return pickled, arguments, findings
 
     def _make_header(self, modules: Any, has_code: bool) -> Mapping[str, str]:
         program = self.program

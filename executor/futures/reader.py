@@ -348,29 +348,39 @@ class FutureReader:
 
                 first_index = self._admit()
                 if stream is None and first_index is not None:
-                    stream = OutcomeStream(
-                        self.queue, first_index - 1
-                    )  # a job can finish in the log entry that creates it
-                if stream is not None and self._rewind_cursor is not None:
+                    # A job can finish in the log entry that creates it.
+                    stream = OutcomeStream(self.queue, first_index - 1)
+                if stream is None:
+                    continue
+
+                if self._rewind_cursor is not None:
                     with self._changed:
                         stream.cursor = min(stream.cursor, self._rewind_cursor)
                         self._rewind_cursor = None
-
-                if stream is not None and self._waiting:
+                if self._waiting:
                     self._settle_outcomes(stream)
             except (Timeout, NoQuorum, SessionExpired) as error:
-                # The jobs are safe, so keep trying; callers can limit their wait with `result(timeout=...)`. But a
-                # program that is exiting must not hang until the broker is back.
-                if threading.main_thread().is_alive():
-                    log.warning("no results of %r can be read: %s; trying again", self.queue, error)
-                else:
-                    self._fail_all(error)
-            except NotFound as error:  # The queue was deleted, but the latest calls may be in a new one.
-                # After a restore, the next pass finds out which calls are lost.
-                if self._terms == self.connection.session.terms.count or not self._waiting:
-                    self._fail_all(error, keeps_sent=bool(self._waiting))
+                self._handle_outage(error)
+            except NotFound as error:
+                self._handle_missing_queue(error)
             except Exception as error:  # the client is closed, so tell the waiters
                 self._fail_all(error)
+
+    def _handle_outage(self, error: Exception) -> None:
+        """Warn that the broker cannot be reached, or fail all futures if the program is exiting."""
+        # The jobs are safe, so keep trying; callers can limit their wait with `result(timeout=...)`. But a program that
+        # is exiting must not hang until the broker is back.
+        if threading.main_thread().is_alive():
+            log.warning("no results of %r can be read: %s; trying again", self.queue, error)
+        else:
+            self._fail_all(error)
+
+    def _handle_missing_queue(self, error: NotFound) -> None:
+        """Fail the futures of a deleted queue. The latest calls may be in a new queue with the same name."""
+        has_new_term = self._terms != self.connection.session.terms.count
+        if has_new_term and self._waiting:  # After a restore, the next pass finds out which calls are lost.
+            return
+        self._fail_all(error, keeps_sent=bool(self._waiting))
 
     def _is_needed(self) -> bool:
         with self._changed:
