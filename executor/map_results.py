@@ -33,7 +33,7 @@ def yield_in_order(begun: Begun, calls: Iterator[object], deadline: Deadline) ->
                 yield take()  # Storing the result in a variable would keep it in memory until the next result is read.
                 continue
             yield from begun[0].results(deadline.remaining_s)
-            begun.extendleft(reversed(singles := begun.popleft().rest))  # type: ignore[union-attr]
+            begun.extendleft(reversed(singles := begun.popleft().single_futures))  # type: ignore[union-attr]
             if not (single_count := len(singles)):
                 next(calls, None)
             del singles

@@ -107,7 +107,7 @@ def _(right, node, *args):
     right(node, *args)
     if not node.raft.has_committed and not node.raft.transferee:
         for command in node.housekeeping.due_commands(
-            node.context.now_ms, node.context.limits.session_timeout_ms, 1 << 40
+            node.context.now_ms, node.context.limits.session_timeout_ms, lambda: 1 << 40
         ):
             node.context.propose(0, 0, command)
 
@@ -115,7 +115,7 @@ def _(right, node, *args):
 @plant("a replica expires leases by itself", 10, f"{NODE}._turn_as_replica")
 def _(right, node, received, may_answer):
     state = node.context.state
-    for command in list(node.housekeeping.due_commands(node.context.now_ms, FOREVER, 1 << 40)):
+    for command in list(node.housekeeping.due_commands(node.context.now_ms, FOREVER, lambda: 1 << 40)):
         if isinstance(command, ExpireLease):
             state.end_lease(state.leases[command.lease])
     right(node, received, may_answer)
