@@ -38,8 +38,8 @@ POOL = "pool"
 class Alert(NamedTuple):
     """A problem that needs an operator's attention.
 
-    `kind` and `name` say what has the problem, such as a queue. `command` is a shell command that shows details or
-    fixes the problem.
+    `kind` and `name` say what has the problem, such as a queue. `is_bad` is true for a serious problem, and false for a
+    warning. `command` is a shell command that shows details or fixes the problem.
     """
 
     kind: str
@@ -74,6 +74,7 @@ def may_wait(cluster: ClusterInfo, member: MemberInfo) -> bool:
 
 
 def find_cluster_alerts(cluster: ClusterInfo) -> list[Alert]:
+    """Return alerts for a missing primary, for nodes that are down or low on disk space, and for a fragile majority."""
     alerts = []
     command = "penstock node list"
     if cluster.primary is None:
@@ -105,12 +106,14 @@ def describe_risk(cluster: ClusterInfo) -> str:
     if cluster.primary is None or is_single or cluster.majority.spare > 0:
         return ""
 
+    # Explain why no node can be spared.
     missing = [member for member in voters if not cluster.answers(member)]
     if missing:
         reason = f"{len(voters) - len(missing)} of {len(voters)} nodes with a vote answer"
     else:
         reason = f"only {_format_nodes(voters)} {'has' if len(voters) == 1 else 'have'} a vote"
 
+    # Suggest a remedy. A learner is a node that copies the log, but has no vote yet. "One" means a vote.
     learners = [member for member in cluster.members if not member.voter]
     silent = [member for member in learners if not cluster.answers(member)]
     if any(may_wait(cluster, member) for member in silent):
@@ -194,12 +197,10 @@ def add_main_submitter(alert: Alert, newest: Sequence[JobRow]) -> Alert:
     The alert is unchanged if no single client submitted most of them.
     """
     counts = Counter(job.submitter for job in newest if job.submitter)
-    ((submitter, count),) = counts.most_common(1) or ((None, 0),)
-    return (
-        alert
-        if count <= DOMINANT_FRACTION * len(newest)
-        else alert._replace(text=f"{alert.text}, mostly by {submitter}")
-    )
+    ((submitter, count),) = counts.most_common(1) or ((None, 0),)  # The most frequent submitter, if there is any.
+    if count <= DOMINANT_FRACTION * len(newest):
+        return alert
+    return alert._replace(text=f"{alert.text}, mostly by {submitter}")
 
 
 def is_full(info: QueueInfo | TopicInfo) -> bool:
@@ -217,6 +218,7 @@ def add_cause(alert: Alert, info: QueueInfo | TopicInfo, pools: Sequence[PoolInf
     if info.blocking_key is not None:
         alert = alert._replace(text=f"{alert.text}, the key {info.blocking_key!r} holds up all other keys")
 
+    # The other causes explain why the ready messages of a running queue are not being taken.
     if info.kind != QUEUE or not info.ready or info.paused:
         return alert
     if info.consumers == 0:
@@ -227,6 +229,7 @@ def add_cause(alert: Alert, info: QueueInfo | TopicInfo, pools: Sequence[PoolInf
     if queue_pools and not active_pools:
         return alert._replace(text=f"{alert.text}, its pools are drained", command="penstock pool list")
 
+    # If all ranks of the active pools are busy, name the job that has been running longest.
     busy_workers = [
         worker
         for pool in active_pools

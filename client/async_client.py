@@ -145,6 +145,7 @@ class AsyncClient(
         wait: Duration | None = None,
         trim: bool = False,
     ) -> int:
+        # Apply each batch of messages to one transaction, and commit it together with their acks.
         consumer = await self._run(self._open_consumer(topic, group, start))
         folding = Folding(self._connection, consumer, AsyncFoldTransaction, wait, trim)
         try:
@@ -155,6 +156,7 @@ class AsyncClient(
                         if isawaitable(result):
                             await result
                     except BaseException as error:
+                        # This fails only this message, or raises an error that would affect all messages.
                         folding.on_error(error)
                 await self._run(folding.commit())
             await self._run(folding.trim())
@@ -174,16 +176,18 @@ class AsyncClient(
 
     @copy_docstring(Client.transact)
     async def transact(self, function: Callable[[AsyncTransaction], Any], once: str | None = None) -> Any:
+        # If the idempotency key `once` has already been used, there is nothing to do.
         if once is not None and await self.answered(once) is not None:
             return None
 
+        # Call the function with a new transaction until one commits. `_try_commit` raises after too many conflicts.
         is_done = False
         attempts = count(1)
         while not is_done:
             transaction = AsyncTransaction(self._connection, once)
             result = await function(transaction)
             is_done = await self._run(transaction._try_commit(next(attempts)))
-        return None if transaction.repeated else result
+        return None if transaction.repeated else result  # `repeated` means that another call has used `once` meanwhile.
 
     # -- messages and jobs -----------------------------------------------------------------------------------------
 
@@ -253,6 +257,7 @@ class AsyncClient(
     async def _iterate_map_results(
         self, submit_steps: Steps[AsyncJobArray], timeout: Duration | None
     ) -> AsyncIterator[Any]:
+        """Submit the jobs of `map`, and yield their results in order. Cancel unfinished jobs if the loop ends early."""
         jobs = await self._run(submit_steps)
         reading = jobs._in_order(timeout)
         try:

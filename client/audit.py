@@ -27,18 +27,25 @@ class AuditReading:
         key: str | None = None,
     ) -> None:
         self.over = False
+        # The arguments of the "audit" request that select records.
         self._filters: dict[str, Any] = {} if user is None else {"user": user}
         self._filters |= {} if key is None else {"key": key}
         self._filters |= {} if ops is None else {"ops": check_list(ops, "ops", "operations")}
         self._since = {} if since is None else {"since_ms": past_ms(since, "since")}
-        self._limit = None if limit is None else check_count(limit, "limit")
+        self._limit = (
+            None if limit is None else check_count(limit, "limit")
+        )  # Read only this many of the newest records.
         # the numbers of the first record, of the next record to read, and of the last record plus one
         self.first = self._next = self._end = 0
         self.newest = ""  # the hash of the newest record
 
     def more(self) -> Steps[list[AuditRecord]]:
-        """Return the next page of records, which may be empty."""
+        """Return the next page of records, which may be empty, and set `over` after the last page.
+
+        With a limit, all records are returned as one page.
+        """
         if not self._end:
+            # On the first call, ask for a page beyond the end, to learn only the range of the record numbers.
             bounds = (yield Request("audit", {"first": OFFSET_MAX, **self._since})).body
             self.first = bounds["first"]
             self._end = bounds["end"]
@@ -72,12 +79,16 @@ class AuditReading:
 
 
 def verify(expected: Iterable[str]) -> Steps[Report]:
-    """Read the whole audit log, and return a report on whether its records are unmodified."""
+    """Read the whole audit log, and return a report on whether its records are unmodified.
+
+    `expected` has hashes that records of the log must have.
+    """
     reading = AuditReading()
     hashes = check_list(expected, "expected", "hashes")
     verifier: Verifier | None = None
     while not reading.over:
         records = yield from reading.more()
+        # The number of the first record is known only after the first page has been read.
         verifier = verifier or Verifier(reading.first)
         for record in records:
             verifier.add(record.line)

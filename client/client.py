@@ -673,6 +673,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         if once is not None and self.answered(once) is not None:
             return None
 
+        # Call the function with a new transaction until one commits. `_try_commit` raises after too many conflicts.
         is_done = False
         attempts = count(1)
         while not is_done:
@@ -1081,6 +1082,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         return self._iterate_map_results(self._run(self._map(function, iterables, queue, pickled, options)), timeout)
 
     def _iterate_map_results(self, jobs: JobArray, timeout: Duration | None) -> Iterator[Any]:
+        """Yield the results of `jobs` in order, for `map`. Cancel the unfinished jobs if the loop ends early."""
         reading = jobs._in_order(timeout)
         try:
             while not reading.over:

@@ -96,6 +96,7 @@ def connect(
     hello, retry_for_ms = _check_options(retry_for, read_only, name)
     traces = choose_tracing(tracing)
 
+    # In a test that uses the fixture `broker`, connect to the test's broker instead of the default.
     if (test := redirect) is not None and test.applies(endpoint, token):
         test.connections.append(connection := Connection(test.endpoints, hello, retry_for_ms))
     else:
@@ -105,6 +106,7 @@ def connect(
     connection.tracing = traces
     try:
         connection.run(connection.reach())
+        # Save newly learned nodes with the stored login, and schedule the login's renewal.
         remember(connection)
     except BaseException:
         connection.close()
@@ -133,12 +135,15 @@ def connect_async(
     from .login.keys import remember, resolve
 
     async def open_client() -> AsyncClient:
+        """Connect to the broker, wait until a node answers, and return the client."""
         # Windows uses ProactorEventLoop by default, which cannot watch sockets.
         if isinstance(asyncio.get_running_loop(), getattr(asyncio, "ProactorEventLoop", ())):
             raise InvalidArgument("this event loop cannot watch sockets", SELECTOR_LOOP_HINT)
 
         hello, retry_for_ms = _check_options(retry_for, read_only, name)
         traces = choose_tracing(tracing)
+
+        # In a test that uses the fixture `broker`, connect to the test's broker instead of the default.
         if (test := redirect) is not None and test.applies(endpoint, token):
             test.connections.append(connection := AsyncConnection(test.endpoints, hello, retry_for_ms))
         else:
@@ -176,7 +181,8 @@ def _check_options(retry_for: Duration | None, read_only: bool, name: str | None
         hello["read_only"] = True
     from .connection.base_connection import FOREVER_MS
 
-    return hello, FOREVER_MS if retry_for is None else duration_ms(retry_for, "retry_for")
+    retry_for_ms = FOREVER_MS if retry_for is None else duration_ms(retry_for, "retry_for")
+    return hello, retry_for_ms
 
 
 def _default_name() -> str:

@@ -20,7 +20,7 @@ def listen(events: Iterable[str], listener: Listener) -> None:
             for event_listener in listeners[event]:
                 event_listener(event, args)
 
-    if not listeners:
+    if not listeners:  # Only the first call installs the hook.
         sys.addaudithook(hook)
     for event in events:
         listeners.setdefault(event, []).append(listener)

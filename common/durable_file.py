@@ -32,7 +32,10 @@ def write_durably(path: Path, *parts: bytes, mode: int = 0o600, replace: bool = 
 
 @contextmanager
 def writing_durably(path: Path, mode: int = 0o600, replace: bool = True) -> Iterator[BinaryIO]:
-    """Yield a file to write to. It appears at `path` only if the block exits without an error."""
+    """Yield a file to write to. It appears at `path` only if the block exits without an error.
+
+    With `replace=False`, raises FileExistsError if `path` exists.
+    """
     draft_path = path.with_name(f"{path.name}.new")
     # Remove any existing `.new` file. It may be left over from a crash, or be a symbolic link to another user's file.
     draft_path.unlink(missing_ok=True)
@@ -46,7 +49,7 @@ def writing_durably(path: Path, mode: int = 0o600, replace: bool = True) -> Iter
         if replace:
             draft_path.replace(path)
         else:
-            os.link(draft_path, path)
+            os.link(draft_path, path)  # Unlike a rename, this fails if `path` exists.
     finally:
         draft_path.unlink(missing_ok=True)
     sync_folder(path.parent)
@@ -74,7 +77,7 @@ def make_folder(directory: Path, mode: int = 0o700) -> None:
 @contextmanager
 def alone_in(directory: Path) -> Iterator[None]:
     """Hold an exclusive lock on a directory within the block. Other processes that want the lock wait."""
-    if fcntl is None:
+    if fcntl is None:  # Windows cannot lock a directory, so lock the first byte of a file in it.
         with (directory / LOCK_FILE).open("wb") as file:  # Closing the file releases the lock.
             msvcrt = import_module("msvcrt")
             msvcrt.locking(file.fileno(), msvcrt.LK_LOCK, 1)
@@ -86,7 +89,7 @@ def alone_in(directory: Path) -> Iterator[None]:
         fcntl.flock(descriptor, fcntl.LOCK_EX)
         yield
     finally:
-        os.close(descriptor)
+        os.close(descriptor)  # This releases the lock.
 
 
 keep_stored_names(__name__)

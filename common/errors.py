@@ -290,7 +290,7 @@ def visible(text: str) -> str:
 
 
 def to_body(error: PenstockError) -> dict[str, Any]:
-    """Return the body of the reply that reports this error."""
+    """Return the body of the reply that reports this error, including the extra attributes of some error classes."""
     body: dict[str, Any] = {"message": error.message, "hint": error.hint, "retryable": error.retryable}
     if isinstance(error, NotPrimary) and error.endpoint is not None:
         body["endpoint"] = error.endpoint
@@ -308,12 +308,14 @@ def to_body(error: PenstockError) -> dict[str, Any]:
 
 
 def from_body(code: str, body: Mapping[str, Any]) -> PenstockError:
-    """Build the exception for an error reply with the status `code`."""
+    """Build the exception for an error reply with the status `code`. An unknown code gives a ProtocolError."""
     message = str(body.get("message", code))
     hint = str(body.get("hint", ""))
     error_class = ERRORS.get(code)
     if error_class is None:
         return ProtocolError(f"the broker answered with an unknown code {code!r}: {message}", hint)
+
+    # These classes have extra attributes, which `to_body` has added to the body.
     if error_class is NotPrimary:
         return NotPrimary(message, hint, body.get("endpoint"), str(body.get("key", "")), str(body.get("machine", "")))
     if error_class is AlreadyExists:

@@ -29,20 +29,23 @@ class Flow:
 
     def __init__(self, now_ms: int) -> None:
         self.since_ms = self.updated_ms = now_ms
-        self.is_arriving = self.is_leaving = False
+        self.is_arriving = self.is_leaving = False  # Whether a large transfer makes progress, in each direction.
         self.is_quiet = False  # True if not a single byte has arrived.
         self._counts = ByteCounts()
 
     def update(self, counts: ByteCounts, now_ms: int) -> None:
+        """Take a new sample of the kernel's counters, and set the three flags from the change since the last sample."""
         previous = self._counts
         self._counts = counts
         self.since_ms = self.updated_ms
         self.updated_ms = now_ms
 
+        # Fewer bytes than this may be only heartbeats, or are too slow to count as progress.
         min_bytes = max(BULK_BYTES, SLOWEST_BYTES_PER_MS * (now_ms - self.since_ms))
         self.is_arriving = counts.received - previous.received >= min_bytes
         # The kernel also acknowledges the pings and small messages for a hung process, so only a backlog counts.
         self.is_leaving = (
             counts.acked - previous.acked >= min_bytes and max(counts.queued, previous.queued) >= BULK_BYTES
         )
-        self.is_quiet = counts.received == previous.received > 0  # Some sandboxes always report 0.
+        # Some sandboxes always report 0 received bytes, which must not count as silence.
+        self.is_quiet = counts.received == previous.received and previous.received > 0

@@ -20,12 +20,15 @@ def install_hint(extra: str) -> str:
     from importlib.metadata import PackageNotFoundError, requires  # Imported here because it is slow.
 
     try:
+        # Each line has the form `library>=1.0; extra == "name"`. The part after the semicolon is its marker.
         requirements = [line.partition(";") for line in requires(PACKAGE) or ()]
     except PackageNotFoundError:  # Penstock is running from source, for example through PYTHONPATH.
         return f"install what pyproject.toml lists for the extra {extra!r}"
+
     libraries = [
         library.strip() for library, _, marker in requirements if re.search(rf"extra == ['\"]{extra}['\"]", marker)
     ]
+
     # An environment without pip was probably created by uv, which omits pip on purpose.
     python = sys.executable
     pip = [python, "-m", "pip", "install"] if find_spec("pip") else ["uv", "pip", "install", "--python", python]

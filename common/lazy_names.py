@@ -22,17 +22,19 @@ def lazy_names(
     module_by_name = {name: module for module, names in modules.items() for name in names.split()}
 
     def get(name: str) -> Any:
+        """Import a listed name or a submodule of the package, and return it. Raises AttributeError for other names."""
         if name in module_by_name:
             source_module = import_module(module_by_name[name], package)
-            value = (
-                getattr(source_module, name)
-                if hasattr(source_module, name)
-                else import_module(f".{name}", source_module.__name__)
-            )
+            if hasattr(source_module, name):
+                value = getattr(source_module, name)
+            else:  # The name is a submodule of `source_module` that has not been imported yet.
+                value = import_module(f".{name}", source_module.__name__)
         elif is_package and name.isidentifier() and not name.startswith("_") and find_spec(f"{package}.{name}"):
             value = import_module(f".{name}", package)
         else:
             raise AttributeError(f"module {package!r} has no attribute {name!r}", name=name)
+
+        # Python finds the name there next time, and does not call this function again.
         namespace[name] = value
         return value
 

@@ -93,6 +93,8 @@ def keep_stored_names(module: str) -> None:
     """Give the classes, functions and methods of a moved module their old `__module__`. Call this in its last line."""
     old_name = _OLD_NAMES[module]
     sys.modules[old_name] = sys.modules[module]  # An import of the old path would load the old package, too.
+
+    # Visit the module's globals, and then the members of each class and function that the module defines.
     values = [*vars(sys.modules[module]).values()]
     for value in values:  # The loop also visits the members that it appends.
         if isinstance(value, classmethod | staticmethod):

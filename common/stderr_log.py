@@ -59,6 +59,7 @@ class BackgroundHandler(logging.Handler):
             time.sleep(0.001)
 
     def _write(self) -> None:
+        """Write the queued lines to the stream, forever. Runs in the writer thread."""
         while True:
             line = self._lines.get()
             try:
@@ -103,9 +104,11 @@ def log_to_stderr(level: str, process_name: str = "") -> None:
     handler.setFormatter(line_formatter(f"{process_name}: ".replace("%", "%%") if process_name else ""))
 
     logger = logging.getLogger("penstock")
+    # Make the handlers that write to stderr or stdout ignore Penstock's records.
     for existing_handler in (*logger.handlers, *logging.getLogger().handlers):
         if getattr(existing_handler, "stream", None) in (sys.stderr, sys.stdout):
             existing_handler.addFilter(lambda record: record.name.partition(".")[0] != "penstock")
+
     logger.addHandler(handler)
     logger.setLevel(level.upper())
     enable_penstock_loggers()

@@ -75,6 +75,7 @@ def normalize_text(text: str) -> str:
 
 
 def _normalize_character(character: str) -> str:
+    """Return the ASCII form of a digit, dash or full-width character, "" for an invisible one, or else `character`."""
     if character.isdecimal():
         return str(unicodedata.decimal(character))
     if "\uff01" <= character <= "\uff5e":  # The full-width forms of ASCII characters.
@@ -82,7 +83,7 @@ def _normalize_character(character: str) -> str:
     match unicodedata.category(character):
         case "Cf":  # Invisible format characters, such as a byte order mark or a direction mark.
             return ""
-        case "Pd":
+        case "Pd":  # Dashes and hyphens.
             return "-"
     return "-" if character == "\u2212" else character  # U+2212 is the mathematical minus sign.
 
@@ -134,14 +135,14 @@ def read_duration(written: str) -> int:
     if text[:1] == "-":
         raise ValueError("it is negative")
 
-    if _AMOUNT.fullmatch(text):
+    if _AMOUNT.fullmatch(text):  # A plain number of seconds.
         total_ms = _parse_amount(text) * 1000
-    elif clock := _CLOCK.fullmatch(text.lower()):
+    elif clock := _CLOCK.fullmatch(text.lower()):  # Such as "01:30:00" or "2-01:30:00".
         days, hours, minutes, seconds = (Decimal(part or 0) for part in clock.groups())
         total_ms = (((days * 24 + hours) * 60 + minutes) * 60 + seconds) * 1000
-    elif text[:1] in ("P", "p"):
+    elif text[:1] in ("P", "p"):  # ISO 8601, such as "PT1H30M".
         total_ms = _parse_iso_ms(text.upper())
-    else:
+    else:  # Such as "1h 30min".
         total_ms = _parse_parts_ms(text)
 
     if total_ms >= SECONDS_MAX * 1000:
@@ -150,7 +151,10 @@ def read_duration(written: str) -> int:
 
 
 def _parse_parts_ms(text: str) -> Decimal:
-    """Parse a duration with one or more parts, such as "1h 30min", into milliseconds."""
+    """Parse a duration with one or more parts, such as "1h 30min", into milliseconds.
+
+    Raises ValueError with the reason, which is empty if there is nothing specific to say.
+    """
     position = 0
     total_ms = Decimal(0)
     while position < len(text):
@@ -160,6 +164,7 @@ def _parse_parts_ms(text: str) -> Decimal:
                 raise ValueError("it could be hours and minutes, or minutes and seconds")
             raise ValueError(f"{shown(text[position:])} has no unit" if text[position].isdigit() else "")
 
+        # Group 1 of a part is its number, and group 2 is its unit. Only for "M" does the letter case matter.
         unit = part[2] if part[2] == "M" else part[2].lower()
         if unit == "M":
             raise ValueError("M could be minutes or months; write m or min for minutes")
@@ -219,11 +224,12 @@ def moment_ms(value: datetime | float, name: str) -> int:
         try:
             unix_ms = round(value.timestamp() * 1000)
         except (OverflowError, ValueError, OSError):  # Raised for years near the limits of datetime.
-            unix_ms = -1
+            unix_ms = -1  # Refused below.
         if 0 <= unix_ms <= MOMENT_MAX_MS:
             return unix_ms
         raise InvalidArgument(f"{name} is {value}, which is too early or too late", "give a time in 1970 or later")
 
+    # The size of a number tells whether it is in seconds or in milliseconds.
     if isinstance(value, (int, float)) and not isinstance(value, bool):
         if value == 0 or MOMENT_SECONDS.start <= value < MOMENT_SECONDS.stop:
             return round(value * 1000)
@@ -264,6 +270,7 @@ def size_bytes(value: int | str, name: str = "size") -> int:
         unit = match[2] or "B"
         try:
             size = _parse_amount(number) * _BYTES_BY_UNIT[unit.lower()]
+            # "1.5KiB" is rounded to whole bytes, but "1.5B" is refused.
             if unit.lower() not in ("b", "byte", "bytes") or size == int(size):
                 return round(size)
             reason = "it must be a whole number of bytes"
@@ -282,9 +289,11 @@ def rate_of(value: str, name: str = "rate") -> tuple[int, int]:
     reason = ""
     match = _RATE.fullmatch(normalize_text(value)) if isinstance(value, str) else None
     if match is not None:
+        # Group 1 is the count, and group 2 is the period. A bare unit such as "s" means "1s".
         period = match[2] if match[2][0].isdigit() else "1" + match[2]
         try:
             number = _parse_amount(match[1])
+            # A period without a unit, as in "3/10", is set to 0, which is invalid.
             period_ms = 0 if _AMOUNT.fullmatch(period) else read_duration(period)
             if number == int(number) and 1 <= number <= RATE_MAX and 0 < period_ms <= RATE_PERIOD_MAX_MS:
                 return int(number), period_ms
@@ -315,11 +324,15 @@ def size_text(size: int) -> str:
     amount = float(size)
     unit = "B"
     for larger_unit in ("KiB", "MiB", "GiB", "TiB"):
+        # From 1023.5 on, the amount would be rounded to 1,024, so use the next unit.
         if amount < 1023.5:
             break
         amount = amount / 1024
         unit = larger_unit
-    return f"{amount:,.0f} {unit}" if amount >= 99.95 or unit == "B" else f"{amount:.1f} {unit}".replace(".0 ", " ")
+
+    if amount >= 99.95 or unit == "B":  # Amounts that round to 100 or more get no decimal.
+        return f"{amount:,.0f} {unit}"
+    return f"{amount:.1f} {unit}".replace(".0 ", " ")
 
 
 def age_text(seconds: float) -> str:

@@ -21,15 +21,18 @@ def warn(message: str) -> None:
 
 
 def print_if_hidden(logger: logging.Logger, level: int, message: str) -> None:
-    """Print a logged message if it has gone only to a file or nowhere, unless the program has configured our logger."""
+    """Print an already logged message to stderr if the log has sent it only to a file, or nowhere.
+
+    Do nothing if the program has configured the "penstock" logger, or has disabled logging for this level.
+    """
     if log.level or log.handlers or log.filters or not log.propagate or logging.root.manager.disable >= level:
         return
+
+    # Without any handler, `logging` uses its handler of last resort.
     handlers = [*logger.handlers, *logging.root.handlers] or [logging.lastResort or logging.NullHandler()]
     visible_handlers = (
         handler for handler in handlers if not isinstance(handler, logging.FileHandler | logging.NullHandler)
     )
-    if (
-        not (logger.isEnabledFor(level) and any(handler.level <= level for handler in visible_handlers))
-        and sys.stderr is not None
-    ):
+    is_shown = logger.isEnabledFor(level) and any(handler.level <= level for handler in visible_handlers)
+    if not is_shown and sys.stderr is not None:
         sys.stderr.write(f"penstock: {message}\n")

@@ -33,7 +33,9 @@ def unpack(
         # The slice tests len(data) <= SMALL_BYTES without the cost of a function call per message.
         if max_depth is None or not data[SMALL_BYTES : SMALL_BYTES + 1]:
             return msgpack.unpackb(data, use_list=use_list)
+
         check_levels(data, subject, max_depth)
+        # The hooks count the items of each list, dictionary and extension as msgpack builds it.
         count_items = _make_item_counter(subject)
         return msgpack.unpackb(
             data, use_list=use_list, max_array_len=max_list_length, max_map_len=NAMES_MAX,
@@ -57,6 +59,7 @@ def check_levels(data: bytes, subject: str, max_depth: int) -> None:
     reader.feed(filler)
     reader.feed(data)
     try:
+        # Skipping a value walks through all of its items, and builds none of them.
         reader.skip()
     except msgpack.StackError as error:
         raise ProtocolError(f"{subject} has lists and maps more than {max_depth} levels deep") from error

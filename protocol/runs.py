@@ -65,8 +65,11 @@ class Run(NamedTuple):
             return self
 
         if self.sharing != IN_TURN:
+            # The jobs ran at the same time, so the part keeps `began_us`, `took_us` and `sharing` (fields 2 to 4), and
+            # all fields after `busy_us`. Only `busy_us` is divided among the jobs.
             return Run._make((first, count, *self[2:5], self.charged_us * count // self.count, *self[6:]))
 
+        # The jobs ran one after another, so assume that each took an equal share of the time.
         start_us, stop_us = (self.took_us * (offset - self.first) // self.count for offset in (first, end))
         return self._replace(first=first, count=count, began_us=self.began_us + start_us, took_us=stop_us - start_us)
 
@@ -74,15 +77,17 @@ class Run(NamedTuple):
 def slice_runs(runs: Sequence[RunFields], first: int, end: int) -> tuple[RunFields, ...]:
     """Return the records of the jobs [first, end). `runs` must be sorted, and must not overlap."""
     records: list[RunFields] = []
-    for index in range(max(0, bisect_right(runs, first, key=_FIRST) - 1), len(runs)):
+    # Start at the last record that begins at or before `first`, because it may reach into the range.
+    first_index = max(0, bisect_right(runs, first, key=_FIRST) - 1)
+    for index in range(first_index, len(runs)):
         run = runs[index]
-        start = run[0]
-        stop = run[0] + run[1]
+        start = run[0]  # Run.first
+        stop = run[0] + run[1]  # Run.first + Run.count
         if start >= end:
             break
         if first <= start and stop <= end:
             records.append(run)
-        elif first < stop:
+        elif first < stop:  # Only some of the record's jobs are in the range.
             records.append(Run._make(run).part(max(first, start), min(end, stop)))
     return tuple(records)
 
@@ -97,6 +102,7 @@ class Runs(Kind):
 
 
 def _is_run(value: Any) -> bool:
+    """Return whether `value` is a tuple with the fields of a `Run`, each of the right type and within its limits."""
     if type(value) is not tuple or len(value) != len(Run._fields):
         return False
 
@@ -111,5 +117,6 @@ def _is_run(value: Any) -> bool:
         if number is not None and (type(number) is not int or not 0 <= number < OFFSET_MAX):
             return False
 
-    is_possible = 0 < count <= DELIVERED_MAX and sharing <= SHARED and began_us + took_us < 1 << 57  # the year 6536
+    # 2**57 microseconds after 1970 is in the year 6536.
+    is_possible = 0 < count <= DELIVERED_MAX and sharing <= SHARED and began_us + took_us < 1 << 57
     return bool(is_possible and len(ranks) <= (RANKS_MAX if count == 1 else WORKERS_MAX))

@@ -10,7 +10,10 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+# A msgpack item starts with a byte, its *code*, which gives its type and the size of its header. A list, dictionary or
+# extension has a short header, one of *middle* length (16 bits) or the longest (32 bits).
 ARRAY16, ARRAY32, MAP16, MAP32, EXT16, EXT32, STR16, BIN16, UINT64 = b"\xdc\xdd\xde\xdf\xc8\xc9\xda\xc5\xcf"
+_NEGATIVE_FIXINT: Final = 0xE0  # Each code from this one on is a whole item: a small negative integer.
 SKIPPED_MAX: Final = 64  # The most items at the start of a list that are searched for a header.
 
 # The sizes of the items that have no longer form here: None, booleans, floats and negative numbers.
@@ -21,12 +24,17 @@ _NUMBERED: Final = {
     0xC4: (1, BIN16), BIN16: (2, BIN16), 0xC7: (1, EXT32), EXT16: (2, EXT32), EXT32: (4, EXT32),
     ARRAY16: (2, ARRAY32), ARRAY32: (4, ARRAY32), MAP16: (2, MAP32), MAP32: (4, MAP32),
 }  # fmt: skip
+# For the longest code of each type of container: the code of middle length.
 _MIDDLE: Final = {ARRAY32: ARRAY16, MAP32: MAP16, EXT32: EXT16}
+# The smallest number that needs each code. With a smaller number, the header is longer than necessary.
 _NEEDED_FROM: Final = {ARRAY16: 16, MAP16: 16, EXT16: 1 << 8, STR16: 1 << 8, BIN16: 1 << 8, UINT64: 1 << 32}
 
 
 class _Header(NamedTuple):
-    """A header at [start, end). Its `number` is a length, or the value of an integer."""
+    """A msgpack header at [start, end).
+
+    `number` is a length, or the value of an integer. `longer_code` is the code of a long header for the same type.
+    """
 
     start: int
     end: int
@@ -36,15 +44,20 @@ class _Header(NamedTuple):
 
 
 def add_soft_mark(data: bytes) -> bytes:
-    """Mark the bytes that start a packed container. If none of its first items allows that, return them as they are."""
+    """Return a packed container with a soft mark: one header is rewritten in a longer form than it needs.
+
+    Return `data` unchanged if it is not a container, or if no header near its start can be made longer.
+    """
     outer = _read_header(data, 0)
-    if outer is None or outer.longer_code not in _MIDDLE:
+    if outer is None or outer.longer_code not in _MIDDLE:  # Not a list, dictionary or extension.
         return data
 
+    # If the container has a short header, the mark is a header of middle length in its place.
     middle_code = _MIDDLE[outer.longer_code]
     if outer.code not in (middle_code, outer.longer_code):
         return _format_header(middle_code, outer.number) + data[outer.end :]
 
+    # Otherwise, lengthen the header of one of the first items.
     inner = _find_inner_header(data, outer)
     if inner is None:
         return data
@@ -60,13 +73,15 @@ def add_soft_mark(data: bytes) -> bytes:
 def may_have_soft_mark(data: bytes) -> bool:
     """Return whether a packed container is marked, or has a first item so long that a mark would not show."""
     outer = _read_header(data, 0)
-    if outer is None or outer.longer_code not in _MIDDLE:
+    if outer is None or outer.longer_code not in _MIDDLE:  # Not a list, dictionary or extension.
         return False
 
-    if outer.number < _NEEDED_FROM.get(outer.code, 0):
+    if outer.number < _NEEDED_FROM.get(outer.code, 0):  # The container's own header is longer than necessary.
         return True
-    has_room_outside = outer.code not in (outer.longer_code, _MIDDLE[outer.longer_code])
-    inner = None if has_room_outside else _find_inner_header(data, outer)
+
+    # `add_soft_mark` marks an item only if the container's own header is not a short one.
+    has_short_header = outer.code not in (outer.longer_code, _MIDDLE[outer.longer_code])
+    inner = None if has_short_header else _find_inner_header(data, outer)
     return inner is not None and _may_be_widened(inner)
 
 
@@ -75,19 +90,26 @@ def _may_be_widened(header: _Header) -> bool:
 
 
 def _find_inner_header(data: bytes, outer: _Header) -> _Header | None:
+    """Return the header of the first item in the container `outer` that has a longer form.
+
+    Items without a longer form, such as None and floats, are skipped. Return None if there is no suitable item among
+    the first SKIPPED_MAX, or if the search meets an item that it cannot skip.
+    """
     position = outer.end + (outer.longer_code == EXT32)  # The length of an extension is followed by its type.
     for _ in range(SKIPPED_MAX):
         if position >= len(data):
             break
         if (header := _read_header(data, position)) is not None:
             return header
-        if data[position] < 0xE0 and data[position] not in _FIXED_SIZES:
-            break
+
+        if data[position] < _NEGATIVE_FIXINT and data[position] not in _FIXED_SIZES:
+            break  # The size of this item is unknown.
         position += _FIXED_SIZES.get(data[position], 1)
     return None
 
 
 def _read_header(data: bytes, start: int) -> _Header | None:
+    """Parse the msgpack header at `start`. Return None for an item that has no longer form here, such as a float."""
     code = data[start]
     if code in _NUMBERED:
         size, longer_code = _NUMBERED[code]
@@ -97,6 +119,7 @@ def _read_header(data: bytes, start: int) -> _Header | None:
         return _Header(start, start + 1, code, 1 << (code - 0xD4), EXT32)
 
     # The other short forms have their number in the code.
+    # The ranges of codes are those of small integers, short dictionaries, short lists and short strings.
     for first, end, longer_code in (0, 0x80, UINT64), (0x80, 0x90, MAP32), (0x90, 0xA0, ARRAY32), (0xA0, 0xC0, STR16):
         if first <= code < end:
             return _Header(start, start + 1, code, code - first, longer_code)

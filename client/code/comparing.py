@@ -62,33 +62,49 @@ def parse_digests(digests: str) -> dict[str, str]:
 
 
 def compare(namespaces: Sequence[Mapping[str, Any]], digests: str) -> Comparison:
-    """Compare the modules with these globals, and all that they import. A module that one side lacks is skipped."""
+    """Compare this process's modules with a pool's `digests`, and return which modules differ.
+
+    The search starts at the modules whose globals are `namespaces`, and follows their imports. A module that one side
+    lacks is skipped.
+    """
     pool_digests = parse_digests(digests)
     roots = {import_name(root_globals): root_globals for root_globals in namespaces}
+    # For modules that are not imported: the paths of the files in a top-level package, by module name.
     list_files = cache(lambda top: dict(modules.files_of(top, top)))
-    comparison = Comparison(next(iter(roots), ""), {}, [])
+    first_root = next(iter(roots), "")
+    comparison = Comparison(first_root, {}, [])
 
     pending_names = [*roots]
     seen = set()
     while pending_names:
-        if (name := pending_names.pop()) in seen or _digest(name) not in pool_digests:
+        name = pending_names.pop()
+        if name in seen or _digest(name) not in pool_digests:
             continue
         seen.add(name)
 
-        if namespace := roots.get(name) or modules.attributes_of(sys.modules.get(name)):
+        # Use the source as it was imported. If the module is not imported, read its file now.
+        namespace = roots.get(name) or modules.attributes_of(sys.modules.get(name))
+        if namespace:
             comparison.imports.append((namespace, namespace.get("__spec__")))
             source = _read_source(namespace)
         else:
             source = modules.read_source(name, list_files(name.partition(".")[0]).get(name, ""))
 
         if source is not None:
-            if (digest := _digest(text := _strip_source(source))) != pool_digests[_digest(name)]:
+            text = _strip_source(source)
+            digest = _digest(text)
+            if digest != pool_digests[_digest(name)]:
                 comparison.changed[name] = digest
             pending_names += _find_imports(text, name if source.is_package else name.rpartition(".")[0], pool_digests)
     return comparison
 
 
 def _read_source(namespace: Mapping[str, Any]) -> Source | None:
+    """Return the source of the module with these globals, or None if it has no Python file.
+
+    The source is cached in `_imported`, and is read again only if the module has been reloaded, which gives it a new
+    spec.
+    """
     path = namespace.get("__file__")
     spec = namespace.get("__spec__")
     if not isinstance(path, str) or not path.endswith(".py"):

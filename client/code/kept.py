@@ -21,7 +21,10 @@ from . import rows
 
 
 class _Item(NamedTuple):
-    """Something that is kept: either a value, with the arguments that claim it, or rows."""
+    """Something that is kept: either a value, with the arguments that claim it, or rows.
+
+    `claim` is None for rows, and empty for a file that is not claimed. Only rows have `keys` and `expires_s`.
+    """
 
     claim: dict[str, Any] | None
     keys: list[str]
@@ -48,16 +51,18 @@ class CodeStore:
         return [str(item.claim["id"]) for item in map(self._items.get, names) if item is not None and item.claim]
 
     def add(self, name: str, data: Buffer, delay_s: float, is_code: bool, is_claimed: bool = True) -> Steps[bool]:
-        """Keep `data` under its name. Return False if a file of this name has other contents.
+        """Keep `data` under its name. Return False if a file of this name has other contents, and True otherwise.
 
-        The files of a temporary executor need not be claimed. They are then kept as long as the executor.
+        Rows are kept `delay_s` longer, for delayed jobs. The files of a temporary executor need not be claimed
+        (`is_claimed`). They are then kept as long as the executor.
         """
         connection = self._connection
-        files = files_of(self._connection)
+        files = files_of(self._connection)  # None unless the broker is private, and keeps large values as files.
         self._epoch = self._epoch or connection.session.epoch
         self.reference = self.reference._replace(user=(yield from parts.owner_of(connection)))
         value_id = f"{self.reference.user}/{name}"
 
+        # An old broker has no large values, so store rows.
         if not parts.has_values(connection):
             yield from self.remove_released_rows()
             keys = yield from rows.store(connection, self.reference, name, data, rows.KEPT_S + delay_s)
@@ -69,7 +74,9 @@ class CodeStore:
             self._items[name] = _Item({}, [], 0)
             return True
 
+        # Otherwise claim the value, so that the broker keeps it, and then write its file or send its contents.
         claim = {"queue": self.reference.queue, "id": value_id, "size": len(data), "code": is_code, "shared": True}
+        # Count the claim only once for each name.
         if not self.ids([name]):
             parts.count_claim(connection, value_id)
         self._items[name] = _Item(claim, [], 0)
@@ -104,6 +111,7 @@ class CodeStore:
         requests = {name: Request("value_put", item.claim) for name, item in [*self._items.items()] if item.claim}
         yield AllOf([*requests.values()])
 
+        # A value is lost if its file is gone, or if the broker has stored fewer bytes than its size.
         sizes = {name: int(request.args["size"]) for name, request in requests.items()}
         lost_names = [
             name

@@ -70,24 +70,27 @@ class Program:
     """
 
     def __init__(self, connection: BaseConnection, queue: str, settings: BundleSettings) -> None:
+        # Keeps the bundles and large values in the broker. The random string identifies this program.
         self.code_store = CodeStore(connection, Reference(queue, "", os.urandom(6).hex(), "", ""))
-        self.initializer = b""
+        self.initializer = b""  # the executor's packed initializer, if it has one
         self.initial_values: list[str] = []  # the names of the initializer's large values
         self.is_refused = False  # true if the broker refuses to store this client's bundles
         self._settings = settings
         self.directory = os.getcwd()
-        self._modules: dict[str, ModuleType] = {}
-        self._loaded: Sources = {}
-        self._sources: Sources = {}
-        self._script_sources: Sources = {}
-        self._names: set[str] = set()
-        self._files: list[str] = []
-        self._specs: list[object] = []
+
+        self._modules: dict[str, ModuleType] = {}  # the user's own imported modules, as of the last scan
+        self._loaded: Sources = {}  # the sources of those modules, together with `_script_sources`
+        self._sources: Sources = {}  # the sources that go into the bundle
+        self._script_sources: Sources = {}  # the `__main__` script, if it defines a bundled task
+        self._names: set[str] = set()  # the modules that calls have referred to
+        self._files: list[str] = []  # the paths that match the setting `files`
+        self._specs: list[object] = []  # the spec of each of `_modules`, which a reload replaces
         self._last_stamps: object = None  # the previous result of `_read_stamps`
         self._next_scan_s = 0.0
-        self._bundle: Bundle | None = None
-        self._stored: tuple[Bundle | None, bool] = None, False
-        self._header: dict[str, str] = {}
+
+        self._bundle: Bundle | None = None  # the latest bundle, which may not be stored yet
+        self._stored: tuple[Bundle | None, bool] = None, False  # the stored bundle, and whether it has sources
+        self._header: dict[str, str] = {}  # the job header that refers to the stored bundle
         self._digest = ""  # the hash of the stored bundle
 
     @property
@@ -97,10 +100,11 @@ class Program:
     def refresh_bundle(self, names: Collection[str] = (), has_script: bool = False) -> Bundle:
         """Return an up-to-date bundle of the program's code. `names` are the modules that a call refers to.
 
-        Raises InvalidArgument if a variable or file that is listed in `env` or `files` is missing, and TooLarge if the
-        bundle is too large.
+        With `has_script`, the bundle also gets the definitions in the `__main__` script. Raises InvalidArgument if a
+        variable or file that is listed in `env` or `files` is missing, and TooLarge if the bundle is too large.
         """
         is_scan_due = time.monotonic() >= self._next_scan_s or not self._names.issuperset(names)
+        # Reloading a module gives it a new spec object.
         is_reloaded = not all(map(is_, self._specs, map(_SPEC, self._modules.values())))
 
         bundle = self._bundle
@@ -142,6 +146,7 @@ class Program:
             return self._header
 
         reference = self.code_store.reference._replace(digest=digest, version=bundle.version if has_sources else "")
+        # The header also lists the large values that a job needs, so that the broker keeps them for the job.
         self._header = self.add_value_ids({BUNDLE: str(reference)}, [digest, *self.initial_values])
         self._stored = (bundle, has_sources)
         self._digest = digest
@@ -183,12 +188,17 @@ class Program:
         if not self.has_modules:
             return {}
 
+        # Send the sources only if a pool may run them. Otherwise the hashes of the modules are enough.
         queue = self.code_store.reference.queue
         has_sources = is_pickled or may_take_code((yield from list_pool_offers(queue)), queue)
         return (yield from self._ensure_stored(bundle, has_sources, delay_of(options)))
 
     def store_state(self, data: Any, delay_s: float) -> Steps[str]:
-        """Store a part of the program's state for the workers, and return its hash."""
+        """Store a part of the program's state for the workers, and return its hash.
+
+        The data goes into the directory `secrets` if there is one, and to the broker otherwise. If the broker refuses
+        it, return "", or raise the error if the setting `sends_state` is true.
+        """
         digest = digest_of(data)
         if self._settings.secrets:
             with suppress(FileExistsError), open(os.path.join(self._settings.secrets, digest), "xb") as file:
@@ -219,19 +229,27 @@ class Program:
                 f"task {task!r} has bundle=True, but is not defined in a file",
                 "move it into a module, or call a plain function with penstock.Executor(pickled=True)",
             )
+        # A script that was started with `python -m` keeps its module name.
         name = spec.name if spec is not None and spec.name != "__main__" else "__penstock_script__"
         self._script_sources[name] = main
         return name
 
     def _read_stamps(self) -> object:
+        """Return a value that is cheap to compute, and that changes when the bundle may need an update."""
         variables = [*map(os.environ.get, self._settings.env)]
         stamps = [*map(stamp_of, self._files)]
         return len(sys.modules), autoreload.times_of(self._modules), variables, stamps, self.initializer
 
     def _collect_bundle(self, names: Collection[str]) -> Bundle:
+        """Scan the program's modules, files and variables, and return the bundle for their current state.
+
+        `names` are the modules that a call refers to. If nothing has changed, return the previous bundle object, so
+        that it is not stored again.
+        """
         settings = self._settings
         previous = self._bundle
 
+        # Find the imported modules. If they have changed, or a call needs a new one, collect the sources again.
         self._modules = find_user_modules()
         self._specs = [*map(_SPEC, self._modules.values())]
         loaded = sources_of(self._modules) | self._script_sources
@@ -243,6 +261,7 @@ class Program:
         previous_stamps = self._last_stamps
         self._last_stamps = self._read_stamps()
 
+        # Update the modules in the bundle.
         if previous is None:
             bundle = self._build_first_bundle()
         elif self._sources != previous.modules:
@@ -250,6 +269,7 @@ class Program:
         else:
             bundle = previous
 
+        # Update the environment variables, the files and the initializer.
         if previous_stamps != self._last_stamps:
             variables = {**dict(bundle.variables), **read_variables(settings.env)}
             files = _read_files(self._files)
@@ -259,6 +279,7 @@ class Program:
         return previous if previous is not None and bundle == previous else bundle
 
     def _build_first_bundle(self) -> Bundle:
+        """Return a bundle with the program's modules, directory and settings. The caller adds variables and files."""
         settings = self._settings
         return Bundle(
             self._sources,
@@ -266,12 +287,13 @@ class Program:
             inode=os.stat(self.directory).st_ino,
             disk=identify_disk(self.directory),
             path=tuple(own_path()),
+            # The top-level packages of the bundled modules that calls refer to.
             needed=tuple(sorted({name.partition(".")[0] for name in self._names if name in self._sources})),
             libraries=self._list_libraries(),
             log_level=logging.getLogger().level,
             is_isolated=settings.is_isolated,
             only_for=self.code_store.reference.program if settings.is_exclusive else "",
-            is_local=settings.inherited is not None,
+            is_local=settings.inherited is not None,  # Only `Executor.local` sets `inherited`.
         )
 
     def _list_libraries(self) -> tuple[tuple[str, str], ...]:
@@ -304,6 +326,7 @@ def may_take_code(offers: Sequence[PoolOffer], queue: str) -> bool:
 
 
 def _read_files(paths: Sequence[str]) -> tuple[Source, ...]:
+    """Read the files for a bundle. Raises TooLarge if they are too large, and InvalidArgument if one is unreadable."""
     _check_size(sum(size for _, _, size in map(stamp_of, paths)))
     sources = []
     for path in paths:

@@ -26,11 +26,16 @@ KEPT_S: Final = KEPT_DAYS * 86_400
 def store(
     connection: BaseConnection, reference: Reference, digest: str, data: Buffer, ttl_s: float
 ) -> Steps[list[str]]:
-    """Store `data` as rows of the queue's code table, and return their keys. A missing table is created."""
+    """Store `data` as rows of the queue's code table, and return their keys. A missing table is created.
+
+    `digest` is the hash of `data`, and is part of each key. The rows expire after `ttl_s`.
+    """
+    # A row must fit into one request, with room to spare.
     row_size = min(ROW_BYTES, connection.session.max_message * 3 // 4)
     keys = []
 
     for number, start in enumerate(range(0, len(data), row_size)):
+        # The number is padded with zeros, so that the keys sort in the order of the parts.
         key = f"{reference.prefix(digest)}{number:08d}"
         yield from put(connection, reference.table, key, bytes(data[start : start + row_size]), ttl_s)
         keys.append(key)
@@ -84,12 +89,14 @@ def fetch(
     """
     from ..tables.rows import Scan
 
+    # Read all rows whose keys have this prefix, in ascending order.
     scan = Scan(connection, reference.table, reference.prefix(digest), "", False, None)
     hasher = sha256()
     size = 0
     with suppress(NotFound):
         while not scan.is_over:
             for row in (yield from scan.read_page()):
+                # A row that does not hold bytes has been overwritten. The placeholder makes the hash check fail.
                 part = row.value if isinstance(row.value, bytes) else b"?"
                 hasher.update(part)
                 write(part)

@@ -44,7 +44,7 @@ class AsyncConnection(BaseConnection):
     ) -> None:
         super().__init__(endpoints, hello, retry_for_ms, credentials)
         self._loop = asyncio.get_running_loop()
-        self._waiters: dict[asyncio.Future[None], Callable[[], object]] = {}
+        self._waiters: dict[asyncio.Future[None], Callable[[], object]] = {}  # the condition that each future waits for
         self._polled: list[NodeSocket] = []  # the socket that the loop is polling, if any
         self._scheduled_turn: asyncio.Handle | None = None  # the scheduled call of `_turn`
         self._timer: asyncio.TimerHandle | None = None
@@ -58,6 +58,7 @@ class AsyncConnection(BaseConnection):
     # -- for producers, consumers and the client ----------------------------------------------------------------------
 
     def ask(self, request: Request) -> None:
+        """Pass a request to the session, and schedule the turn that sends it and the timers that watch it."""
         session = self.session
         is_first = not session.outstanding
         now_ms = self.now_ms()
@@ -67,7 +68,7 @@ class AsyncConnection(BaseConnection):
         # the first outstanding request starts the check for an unresponsive node
         if is_first and session.state is READY:
             self.hurry(now_ms + session.check_ms)
-        if not self._io_loop.is_running:
+        if not self._io_loop.is_running:  # A turn that is in progress sends the request itself.
             self._turn_soon()
 
     def listen(self) -> None:
@@ -115,6 +116,7 @@ class AsyncConnection(BaseConnection):
     async def run(self, steps: Steps[T]) -> T:
         """Run a generator of requests and waits, and return its result.
 
+        Each step that the generator yields is carried out, and its result or error is passed back into the generator.
         If the asyncio task is cancelled, CancelledError is raised inside the generator.
         """
         self.check_loop()
@@ -122,7 +124,9 @@ class AsyncConnection(BaseConnection):
             step = next(steps)
             while True:
                 try:
-                    if type(step) is Submission:  # This shortcut is safe because a cancelled task leaves its job alone.
+                    # A single job skips `_run_step`. This shortcut is safe because a cancelled task leaves its job
+                    # alone.
+                    if type(step) is Submission:
                         await self._submit(step)
                         step_result: object = self._check_reply(step)
                     else:
@@ -154,6 +158,7 @@ class AsyncConnection(BaseConnection):
     # -- steps -----------------------------------------------------------------------------------------------------
 
     async def _run_step(self, step: Step) -> object:
+        """Carry out one step of a generator. Return the step, which now has its replies, or the outcome of a `Wait`."""
         match step:
             case Wait():
                 return await self._wait(step.ready, step.timeout_s)
@@ -166,6 +171,7 @@ class AsyncConnection(BaseConnection):
         return step
 
     def _submit(self, job: Submission) -> asyncio.Future[None]:
+        """Queue the submission of one job, and return a future that is done when the job has been answered."""
         if self.dead is not None:
             raise self.dead
 
@@ -174,6 +180,7 @@ class AsyncConnection(BaseConnection):
         self.limit(job)
         self.ask(job)
 
+        # The session holds back the jobs for a queue, to send them as one batch. Send a batch early once it is large.
         held_batch = self.session.held.get(job.args["queue"])
         if held_batch is not None and len(held_batch.members) == EARLY_JOBS:
             self.session.send_held(job.asked_ms)
@@ -181,13 +188,15 @@ class AsyncConnection(BaseConnection):
         return future
 
     async def _wait(self, ready: Callable[[], object], timeout_s: float | None) -> bool:
-        """Wait until `ready()`. Return False if the timeout passes first."""
+        """Wait until `ready()` is true, and return True. Return False if the timeout passes first."""
         end_s = None if timeout_s is None else self._loop.time() + timeout_s
         while not ready():
             self.check()
             if end_s is not None and self._loop.time() >= end_s:
                 return False
 
+            # `_wake` resolves the future when the condition is true or the connection ends, and the timer at the
+            # timeout.
             future = self._loop.create_future()
             timer = None if end_s is None else self._loop.call_at(end_s, _set_done, future)
             self._waiters[future] = ready
@@ -220,6 +229,7 @@ class AsyncConnection(BaseConnection):
             if unanswered_count:
                 await future
         except BaseException:
+            # The asyncio task has been cancelled, so nobody will use the answers.
             self._abandon(requests)
             raise
 
@@ -257,7 +267,10 @@ class AsyncConnection(BaseConnection):
             self._scheduled_turn = self._loop.call_soon(self._turn)
 
     def _turn(self, socket: NodeSocket | None = None) -> None:
-        """Read connection events, send, receive, run timers, and wake the tasks whose condition is now true."""
+        """Read connection events, send, receive, run timers, and wake the tasks whose condition is now true.
+
+        `socket` is given if the event loop has found connection events on it.
+        """
         if self._scheduled_turn is not None:
             self._scheduled_turn.cancel()
             self._scheduled_turn = None
@@ -293,6 +306,7 @@ class AsyncConnection(BaseConnection):
         """
         at_ms = self._io_loop.tick_ms
         if self._timer is not None:
+            # Keep a timer that fires early enough.
             if self._timer_ms <= at_ms:
                 return
             self._timer.cancel()
@@ -329,6 +343,7 @@ class AsyncConnection(BaseConnection):
         self._scheduled_turn = self._timer = None
 
         try:
+            # Closing the session fails its requests, and a last turn calls their callbacks.
             self.session.close(error)
             self._io_loop.turn(self.now_ms())
         finally:

@@ -71,7 +71,10 @@ def make_async(method: Callable[..., Any], result: Any = None) -> Any:
 def make_opening(
     method: Callable[Concatenate[Any, P], object], result: type[T]
 ) -> Callable[Concatenate[Any, P], Opening[T]]:
-    """Wrap a synchronous method so that its result works with `await`, `async with` or `async for`."""
+    """Wrap a synchronous method so that its result works with `await`, `async with` or `async for`.
+
+    The method is called only when the result is used in one of these ways. `result` is the class that it opens.
+    """
 
     def call(self: Any, *args: Any, **kwargs: Any) -> Any:
         return Opening(lambda: method(self, *args, **kwargs))

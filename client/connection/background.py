@@ -39,6 +39,10 @@ class Background:
             self._end()
 
     def _advance(self, resume: Callable[[], Step]) -> None:
+        """Run the generator up to its next step by calling `resume`, and start that step.
+
+        A request is sent, and `_on_answer` continues after its reply. For a pause, `tick` continues when it is over.
+        """
         connection = self._connection
         try:
             step = resume()

@@ -63,14 +63,14 @@ class BaseConnection(ABC):
     ) -> None:
         notice_fork()
         self.lock = threading.RLock()
-        self.dead: PenstockError | None = None
+        self.dead: PenstockError | None = None  # the error that all calls raise once the connection has ended
         self.retry_for_ms = retry_for_ms
         # if true, a connected broker that does not reply times out as fast as an unreachable broker
         self.is_impatient = False
         self.has_patient_waits = False  # Whether a wait for a result outlasts LONG_OUTAGE_MS despite `retry_for`.
         self.staleness: Staleness | None = None  # how old the data of the latest read with `consistency="local"` was
-        # The highest log index at which this client has read or written a table. Later reads must not return older
-        # data.
+        # `_seen` is the highest log index at which this client has read or written a table. Later reads must not return
+        # older data. `_seen_terms` is the session's count of terms at that time, with which `seen` detects a restore.
         self._seen = self._seen_terms = 0
         self.compared_rates: set[tuple[str, str]] = set()  # the (queue, rate) pairs that were checked at submission
         self.user_name = ""  # the owner of this client's large values, once it is known
@@ -83,9 +83,9 @@ class BaseConnection(ABC):
         self.credentials = credentials
         self.tracing: Tracing | None = None  # None if tracing is off
         self.tracker: object = None  # None until the client has a consumer; `find_tracker` gives it its type
-        self._endpoints, self._hello = list(endpoints), dict(hello)
+        self._endpoints, self._hello = list(endpoints), dict(hello)  # `hello` has the arguments that open a session
         self.name: str = self._hello.get("client", "")
-        self._local: Self | None = None
+        self._local: Self | None = None  # the second connection, for reads with `consistency="local"`
 
         self._io_loop = IoLoop(self.session, credentials)
         self._io_loop.ssh_logins.may_ask = retry_for_ms >= SSH_PROMPT_MIN_MS
@@ -135,10 +135,12 @@ class BaseConnection(ABC):
         self.limit(request)
         self.tell(request)
 
-        if self.retry_for_ms >= WAIT_WARNING_MIN_MS and not (yield Wait(lambda: request.done, SILENT_S)):
-            is_endless = self.retry_for_ms >= ENDLESS_MS
-            how_long = "until the broker is back" if is_endless else f"up to {self.retry_for_ms / 1000:g} s"
-            log.warning("%s yet: waiting %s", self.session.missing, how_long)
+        if self.retry_for_ms >= WAIT_WARNING_MIN_MS:
+            is_answered = yield Wait(lambda: request.done, SILENT_S)
+            if not is_answered:
+                is_endless = self.retry_for_ms >= ENDLESS_MS
+                how_long = "until the broker is back" if is_endless else f"up to {self.retry_for_ms / 1000:g} s"
+                log.warning("%s yet: waiting %s", self.session.missing, how_long)
 
         yield Wait(lambda: request.done)
         request.error = self._io_loop.ssh_logins.add_failure_hint(request.error)
@@ -170,14 +172,19 @@ class BaseConnection(ABC):
         return self.retry_for_ms == FOREVER_MS and self.session.measure_outage(self.now_ms()) >= LONG_OUTAGE_MS
 
     def limit(self, request: Request) -> None:
-        """Give a request a deadline, so that its caller cannot wait forever."""
+        """Give a request a deadline, so that its caller cannot wait forever. An earlier deadline stays in force.
+
+        A `PatientRequest` gets no deadline, unless the connection `is_impatient`.
+        """
         if not self.is_impatient and isinstance(request, PatientRequest):
             return
+        # A long poll that changes nothing (it is not `counted`) may outlast an outage longer than `retry_for`.
         if self.has_patient_waits and request.wait_ms and not request.counted:
             request.outage_ms = LONG_OUTAGE_MS
 
         slack_ms = IMPATIENT_SLACK_MS if self.is_impatient else CALL_SLACK_MS
         timeout_ms = max(self.retry_for_ms, request.outage_ms) + slack_ms
+        # `patience_ms` is how long the reply may be overdue. Keep a shorter value that the caller has set.
         if not 0 < request.patience_ms < timeout_ms:
             request.patience_ms = timeout_ms
 
@@ -240,7 +247,7 @@ class BaseConnection(ABC):
     # -- the end ---------------------------------------------------------------------------------------------------
 
     def bye(self) -> Steps[None]:
-        """End the session at the broker, if the client is connected."""
+        """End the session at the broker, if the client is connected. Wait at most BYE_S for the reply."""
         if self.dead is None and self.stands and not self.session.read_only:
             request = Request("bye", {})
             self._io_loop.is_closing = True

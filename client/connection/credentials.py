@@ -69,7 +69,7 @@ def diagnose_handshake(
     """Return the error for a handshake that failed because of the wrong key or security mechanism, or None.
 
     libzmq gives no reason, so this asks the node for its mechanism, unless its `greeting` is already known. That blocks
-    for at most half a second.
+    for at most half a second. The mechanism is "CURVE" if the node has users, and "NULL" otherwise.
     """
     mechanism = query_mechanism(endpoint) if greeting is None else _parse_mechanism(greeting)
     if credentials is None and mechanism == "CURVE":
@@ -88,6 +88,7 @@ def diagnose_handshake(
     if credentials is None or mechanism != "CURVE":
         return None
 
+    # Both sides use CURVE, so the node's key may be wrong. Report that only after several failures in a row.
     credentials.broken[endpoint] += 1
     if credentials.broken[endpoint] >= BROKEN_MAX:
         key_owner = credentials.name.removeprefix("the key of ")

@@ -22,9 +22,10 @@ def after_fork_in_child(handler: Callable[[], object]) -> None:
 def notice_fork() -> None:
     """Run the registered functions if this process was forked since the last call."""
     global _pid
-    if (pid := getpid()) != _pid:
+    pid = getpid()
+    if pid != _pid:
         with _locks.setdefault(pid, threading.Lock()):
-            if pid != _pid:
+            if pid != _pid:  # Another thread may have run the handlers while this one waited for the lock.
                 for handler in _handlers:
                     handler()
                 _pid = pid
@@ -32,7 +33,10 @@ def notice_fork() -> None:
 
 
 def warn_of_unsafe_forks() -> None:
-    """Warn in the master of uWSGI, whose new worker waits forever if another thread had the GIL during the fork."""
+    """Log a warning if this is the master process of uWSGI, and uWSGI forks without calling Python's fork hooks.
+
+    A new worker then waits forever if another thread, such as the client's, had the GIL during the fork.
+    """
     uwsgi = sys.modules.get("uwsgi")
     if uwsgi is None or not hasattr(uwsgi, "masterpid") or uwsgi.masterpid() != getpid():
         return

@@ -14,13 +14,14 @@ SSH_LOGIN_S = 10.0
 
 
 def open_raw_socket(endpoint: str) -> socket.socket:
-    """Return a connected socket with a timeout of half a second. Raises OSError."""
+    """Return a socket that is connected to an SSH, TCP or ipc endpoint, with a timeout of 0.5 s. Raises OSError."""
     if is_ssh(endpoint):
         return _connect_through_ssh(endpoint)
     address = parse(endpoint)
     if address.host:
         return socket.create_connection((address.host, int(address.port)), TIMEOUT_S)
 
+    # An endpoint without a host is a Unix socket.
     connection = socket.socket(socket.AF_UNIX)
     connection.settimeout(TIMEOUT_S)
     try:
@@ -32,13 +33,18 @@ def open_raw_socket(endpoint: str) -> socket.socket:
 
 
 def _connect_through_ssh(endpoint: str) -> socket.socket:
+    """Log in with ssh, without prompts, and return a socket that leads to the broker. Raises OSError."""
     logins = SshLogins()
     logins.may_ask = False
     link = logins.link_to(endpoint)
-    if not select.select([link.fd], [], [], SSH_LOGIN_S)[0] or link.resolved_endpoint is None:
+
+    # `link.fd` becomes readable when the login has succeeded or failed.
+    is_login_over = select.select([link.fd], [], [], SSH_LOGIN_S)[0]
+    if not is_login_over or link.resolved_endpoint is None:
         link.end()
         raise ConnectionError(link.failure_reason or f"ssh has not logged in within {SSH_LOGIN_S:g} s")
 
+    # The link is a local SOCKS proxy, which forwards the connection that asks for its secret host name.
     host, _, port = link.proxy.rpartition(":")
     connection = socket.create_connection((host, int(port)), TIMEOUT_S)
     request_socks_host(link.resolved_endpoint.host, connection)

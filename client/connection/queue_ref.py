@@ -35,7 +35,8 @@ class Holder(Protocol):
 class QueueRef:
     """The queue or topic that a handle means. See `protocol/incarnations.py`.
 
-    `incarnation` is None for a name that a person has typed. It then means the queue that answers the first request.
+    The `incarnation` is a string that tells the queue from an earlier or later queue with the same name. It is None for
+    a name that a person has typed, and then means the queue that answers the first request.
     """
 
     __slots__ = ("incarnation", "name")
@@ -67,12 +68,14 @@ class QueueRef:
     def tie(self, steps: Steps[T], holder: Holder | None = None) -> Steps[T]:
         """Run the generator `steps`, and make its requests about this queue raise NotFound if it was deleted.
 
-        They also raise NotFound, in place of any reply, if a restore has lost the jobs of `holder`.
+        To *tie* a request is to add the queue's incarnation to its arguments. An unknown incarnation is taken from the
+        first reply. The requests also raise NotFound, in place of any reply, if a restore has lost the jobs of
+        `holder`.
         """
         try:
             step = next(steps)
             while True:
-                tied_request = None
+                tied_request = None  # The first request of this step that is about this queue.
                 for request in _list_requests(step):
                     args = request.args
                     if (args.get("queue") or args.get("topic")) == self.name and INCARNATIONS not in args:
@@ -80,7 +83,9 @@ class QueueRef:
                         request.args = {**args, **self.args}
 
                 try:
-                    # In an outage, only the request itself knows how long the caller wants to wait.
+                    # If a restore may have happened, check the holder's jobs before the request, and again after it.
+                    # In an outage, a read skips the first check, because only the request itself knows how long the
+                    # caller wants to wait. A request that changes something (`counted`) never skips it.
                     if (
                         tied_request
                         and holder is not None
@@ -110,4 +115,5 @@ def _list_requests(step: object) -> Sequence[Request]:
 
 
 def _is_stale(holder: Holder) -> bool:
+    """Return whether the broker's term has changed since the holder's jobs were checked, as it does in a restore."""
     return bool(holder._terms != holder._connection.session.terms.count)

@@ -106,11 +106,13 @@ class NodeSocket:
                 self._socket.set(zmq.CURVE_SECRETKEY, credentials.keys.secret.encode())
                 self._socket.set(zmq.CURVE_SERVERKEY, node_key.encode())
 
+            # libzmq reports connection events on an in-process socket, which `_monitor` reads.
             address = f"inproc://penstock-monitor-{os.getpid()}-{next(_monitor_numbers)}"
             self._socket.monitor(address, EVENTS)
             self._monitor.set(zmq.LINGER, 0)
             self._monitor.connect(address)
 
+            # With ssh or a host name, `read_event` connects later, once the address is known.
             if is_ssh(endpoint):
                 self._search = (ssh_logins or SshLogins()).link_to(endpoint)
             elif (target := parse(endpoint)).is_name:
@@ -159,10 +161,14 @@ class NodeSocket:
     def read_event(self) -> str | None:
         """Return the next connection event: "" for connected, the reason for a disconnect, or None if there is none.
 
-        Call this once for each new socket, because its descriptor signals only after a call that found nothing.
+        This also starts connecting once the host lookup or ssh login is done, and sets `refusal` if the node refuses
+        this client. Call this once for each new socket, because its descriptor signals only after a call that found
+        nothing.
         """
         search = self._search
         monitor = self._monitor
+
+        # If the host lookup or ssh login has just finished, connect to its result.
         if search is not None and not self._is_resolved and search.is_done:
             search.consume_signal()
             self._is_resolved = True
@@ -178,6 +184,7 @@ class NodeSocket:
             self._fd = event.value if has_counters(self.endpoint) else -1
             return self.read_event()
 
+        # Record why a handshake has failed. After a successful handshake, reset the count of broken ones.
         if kind == zmq.EVENT_HANDSHAKE_FAILED_AUTH and event.value == NO_ROOM:
             message = f"{self.endpoint} takes no further connection of this user now"
             self.refusal = LimitReached(message, CONNECTION_LIMIT_HINT, retryable=True)
@@ -190,6 +197,7 @@ class NodeSocket:
             self._credentials.broken.pop(self.endpoint, None)
 
         reason = REASONS.get(kind, "")
+        # If ssh has failed, it knows the reason better than libzmq.
         if isinstance(search, SshLink) and reason:
             return search.failure_reason or reason
         return reason

@@ -86,7 +86,7 @@ def _query(address: SshAddress, may_ask: bool, *arguments: str) -> subprocess.Co
         stdout=subprocess.PIPE,
         stderr=subprocess.DEVNULL,
         timeout=LOGIN_S if may_ask else CONNECT_S,
-        start_new_session=not may_ask,
+        start_new_session=not may_ask,  # A new session has no terminal on which to prompt.
         check=False,
     )
 
@@ -103,17 +103,19 @@ def build_ssh_command(
     options += [] if may_ask else ["BatchMode=yes"]
     options += [] if may_share else ["ControlPath=none"]
 
+    # The script changes to the address's directory, so "." tells the relay to use the broker that was started there.
     penstock_args = [verb, *(["."] if verb == "relay" and address.folder else [])]
     remote_argv = [
         "/bin/sh",
         "-c",
         REMOTE_SCRIPT,
-        "penstock",
+        "penstock",  # This becomes $0 of the script, and the next three become $1 to $3.
         address.folder,
         address.penstock,
         address.context,
         *penstock_args,
     ]
+    # -T turns off the remote terminal, and each option needs its own -o.
     return [
         *_build_argv(address, "-T", *(word for option in options for word in ("-o", option))),
         f"exec {shlex.join(remote_argv)}",
@@ -121,16 +123,20 @@ def build_ssh_command(
 
 
 def _choose_options(settings: Settings) -> list[str]:
+    """Return the ssh options that the connection needs in addition to the user's `settings`, each as NAME=VALUE."""
     options = ["ClearAllForwardings=yes", "PermitLocalCommand=no"]
     if "remotecommand" in settings:  # OpenSSH before 7.6 refuses this option
         options.append("RemoteCommand=none")
+
     # Through a jump host, this timeout would include the time for typing its password.
     if settings.get("connecttimeout") == "none" and not has_proxy(settings):
         options.append(f"ConnectTimeout={CONNECT_S}")
+
     # This ends an ssh whose network is gone; the session notices the loss much sooner. The product of the two numbers
     # also limits each step of the login, such as the wait for a second factor.
     if settings.get("serveraliveinterval") == "0":
         options += [f"ServerAliveInterval={ALIVE_S}", f"ServerAliveCountMax={LOGIN_S // ALIVE_S}"]
+
     # Other sessions may come to share this connection. ControlPersist moves it into a background process, so that they
     # survive the end of our ssh.
     if settings.get("controlmaster", "false") != "false" and settings.get("controlpersist") == "no":
@@ -166,11 +172,15 @@ def was_unreachable(settings: Settings, stderr: str) -> bool:
 
 
 def explain_failure(address: SshAddress, code: int, stderr: str) -> tuple[str, PenstockError | None]:
-    """Explain a failed login from ssh's exit code and stderr. Return the reason, and an error if it is permanent."""
-    lines = [*dict.fromkeys(line.strip() for line in stderr.splitlines() if line.strip())]
+    """Explain a failed login from ssh's exit code and stderr.
+
+    Return (reason, error). The error is None if the failure may be temporary, so that another attempt makes sense.
+    """
+    lines = [*dict.fromkeys(line.strip() for line in stderr.splitlines() if line.strip())]  # without duplicates
     host = address.host
     reason = "; ".join(lines[-2:]) or f"ssh ended with exit code {code}"
 
+    # ssh itself has failed.
     if code == SSH_FAILED:
         if "Could not resolve hostname" in stderr:
             return reason, NotFound(reason, "check the host name, your ssh configuration and this machine's network")
@@ -185,6 +195,7 @@ def explain_failure(address: SshAddress, code: int, stderr: str) -> tuple[str, P
             f"ssh cannot log in to {host}: {reason}", MANUAL_LOGIN_HINT.format(format_manual_command(address))
         )
 
+    # The login has succeeded, but the remote script or Penstock has failed.
     if code == NO_DIRECTORY:
         error: PenstockError = NotFound(
             f"{host} has no directory {address.folder}", "give the directory in which the broker was started"
@@ -204,7 +215,9 @@ def explain_failure(address: SshAddress, code: int, stderr: str) -> tuple[str, P
     elif any("No such command 'relay'" in line for line in lines):
         error = InvalidArgument(f"Penstock on {host} is too old to be reached by ssh", "update it there")
     else:
+        # The remote `penstock` prints its error as "error: ..." and "hint: ...". Exit codes 2 and 3 are permanent.
         reported = dict(line.split(": ", 1) for line in lines if line.startswith(("error: ", "hint: ")))
         message = f"{host}: {reported.get('error', reason)}"
-        return message, InvalidArgument(message, reported.get("hint", "")) if code in (2, 3) else None
+        permanent_error = InvalidArgument(message, reported.get("hint", "")) if code in (2, 3) else None
+        return message, permanent_error
     return error.message, error

@@ -78,9 +78,8 @@ class SshLogins:
         self._failures: Counter[str] = Counter()  # the number of consecutive failed logins, by endpoint
         self._reached: set[str] = set()  # endpoints that have been reached at least once
         self._pending_links: dict[str, SshLink] = {}  # logins in progress that the session stopped waiting for
-        self._prompted_failures: dict[
-            str, str
-        ] = {}  # why a login failed that may have asked the user something, by endpoint
+        # why a login failed that may have asked the user something, by endpoint
+        self._prompted_failures: dict[str, str] = {}
         self.bypasses = 0  # the number of silent shared connections since a separate connection last helped
         self._last_failure = ""  # why the last login failed
         self._is_closed = False
@@ -111,9 +110,11 @@ class SshLogins:
         Raise the error if all endpoints fail permanently.
         """
         if self.may_ask and all(map(is_ssh, endpoints)):
+            # Wait until every endpoint has an outcome, or one of them has no permanent error (None).
             yield Wait(
                 lambda: self.first_outcomes.keys() >= {*endpoints} or None in self.first_outcomes.values(), LOGIN_S
             )
+
         errors = [self.first_outcomes.get(endpoint) for endpoint in endpoints]
         if errors[0] is not None and all(errors):
             raise errors[0]
@@ -125,7 +126,7 @@ class SshLogins:
         )
 
     def record_login(self, endpoint: str, reason: str, error: PenstockError | None, has_asked: bool = False) -> None:
-        """Record the outcome of a login.
+        """Record the outcome of a login, which decides the pause before the next one and whether it may prompt.
 
         `reason` is "" for a success, and `error` is set for a permanent failure. `has_asked` is true if a failed login
         may have asked the user something.
@@ -146,6 +147,7 @@ class SshLogins:
         self._failures[endpoint] = 0 if is_up else self._failures[endpoint] + 1
         self._last_failure = reason
         self.may_ask = self.may_ask and not is_up
+        # A temporary failure does not replace an earlier outcome.
         if is_up or error is not None or endpoint not in self.first_outcomes:
             self.first_outcomes[endpoint] = error
 
@@ -170,6 +172,7 @@ class SshLink:
     """
 
     def __init__(self, endpoint: str, logins: SshLogins, pause_s: float = 0.0) -> None:
+        """Start a thread that waits for `pause_s` and then logs in with ssh."""
         self.endpoint = endpoint
         self.resolved_endpoint: Endpoint | None = None
         self.failure_reason = ""
@@ -179,15 +182,15 @@ class SshLink:
         self._logins = logins
         self._pause_s = pause_s
         self._address = read_ssh(endpoint)
-        self._is_taken = False
+        self._is_taken = False  # whether a socket has started to use this link
         self._is_broken = False  # whether the output of ssh has ended
-        self._stop_event = threading.Event()
+        self._stop_event = threading.Event()  # set by `end`
         self._lock = threading.Lock()  # guards `_process` and `_socket` against a concurrent call of `end`
         self._process: subprocess.Popen[bytes] | None = None
         # the proxy's listening socket at first, and later its connection to libzmq
         self._socket: socket.socket | None = None
-        self._sender: threading.Thread | None = None
-        self._reader, self._writer = socket.socketpair()
+        self._sender: threading.Thread | None = None  # forwards the bytes from libzmq to ssh
+        self._reader, self._writer = socket.socketpair()  # signals the end of the login
         self.fd = self._reader.fileno()
         self._thread = threading.Thread(target=self._run, name="penstock-ssh", daemon=True)
         _links.add(self)
@@ -213,6 +216,7 @@ class SshLink:
         self._stop_event.set()
         with self._lock:
             if self._socket is not None:
+                # After the login, shutting down the socket ends the forwarding, and ssh exits when its input is closed.
                 with suppress(OSError):
                     self._socket.shutdown(socket.SHUT_RDWR)
             elif self._process is not None:
@@ -241,6 +245,7 @@ class SshLink:
     # -- in a thread of its own --------------------------------------------------------------------------------------
 
     def _run(self) -> None:
+        """Wait for the pause, log in, and serve the connection until it ends. Runs in the link's thread."""
         if self._stop_event.wait(self._pause_s):
             return
         if shutil.which("ssh") is None:
@@ -252,14 +257,20 @@ class SshLink:
             may_ask = self._logins.may_ask_for(self.endpoint)
             settings = read_ssh_settings(self._address, may_ask)
             if not self._log_in(settings, may_ask, may_share=True):
+                # The user's shared connection (ControlMaster) is silent, so open a separate connection.
                 self._log_in(settings, may_ask, may_share=False)
         except OSError as error:  # for example, no file descriptor is left
             self._finish(f"cannot start ssh: {error}", None)
 
     def _log_in(self, settings: Settings, may_ask: bool, may_share: bool) -> bool:
-        """Run ssh once, and serve the connection until it ends. Return False if a shared connection stays silent."""
+        """Run ssh once, serve the connection until it ends, and record any failure.
+
+        Return False if a shared connection (ControlMaster) stays silent, so that the caller can try again without
+        `may_share`. Return True in all other cases, even if the login fails. With `may_ask`, ssh may prompt the user.
+        """
         started_s = time.monotonic()
         with TemporaryFile() as stderr, ExitStack() as login_stack:
+            # Start ssh. A jump host ignores BatchMode, so its prompts have to be suppressed through the environment.
             suppresses_prompts = not may_ask and has_proxy(settings)
             environment = login_stack.enter_context(environment_without_prompts()) if suppresses_prompts else None
             with self._lock:
@@ -279,6 +290,7 @@ class SshLink:
             assert process.stdin is not None
             assert process.stdout is not None
 
+            # Wait for the login. Limit the wait if a shared connection may be in use and nobody is being prompted.
             is_watched = may_share and not may_ask and "controlpath" in settings
             # The remote script prints an empty line as soon as it starts.
             first_byte = self._read_first_byte(process, process.stdout) if is_watched else process.stdout.read(1)
@@ -287,6 +299,7 @@ class SshLink:
                 process.stdin.close()
                 return False
 
+            # Forward bytes until the connection ends. `is_up` means that the remote relay has started.
             with process.stdout as ssh_output:
                 is_up = _skip_greeting(ssh_output, first_byte)
                 if is_up and not may_share:
@@ -298,6 +311,7 @@ class SshLink:
             stderr.seek(0)
             stderr_text = stderr.read().decode(errors="replace")
 
+        # Record why the connection has ended, or why the login has failed.
         reason, error = explain_failure(self._address, code, stderr_text)
         if is_up:
             self.failure_reason = reason if code else ""
@@ -334,7 +348,9 @@ class SshLink:
         threading.Thread(
             target=lambda: byte_future.set_result(ssh_output.read(1)), name="penstock-ssh-wait", daemon=True
         ).start()
+
         wait([byte_future], min(LOGIN_S, SHARED_S * 2**self._logins.bypasses))
+        # `is_shared` runs ssh and takes time, so check again afterwards whether the byte has arrived.
         if byte_future.done() or not is_shared(self._address) or byte_future.done():
             return byte_future.result()
 
@@ -345,10 +361,14 @@ class SshLink:
         return None
 
     def _serve(self, ssh_output: IO[bytes], ssh_input: IO[bytes]) -> bool:
-        """Accept libzmq's connection, and forward bytes until one side closes. Return False if it never connects."""
+        """Report the successful login, accept libzmq's connection, and forward bytes until one side closes.
+
+        Return False if libzmq never connects, and True otherwise.
+        """
         secret = f"x{secrets.token_hex(16)}"
         with socket.create_server(("127.0.0.1", 0)) as listener:
             self.proxy = f"127.0.0.1:{listener.getsockname()[1]}"
+            # libzmq asks the proxy for this endpoint. Its host name is the secret, and its port does not matter.
             self.resolved_endpoint = Endpoint(secret, "1")
             self._set_socket(listener)
             self._finish("", None)
@@ -357,6 +377,7 @@ class SshLink:
         if zmq_connection is None:
             return False
 
+        # Another thread forwards from libzmq to ssh, and this thread forwards from ssh to libzmq.
         self._sender = threading.Thread(
             target=self._send, args=(zmq_connection, ssh_input), name="penstock-ssh-send", daemon=True
         )
@@ -409,14 +430,17 @@ def _skip_greeting(ssh_output: IO[bytes], seen: bytes) -> bool:
     `seen` is the output that has already been read.
     """
     while data := ssh_output.read(1):  # one byte at a time, to leave the broker's bytes unread
-        seen = (seen + data)[-len(RELAY_MARK) :]
+        seen = (seen + data)[-len(RELAY_MARK) :]  # keep only as many bytes as the marker has
         if seen == RELAY_MARK:
             return True
     return False
 
 
 def _accept(listener: socket.socket, secret: str) -> socket.socket | None:
-    """Accept the SOCKS connection that asks for the secret host name, or return None after a timeout."""
+    """Accept the SOCKS connection that asks for the secret host name, and close all others.
+
+    Return None after UNUSED_S, or if the listener is shut down.
+    """
     deadline_s = time.monotonic() + UNUSED_S
     with suppress(OSError):
         while (remaining_s := deadline_s - time.monotonic()) > 0:
@@ -434,17 +458,20 @@ def _accept(listener: socket.socket, secret: str) -> socket.socket | None:
 
 def _check_socks_secret(connection: socket.socket, secret: str) -> bool:
     """Perform the server's side of a SOCKS handshake, and return whether the client asked for the secret host."""
+    # The client sends the SOCKS version and its authentication methods. Answer with version 5, no authentication.
     _, method_count = _receive_exactly(connection, 2)
     _receive_exactly(connection, method_count)
     connection.sendall(b"\x05\x00")
 
+    # The request has five bytes, of which the last is the length of the host name. The name and a port follow.
     request_head = _receive_exactly(connection, 5)
     host = _receive_exactly(connection, request_head[4])
     _receive_exactly(connection, 2)
 
+    # The first four bytes must mean: version 5, connect, reserved, and an address that is a host name.
     if request_head[:4] != b"\x05\x01\x00\x03" or not hmac.compare_digest(host, secret.encode()):
         return False
-    connection.sendall(b"\x05\x00\x00\x01" + bytes(6))
+    connection.sendall(b"\x05\x00\x00\x01" + bytes(6))  # success, with the IPv4 address and port all zeros
     return True
 
 

@@ -109,6 +109,7 @@ def raise_in(steps: Steps[T], error: BaseException) -> Step:
     try:
         return steps.throw(error)
     except BaseException as outcome:
+        # StopIteration means that the generator has caught the error, and has then returned.
         is_handled = isinstance(outcome, StopIteration)
         raise
     finally:
@@ -126,10 +127,12 @@ def once_each(once: str | None, steps: Steps[T]) -> Steps[T]:
         return (yield from steps)
     once = PARTS_ONCE.pack(once, "once")
 
+    # Pass each step on to the caller, and its result or error back into `steps`.
     number = 0
     try:
         step = next(steps)
         while True:
+            # Each request that changes something (`counted`) gets its own key: "KEY", "KEY/1", "KEY/2" and so on.
             if isinstance(step, Request) and step.counted:
                 step.args = {**step.args, "once": f"{once}/{number}" if number else once}
                 number += 1
@@ -138,6 +141,7 @@ def once_each(once: str | None, steps: Steps[T]) -> Steps[T]:
             except BaseException as error:
                 step = steps.throw(error)
             else:
+                # The broker sets "differs" if it knows the key from a different request.
                 if isinstance(step, Request) and step.body.get("differs"):
                     raise InvalidArgument(
                         f"the id {once!r} was used for another request", "use a different id for each request"
@@ -161,6 +165,8 @@ def within(deadline: Deadline, steps: Steps[T]) -> Steps[T]:
                 case AllOf():
                     for request in step.requests:
                         deadline.bound(request)
+
+            # Pass the step on to the caller, and its result or error back into `steps`.
             try:
                 step_result = yield step
             except BaseException as error:

@@ -68,6 +68,7 @@ class BaseReader(Generic[E]):
         self._latest: E | None = None  # the last item handed to the application
 
     def _receive(self, timeout: Duration | None) -> Steps[E | None]:
+        """Return the next item, fetching more if the buffer is empty. Return None after the timeout or after `stop`."""
         deadline = Deadline(timeout)
         while not self._buffer and not self._stream.stopped:
             self._buffer += yield from self._stream.more(deadline.wait_ms(LONG_POLL_MS))

@@ -75,34 +75,34 @@ def sparkline(values: Sequence[float], width: int) -> str:
 
 
 def compute_widths(columns: Sequence[Column[Any]], width: int) -> dict[int, int]:
-    """Return the width of each column that fits, keyed by its index.
+    """Return the width of each column that fits into `width` cells, keyed by its index.
 
     The widths depend only on the terminal, so columns do not move when the values change.
     """
-    indexes = list(range(len(columns)))
+    indexes = list(range(len(columns)))  # The columns that are still shown.
 
     def spare_cells() -> int:
         return width - sum(columns[index].min_width + GAP for index in indexes) + GAP
 
+    # While the columns do not fit, hide the one with the highest `hide_rank`. Stop if only rank 0 is left.
     while spare_cells() < 0 and columns[victim := max(indexes, key=lambda index: columns[index].hide_rank)].hide_rank:
         indexes.remove(victim)
 
+    # Start from the minimum widths, and hand out the spare cells from left to right, up to each `max_width`.
     width_by_index = {index: columns[index].min_width for index in indexes}
     spare_count = spare_cells()
     for index, min_width in width_by_index.items():
-        # If even the essential columns do not fit, shrink them, starting with the first.
-        adjustment = (
-            max(spare_count, 1 - min_width)
-            if spare_count < 0
-            else min(spare_count, max(0, columns[index].max_width - min_width))
-        )
+        if spare_count < 0:  # Even the essential columns do not fit, so shrink this one, down to one cell.
+            adjustment = max(spare_count, 1 - min_width)
+        else:
+            adjustment = min(spare_count, max(0, columns[index].max_width - min_width))
         width_by_index[index] += adjustment
         spare_count -= adjustment
     return width_by_index
 
 
 def render_table(columns: Sequence[Column[R]], rows: Iterable[R], width: int, selected: R | None = None) -> list[Text]:
-    """Return a header line followed by one line for each row."""
+    """Return a header line followed by one line for each row. The row that equals `selected` is highlighted."""
     width_by_index = compute_widths(columns, width)
     titles = (fit(columns[index].title, cells, columns[index].is_left) for index, cells in width_by_index.items())
     lines = [Text(fit((" " * GAP).join(titles), width), HEADER)]
@@ -119,12 +119,12 @@ def render_table(columns: Sequence[Column[R]], rows: Iterable[R], width: int, se
 
 
 def render_parts(parts: Iterable[Part], width: int) -> Text:
-    """Return a line with as many of `parts` as fit into `width`."""
+    """Return a line with `parts`, separated by gaps. Stop at the first part that does not fit into `width`."""
     line = Text()
     for part in parts:
         text, style = (part, "") if isinstance(part, str) else part
         text = one_line(text)
-        gap = " " * (GAP if line.plain else 0)
+        gap = " " * (GAP if line.plain else 0)  # The first part needs no gap.
         if line.cell_len + len(gap) + cell_len(text) > width:
             break
         line.append(gap).append(text, style)

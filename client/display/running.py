@@ -43,6 +43,7 @@ def running_lines(jobs: Iterable[Running], width: int, now_s: float) -> list[Tex
     def age(job: Running) -> str:
         return "" if job.since_s is None else age_text(max(0.0, now_s - job.since_s))
 
+    # Each column has a title, a minimum width, a function for its text, and optionally a function for its style.
     columns: Sequence[Column[Running]] = (
         Column("  JOB", 14, lambda job: f"  {job.id}", max_width=24, is_left=True),
         Column(
@@ -66,6 +67,7 @@ def tenant_lines(info: QueueInfo, width: int) -> Iterator[Text]:
     )
 
     yield from render_table(columns, info.tenants[:TENANTS_SHOWN], width)
-    if (hidden_count := (info.tenant_count or 0) - TENANTS_SHOWN) > 0:
+    hidden_count = (info.tenant_count or 0) - TENANTS_SHOWN
+    if hidden_count > 0:
         yield render_parts([(f"  and {hidden_count:,} more", DIM)], width)
-    yield Text()
+    yield Text()  # An empty line ends the table.

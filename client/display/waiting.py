@@ -64,7 +64,10 @@ class Waiting:
         self.ended = ended
 
     def estimate_remaining_s(self, now_s: float) -> float | None:
-        """Estimate the remaining seconds from the rate so far and the running jobs. Return None if that is a guess."""
+        """Estimate the remaining seconds from the rate so far and the running jobs.
+
+        Return None while too little has been measured. The first call after SETTLE_S starts the measurement.
+        """
         from ..stats.time_left import MIN_FINISHED_FRACTION, MIN_FINISHED_JOBS, estimate_time_left
 
         if now_s - self._started_s < SETTLE_S:
@@ -77,36 +80,41 @@ class Waiting:
         if measured_s < MIN_MEASURED_S or done_since < min(MIN_FINISHED_JOBS, MIN_FINISHED_FRACTION * self.total):
             return None
 
-        running = [(0.0 if job.since_s is None else now_s - job.since_s, job.progress) for job in self.running]
-        is_last = self.ended.total() + len(running) >= self.total
-        return estimate_time_left(max(0.0, self.total - self.done) * measured_s / done_since, running, is_last)
+        ages_and_progress = [
+            (0.0 if job.since_s is None else now_s - job.since_s, job.progress) for job in self.running
+        ]
+        is_last = self.ended.total() + len(ages_and_progress) >= self.total  # No job is still waiting to start.
+        by_rate_s = max(0.0, self.total - self.done) * measured_s / done_since
+        return estimate_time_left(by_rate_s, ages_and_progress, is_last)
 
     def lines(self, width: int, now_s: float) -> Iterator[Text]:
+        """Yield a line with the progress bar, the times and the job counts, and then a line for each running job."""
         from .lines import DIM, format_bar, render_parts
         from .running import running_lines
 
-        ended = sum([*self.ended.values()])  # Another thread may add a status.
+        ended_count = sum([*self.ended.values()])  # Another thread may add a status.
         # `self.running` may be stale after the last job has finished.
-        running = 0 if ended == self.total else len(self.running)
-        queued = max(0, self.total - ended - running)
-        remaining_s = self.estimate_remaining_s(now_s) if queued or running else None
+        running_count = 0 if ended_count == self.total else len(self.running)
+        queued_count = max(0, self.total - ended_count - running_count)
+        remaining_s = self.estimate_remaining_s(now_s) if queued_count or running_count else None
 
         status_parts = [
             (f"{count_text(count)} {status}", COLORS.get(status, DIM))
             for status, count in sorted([*self.ended.items()])
             if count
         ]
-        status_parts += [(f"{running} running", "cyan")] if running else []
-        status_parts += [(f"{count_text(queued)} queued", DIM)] if queued else []
+        status_parts += [(f"{running_count} running", "cyan")] if running_count else []
+        status_parts += [(f"{count_text(queued_count)} queued", DIM)] if queued_count else []
 
         time_text = age_text(now_s - self._started_s) + (
             "" if remaining_s is None else f", about {age_text(remaining_s)} left"
         )
         progress_bar = (format_bar(self.done / max(1, self.total), BAR_WIDTH), "green")
         yield render_parts(
-            [(self._name, "bold"), progress_bar, f"{ended:,} of {self.total:,}", time_text, *status_parts], width
+            [(self._name, "bold"), progress_bar, f"{ended_count:,} of {self.total:,}", time_text, *status_parts], width
         )
-        if running:
+        if running_count:
+            # The slice [1:] drops the table's header.
             yield from running_lines(self.running[:RUNNING_MAX], width, now_s)[1:]
 
 
@@ -125,6 +133,8 @@ def shown(client: Any, arrays: Sequence[Any], name: str) -> Iterator[Waiting]:
 
     console = Console(stderr=True)
     stopping = threading.Event()
+
+    # Collect the offsets of the awaited jobs for each queue, to recognize them among all running jobs.
     first_offsets: dict[str, int] = {}
     ranges_by_queue: dict[str, list[range]] = {}
     for queue, spans in [parse_array_id(array.id) for array in arrays if array]:
@@ -144,6 +154,7 @@ def shown(client: Any, arrays: Sequence[Any], name: str) -> Iterator[Waiting]:
     def render() -> Group:
         return Group(*waiting.lines(console.width, time.time()))
 
+    # One thread fetches the running jobs, and rich redraws the display in another.
     thread = threading.Thread(target=poll_running_jobs, name="penstock-running-jobs", daemon=True)
     with Live(console=console, get_renderable=render, refresh_per_second=2):
         thread.start()
@@ -155,7 +166,11 @@ def shown(client: Any, arrays: Sequence[Any], name: str) -> Iterator[Waiting]:
 
 @contextmanager
 def show_progress_in_python(name: str, total: int) -> Iterator[Waiting]:
-    """Show the progress that the caller records in the yielded object: in a notebook, a terminal or a log file."""
+    """Show the progress that the caller records in the yielded object: in a notebook, a terminal or a log file.
+
+    In a terminal, rich redraws the display. Otherwise a thread calls `show` at intervals, and it is called once more at
+    the end.
+    """
     waiting = Waiting(name, total, time.time())
     stopping = threading.Event()
 
@@ -168,6 +183,7 @@ def show_progress_in_python(name: str, total: int) -> Iterator[Waiting]:
 
     show: Callable[[], object]
     if getattr(sys.modules.get("IPython") and sys.modules["IPython"].get_ipython(), "kernel", None) is not None:
+        # In a notebook, which has an IPython kernel, update one output of the cell.
         cell = sys.modules["IPython"].display.display({"text/plain": format_line()}, raw=True, display_id=True)
         show, pause_s = lambda: cell.update({"text/plain": format_line()}, raw=True), POLL_INTERVAL_S / 2
     elif sys.stderr is not None and sys.stderr.isatty():
@@ -184,9 +200,11 @@ def show_progress_in_python(name: str, total: int) -> Iterator[Waiting]:
             yield waiting
         return
     else:
+        # For a log file, write a new line each time.
         show, pause_s = lambda: sys.stderr is not None and sys.stderr.write(f"{format_line()}\n"), LOG_INTERVAL_S
 
-    (thread := threading.Thread(target=repeat, args=(show, pause_s), name="penstock-progress", daemon=True)).start()
+    thread = threading.Thread(target=repeat, args=(show, pause_s), name="penstock-progress", daemon=True)
+    thread.start()
     try:
         yield waiting
     finally:

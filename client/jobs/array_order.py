@@ -28,19 +28,25 @@ def warn_of_fortran_order(task: str, arguments: Sequence[Any]) -> None:
 
 
 def _has_fortran_order(level: Sequence[Any], array_type: Any) -> bool:
-    """Search a whole level of nesting at a time, because there may be a million jobs."""
+    """Return whether the values in `level` contain, at any depth, an array that is in Fortran order only.
+
+    `array_type` is NumPy's `ndarray`. The search takes a whole level of nesting at a time, because there may be a
+    million jobs.
+    """
     for depth in range(LEVELS_MAX):
         types = {*map(type, level)}
         array_types = {kind for kind in types if issubclass(kind, array_type)}
+        # NumPy's flag `fnc` means contiguous in Fortran order, and not in C order.
         if array_types and any(value.flags.fnc for value in level if type(value) in array_types):
             return True
 
         container_types = {kind for kind in types if issubclass(kind, list | tuple | dict)}
         if not container_types:
             break
-        if (
-            depth or types != container_types
-        ):  # Inner containers are often shared between jobs, and need only one visit.
+
+        # Keep only the containers, and each only once, because inner containers are often shared between jobs. The
+        # top level needs no such pass if it has nothing but containers.
+        if depth or types != container_types:
             level = [*{id(value): value for value in level if type(value) in container_types}.values()]
-        level = gc.get_referents(*level)
+        level = gc.get_referents(*level)  # This returns the items of all the containers in one call.
     return False

@@ -90,7 +90,7 @@ class AsyncJobArray(AsyncTiedMethods, BaseJobArray[AsyncJob]):
         self, timeout: Duration | None = None, *, ordered: bool = True, progress: bool = False
     ) -> AsyncIterator[JobOutcome]:
         reading = self._in_order(timeout) if ordered else self._new_reading(timeout)
-        missing: Counter[str] = Counter()
+        missing: Counter[str] = Counter()  # The jobs without a result, by status. One warning reports them at the end.
         with self._show_progress(progress) as show:
             while not reading.over:
                 for outcome in self._warn_of_missing(await self._run(reading.more()), missing, reading.over):

@@ -45,7 +45,7 @@ def command_job(
 ) -> dict[str, Any]:
     """Return the arguments of a job that runs this command, by default in the current directory.
 
-    Raises InvalidArgument if the command is invalid.
+    With `final`, the job is not retried if the command fails. Raises InvalidArgument if the command is invalid.
     """
     arguments = check_list(command, "command", 'strings, such as ["./simulate", "--x", "3"]')
     argv = [os.fspath(word) if isinstance(word, os.PathLike) else word for word in arguments]
@@ -56,7 +56,11 @@ def command_job(
 
 
 def _convert_windows_cwd(cwd: str | os.PathLike[str] | None) -> str | None:
-    """Return the directory for a command from Windows. No pool runs there, so the default is the pool's directory."""
+    """Convert a `cwd` that was given on Windows to a POSIX path on the pool's host.
+
+    Return None, which means the pool's own directory, if `cwd` is None. Raises InvalidArgument if the path is relative
+    or has a drive letter.
+    """
     if cwd is None:
         return None
     path = PureWindowsPath(cwd)
@@ -76,7 +80,11 @@ def check_command(
     inherited: dict[str, str] | None = None,
     umask: int | None = None,
 ) -> None:
-    """Raise InvalidArgument if no operating system could run this command, for example because of a NUL character."""
+    """Raise InvalidArgument if no operating system could run this command, for example because of a NUL character.
+
+    The parameters are the arguments of a command job, including `final`, which needs no check. `inherited` has the
+    submitter's environment variables, which `env` overrides.
+    """
     if not command or command[0] == "":
         raise InvalidArgument("command names no program", 'give its strings, such as ["./simulate", "--x", "3"]')
     if umask is not None and not 0 <= umask <= 0o777:
@@ -89,7 +97,8 @@ def check_command(
             if not isinstance(value, str) or "\0" in value or not _is_valid_utf8(value):
                 raise InvalidArgument(f"{name} has {shown(value)}", "give strings in UTF-8, without NUL characters")
 
-    if invalid_names := [name for name in env or {} if not name or "=" in name]:
+    invalid_names = [name for name in env or {} if not name or "=" in name]
+    if invalid_names:
         raise InvalidArgument(f"env has the name {shown(invalid_names[0])}", "a name must not be empty or contain =")
 
 
@@ -98,22 +107,26 @@ def capture_environment() -> tuple[dict[str, Any], list[str]]:
 
     Penstock's own variables are omitted, and so is any variable that contains a Penstock token.
     """
+    # The only way to read the umask is to set it, so restore it at once.
     umask = os.umask(0o077)
     os.umask(umask)
+
     variables = {
         name: value for name, value in os.environ.items() if not name.startswith("PENSTOCK_") and "pstk1_" not in value
     }
     unsendable_names = [name for name, value in variables.items() if not name or not _is_valid_utf8(name + value)]
-    return {
+    job_arguments = {
         "inherited": {name: value for name, value in variables.items() if name not in unsendable_names},
         "umask": umask,
-    }, unsendable_names
+    }
+    return job_arguments, unsendable_names
 
 
 def describe_other_executable(name: str, submitter_path: str, pool_path: str | None) -> str:
     """Return a warning if the pool finds a different executable than the submitter's shell, and "" otherwise.
 
-    Only the directories are resolved, because the `python` of a virtual environment is a link to the system's Python.
+    The two paths are where each side finds the command `name`. Links are resolved only in their directories, because
+    the `python` of a virtual environment is a link to the system's Python.
     """
     if pool_path is None or os.path.realpath(os.path.dirname(pool_path)) == os.path.realpath(
         os.path.dirname(submitter_path)

@@ -43,6 +43,10 @@ class BaseCompleted(Generic[J]):
         return result
 
     def _wait(self, deadline: Deadline) -> Steps[deque[J]]:
+        """Wait until at least one job has finished, and return the queue of finished jobs, `_ended`.
+
+        The queue is empty if the deadline passes first, or if no jobs are left. The first call also runs `check`.
+        """
         check = self._check
         self._check = None
         if check is not None:

@@ -78,6 +78,7 @@ def read_keys(path: Path) -> KeyPair:
     """
     try:
         with path.open("rb") as file:
+            # `mode` is the file's permissions if they give other users access.
             if mode := mode_if_open(os.fstat(file.fileno())):
                 raise InvalidArgument(
                     f"other users can read the secret key {path} (mode {mode})",
@@ -127,10 +128,15 @@ class ZapAuthenticator:
         return self._nodes.get(key, 0)
 
     def answer(self, frames: list[bytes]) -> None:
-        """Answer one ZAP request, whose frames are version, id, domain, address, identity, mechanism and key."""
+        """Answer one ZAP request: accept the key of a known node, and refuse and report any other key.
+
+        The request's frames are version, id, domain, address, identity, mechanism and key. The reply's frames are
+        version, id, status code, status text, user id and metadata.
+        """
         version, request_id, domain, address, _, mechanism = frames[:6]
         is_curve = len(frames) == 7 and (domain, mechanism) == (DOMAIN, b"CURVE")
         key = z85.encode(frames[6]).decode() if is_curve else ""
+
         if key in self._nodes:
             reply = [version, request_id, b"200", b"", key.encode(), b""]
         else:
@@ -139,6 +145,7 @@ class ZapAuthenticator:
             status = REMOVED if key in self._removed else UNLISTED
             reply = [version, request_id, b"%d" % status, b"this key is not accepted", b"", b""]
             self._refused(address.decode(), key, self._removed.get(key, 0))
+
         self.socket.send_multipart(reply, zmq.NOBLOCK)
 
 

@@ -53,9 +53,11 @@ class HostSearch:
         return search or HostSearch(endpoint)
 
     def _run(self) -> None:
+        """Set `resolved_endpoint` or `failure_reason`, and then signal completion. Runs in the background thread."""
         endpoint = parse(self.endpoint)
         try:
             addresses = resolve_host(endpoint.host, int(endpoint.port))
+            # A single address needs no test. Among several, choose the first that accepts a connection.
             _, host, _ = addresses[0] if len(addresses) == 1 else find_answering_address(addresses)
             self.resolved_endpoint = endpoint._replace(host=host)
         except socket.gaierror as error:
@@ -64,7 +66,7 @@ class HostSearch:
             self.failure_reason = f"no address of {endpoint.host} answers ({error.strerror})"
 
         self._done_s = time.monotonic()
-        self._writer.send(b"1")
+        self._writer.send(b"1")  # This makes `fd` readable.
         self.is_done = True  # Set this last, because another thread that sees it may close the sockets.
 
     def consume_signal(self) -> None:
@@ -89,7 +91,9 @@ def resolve_host(host: str, port: int) -> list[HostAddress]:
         infos = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     except UnicodeError as error:
         raise socket.gaierror(socket.EAI_NONAME, str(error)) from error
-    infos.sort(key=lambda info: info[0] != socket.AF_INET)
+
+    infos.sort(key=lambda info: info[0] != socket.AF_INET)  # The first item is the address family.
+    # `dict.fromkeys` removes duplicates and keeps the order.
     return list(
         dict.fromkeys((int(family), _format_host(socket_address), port) for family, *_, socket_address in infos)
     )
@@ -112,7 +116,9 @@ def find_answering_address(addresses: Sequence[HostAddress]) -> HostAddress:
     next_attempt_s = 0.0
 
     with ExitStack() as stack, DefaultSelector() as selector:
+        # The selector's map holds the attempts that are still in progress.
         while (now_s := time.monotonic()) < deadline_s and (untried or selector.get_map()):
+            # Start the next attempt when it is due, or at once if all earlier attempts have failed.
             if untried and (now_s >= next_attempt_s or not selector.get_map()):
                 next_attempt_s = now_s + ATTEMPT_DELAY_S
                 address = untried.pop(0)
@@ -122,6 +128,7 @@ def find_answering_address(addresses: Sequence[HostAddress]) -> HostAddress:
                     error = connect_error
                 continue
 
+            # Wait for the outcome of an attempt. A socket becomes writable when its connect succeeds or fails.
             for key, _ in selector.select((next_attempt_s if untried else deadline_s) - now_s):
                 attempt: socket.socket = key.fileobj  # type: ignore[assignment]  # as registered above
                 attempt_address: HostAddress = key.data

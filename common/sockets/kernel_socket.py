@@ -98,8 +98,9 @@ class KernelSocket(NamedTuple):
         try:
             with self._open() as duplicate:
                 queued = system.count_queued_bytes(duplicate)
-                counters = system.tcp_counters(duplicate)
-                return None if counters is None else counters[0], queued
+                counters = system.tcp_counters(duplicate)  # (acknowledged bytes, received bytes), or None
+                acked = None if counters is None else counters[0]
+                return acked, queued
         except OSError:
             return None, 0  # The connection is closed, or the system does not provide the counts.
 
@@ -131,7 +132,7 @@ _reserve = cache(_Reserve)
 @contextlib.contextmanager
 def _duplicate(fd: int) -> Iterator[socket.socket]:
     """Yield a temporary duplicate of the socket `fd`. Raises OSError if `fd` is not a socket."""
-    reserve = _reserve()
+    reserve = _reserve()  # The first call creates the reserve, so call it before the descriptors run out.
     with contextlib.ExitStack() as stack:
         try:
             duplicate_fd = os.dup(fd)
@@ -139,10 +140,11 @@ def _duplicate(fd: int) -> Iterator[socket.socket]:
         except OSError as error:
             if error.errno != errno.EMFILE:
                 raise
+            # This process has no free descriptor left.
             duplicate_fd = stack.enter_context(reserve.duplicate(fd))
 
         duplicate = socket.socket(fileno=duplicate_fd)
-        stack.callback(duplicate.detach)
+        stack.callback(duplicate.detach)  # The socket object must not close the descriptor, which `stack` releases.
         yield duplicate
 
 

@@ -53,10 +53,13 @@ def bind(listener: zmq.Socket[bytes], endpoint: str, is_member: bool) -> str:
         raise CannotListen(f"cannot listen on {endpoint}: {zmq.strerror(error.errno or 0)}", hint) from error
 
     bound_endpoint = listener.getsockopt_string(zmq.LAST_ENDPOINT)
+    # The name was replaced with 0.0.0.0, which covers only IPv4.
     if requested.is_name and address.host in ANY_HOSTS:
         _bind_ipv6(listener, int(parse(bound_endpoint).port))
+
     if requested.is_name:
         logger.info("listens on %s for %s", bound_endpoint, endpoint)
+        # Warn if the name looks reachable from other machines, but resolves to a loopback address here.
         if requested.is_reachable and not parse(bound_endpoint).is_reachable:
             logger.warning(
                 "other machines cannot connect to %s: on this machine, %s is %s (see /etc/hosts); listen on tcp://0.0.0.0:%s",
@@ -72,7 +75,11 @@ def fill_in_port(endpoint: str, bound: str) -> str:
 
 
 def _resolve_bind_address(endpoint: Endpoint, is_member: bool) -> Endpoint:
-    """Return the address to bind for an endpoint that has a host or interface name."""
+    """Return the address to bind for an endpoint that has a host or interface name.
+
+    A node that is protected by keys (`is_member`) listens on all addresses, unless the name is meant only for this
+    machine. Otherwise the result is the host's first address, preferably IPv4. Raises CannotListen for an unknown host.
+    """
     if endpoint.host in (name for _, name in socket.if_nameindex()):
         return endpoint  # libzmq resolves the name of a network interface itself.
     if is_member and endpoint.is_reachable:
@@ -84,6 +91,7 @@ def _resolve_bind_address(endpoint: Endpoint, is_member: bool) -> Endpoint:
         raise CannotListen(
             f"cannot listen on {endpoint}: this machine knows no host {endpoint.host}", "give one of its addresses"
         ) from error
+
     addresses = [
         str(socket_address[0])
         for family, *_, socket_address in sorted(infos, key=lambda info: info[0] != socket.AF_INET)
@@ -105,12 +113,12 @@ def _bind_ipv6(listener: zmq.Socket[bytes], port: int) -> None:
             ipv6_socket.listen(BACKLOG)
             listener.setsockopt(zmq.USE_FD, ipv6_socket.fileno())
             listener.bind(f"tcp://[::]:{port}")
-            ipv6_socket.detach()
+            ipv6_socket.detach()  # libzmq owns the descriptor now.
     except OSError as error:
         if error.errno != errno.EAFNOSUPPORT:  # EAFNOSUPPORT only means that this machine has no IPv6.
             logger.warning("cannot listen on tcp://[::]:%d: %s", port, error.strerror)
     finally:
-        listener.setsockopt(zmq.USE_FD, -1)
+        listener.setsockopt(zmq.USE_FD, -1)  # Later binds create their own sockets again.
 
 
 def _check_path(endpoint: str, path: str) -> None:
@@ -121,12 +129,13 @@ def _check_path(endpoint: str, path: str) -> None:
     try:
         mode = os.stat(path).st_mode
     except OSError:
-        return
+        return  # There is no file to protect.
     if not stat.S_ISSOCK(mode):
         raise CannotListen(
             f"cannot listen on {endpoint}: a file that is not a socket is in the way", "give another path"
         )
 
+    # The file is a socket. Connect to it to find out whether a process still listens there.
     with socket.socket(socket.AF_UNIX) as probe:
         probe.settimeout(PROBE_S)
         try:

@@ -35,11 +35,13 @@ def check_free_files(count: int) -> None:
     if resource is None:
         return
 
+    # Try to open that many files, and close them again.
     descriptors: list[int] = []
     try:
         for _ in range(count):
             descriptors.append(os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC))
     except OSError as error:
+        # ENFILE is the limit of the whole machine, and EMFILE is the limit of this process.
         if error.errno == errno.ENFILE:
             raise LimitReached(
                 "this machine has no file descriptor left", "stop some programs, or raise it: sysctl fs.file-max"

@@ -29,16 +29,16 @@ class Sockets:
     keys: KeyPair | None
 
     def open(self, kind: int, hwm: int, endpoint: str = "", key: str = "", thread: int = 0) -> Socket:
-        """Return a new socket.
+        """Return a new socket of the ZeroMQ type `kind`, with all options set.
 
-        `endpoint` and `key` belong to the node that it will connect to. `thread` selects the libzmq I/O thread that
-        serves it.
+        `hwm` is the high-water mark: the most messages that libzmq queues. `endpoint` and `key` belong to the node that
+        the socket will connect to. `thread` selects the libzmq I/O thread that serves it.
         """
         socket = self.context.socket(kind)
         for option, value in (
             (zmq.AFFINITY, 1 << thread),
             (zmq.LINGER, LINGER_MS), (zmq.SNDHWM, hwm), (zmq.MAXMSGSIZE, self.frame_max),
-            (zmq.RCVHWM, hwm if kind == zmq.SUB else 0),
+            (zmq.RCVHWM, hwm if kind == zmq.SUB else 0),  # 0 means no limit. `_heartbeat_options` gives the reason.
             (zmq.HANDSHAKE_IVL, self.election_ms), (zmq.IPV6, int("[" in endpoint)),
             (zmq.RECONNECT_IVL, RECONNECT_MS), (zmq.RECONNECT_IVL_MAX, RECONNECT_MAX_MS),
             # Without a timeout, the kernel repeats an unanswered SYN with exponential backoff. After a network
@@ -66,6 +66,7 @@ class Sockets:
             socket.setsockopt(zmq.CURVE_SERVERKEY, key.encode())
 
     def _heartbeat_options(self, kind: int, endpoint: str) -> list[tuple[int, int]]:
+        """Return the (option, value) pairs with which a socket of the type `kind` detects a dead connection."""
         # libzmq aborts the process if a heartbeat is due or arrives on a connection that closed while libzmq was not
         # reading it (libzmq issue 3937). It stops reading when a queue is full, and when another connection takes over
         # a ROUTER's routing id. So only DEALER sockets use ZeroMQ heartbeats, and only SUB sockets have a receive

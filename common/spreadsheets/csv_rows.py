@@ -50,6 +50,10 @@ class CsvRows:
     """
 
     def __init__(self, data: bytes, name: str, delimiter: str | None) -> None:
+        """Check that `data` is text, choose the delimiter unless one is given, and compile the patterns for rows.
+
+        `name` is the file's name, for error messages.
+        """
         self._data = data
         self._name = name
         self.empty_lines: set[int] = set()
@@ -57,6 +61,7 @@ class CsvRows:
         self.bom_lines, self.quoted_lines = set[int](), set[int]()
         csv.field_size_limit(max(CELL_CHARS_MAX, csv.field_size_limit()))
 
+        # Decode the whole file. `chunk` ends up empty only if the encoding is valid and there is no NUL character.
         try:
             with self._open_text() as file:
                 sample = chunk = file.read(SAMPLE_CHARS)
@@ -67,25 +72,32 @@ class CsvRows:
         if chunk:
             text_of(data, name)  # This raises the error, with its line number.
 
-        sep_match = SEP_LINE.match(sample := sample.removeprefix(BOM))
-        self._has_sep = sep_match is not None
+        sample = sample.removeprefix(BOM)
+        sep_match = SEP_LINE.match(sample)
+        self._has_sep = sep_match is not None  # Whether the first line only declares the delimiter.
         self.delimiter = delimiter or (_guess_delimiter(sample) if sep_match is None else sep_match[1])
 
+        # Build the patterns for `_correct_quoted_cells`. Spaces may surround a quoted cell, unless the delimiter is a
+        # space.
         separator = re.escape(self.delimiter)
         space = "" if self.delimiter == " " else rf"[^\S\r\n{separator}]*+"
         quoted = rf'{space and " *+"}"((?:[^"]++|"")*+)"{space}(?={separator}|[\r\n]*\Z)'
         field = rf'(?:{quoted}|(?! *")[^{separator}]*+)' if space else rf'(?:{quoted}|(?!")[^ ]*+)'
+        # This matches a row in which each cell that starts with a quotation mark is properly quoted.
         self._well_formed = re.compile(rf"{field}(?:{separator}{field})*+[\r\n]*")
+        # This finds each cell of a row, as the pair (quoted contents, unquoted contents).
         self._fields = re.compile(rf"(?:\A|{separator})(?:{quoted}|([^{separator}]*+))")
 
     def _open_text(self) -> io.TextIOWrapper:
         return io.TextIOWrapper(io.BytesIO(self._data), self._encoding, newline="")
 
     def __iter__(self) -> Iterator[Line]:
-        raw_lines = list[str]()
-        trailing_empty = list[int]()
+        """Yield the rows that are not empty, and fill in `bom_lines`, `quoted_lines` and `empty_lines` on the way."""
+        raw_lines = list[str]()  # The lines of the file that make up the current row.
+        trailing_empty = list[int]()  # The empty rows since the last row with contents. They count only if one follows.
 
         def read_lines() -> Iterator[str]:
+            """Yield the file's lines for the csv module, without byte order marks, and keep them in `raw_lines`."""
             for number, line in enumerate(self._open_text(), 1):
                 if line[0] == BOM and not raw_lines:
                     self.bom_lines.add(number)
@@ -105,13 +117,18 @@ class CsvRows:
                 self.empty_lines.update(trailing_empty)
                 trailing_empty.clear()
             elif not any(cells) and raw_lines[0].strip(" \r\n"):
+                # The row has only empty cells, but is not a blank line. With quotation marks, it always counts.
                 (self.empty_lines.add if '"' in raw_lines[0] else trailing_empty.append)(line_number)
 
             line_number = rows.line_num + 1
             raw_lines.clear()
 
     def _correct_quoted_cells(self, number: int, raw_lines: list[str], row: list[str], cells: list[str]) -> list[str]:
-        """Correct the cells of a row that has quotation marks, of which the csv module drops some silently."""
+        """Return the corrected cells of a row that has quotation marks, of which the csv module drops some silently.
+
+        `number` is the row's line number, `row` is what the csv module has read, and `cells` is `row` without
+        surrounding spaces. Also updates `quoted_lines`. Raises InvalidArgument if a quotation mark is not closed.
+        """
         raw = "".join(raw_lines)
         if number < SAMPLE_CHARS and raw[0] == '"':
             self.quoted_lines.add(number)
@@ -122,11 +139,14 @@ class CsvRows:
                     f"{self._name}, line {number}: a quotation mark is not closed",
                     'write a " within a cell as "", in a quoted cell',
                 )
+            # Split the line again, and keep the stray quotation marks as part of their cells.
             literal_cells = [
                 (unquoted or quoted.replace('""', '"')).strip() for quoted, unquoted in self._fields.findall(raw)
             ]
+            # Unquote the cells whose inner quotation marks are escaped with backslashes, as R writes them.
             return [cell[1:-1].replace('\\"', '"') if ESCAPED.fullmatch(cell) else cell for cell in literal_cells]
 
+        # If a cell has lost spaces that were inside its quotation marks, remember them in a `Padded`.
         for index, cell in enumerate(row if cells != row else ()):
             if cell != cells[index] and '"{}"'.format(cell.replace('"', '""')) in raw:
                 cells[index] = padded = Padded(cells[index])
@@ -135,7 +155,11 @@ class CsvRows:
 
 
 def _guess_delimiter(text: str) -> str:
-    """Guess the delimiter: the candidate that splits the most lines into the same number of cells."""
+    """Guess the delimiter: the candidate that splits the most lines into the same number of cells.
+
+    Return NO_DELIMITER if the file seems to have a single column.
+    """
+    # Ignore blank lines, and also comments unless there is nothing else.
     sample = [line for line in io.StringIO(text, newline="") if line.strip()]
     sample = [line for line in sample if not line.startswith("#")] or sample
     if sample and R_TABLE_HEADER.fullmatch(sample[0]):
@@ -144,16 +168,20 @@ def _guess_delimiter(text: str) -> str:
     best_delimiter = NO_DELIMITER
     best_count = 0
     for delimiter in (*DELIMITERS, "|"):
-        widths: list[int] = []
+        widths: list[int] = []  # The number of cells in each row.
         with suppress(csv.Error):  # Reading the whole file reports the error with its line.
             widths += map(len, csv.reader(sample, delimiter=delimiter))
+
+        # Count the rows that have the most common width, apart from rows with a single cell.
         count = max((count for width, count in Counter(widths).items() if width > 1), default=0)
         splits_all = count == len(widths)
+        # "|" must split all rows alike. For the others, it is enough to split half of the rows, or the first row.
         if count > best_count and (splits_all or (delimiter != "|" and (2 * count >= len(widths) or widths[0] > 1))):
             best_delimiter = delimiter
             best_count = count
 
     # Commas do not separate columns if the file has one column with decimal commas, as in "EUR", "1,08", "1,09".
+    # The last line of the sample may be cut off, so it is checked only if it is the only line below the header.
     if (
         best_delimiter == ","
         and "," not in sample[0]

@@ -48,7 +48,11 @@ def to_cell(value: Any) -> str | int | float:
 
 
 def _convert_cell(value: Any, warnings: set[str] | None = None) -> tuple[str | int | float, bool]:
-    """Return the contents of a cell, and whether they were shortened."""
+    """Return the contents of the cell for `value`, and whether they were shortened.
+
+    Numbers that a spreadsheet can hold exactly stay numbers. Other values become strings, with a leading apostrophe if
+    a spreadsheet would misread them. Warnings from the conversion to JSON are added to `warnings`.
+    """
     if value is None:
         return "", False
     if isinstance(value, float):
@@ -61,9 +65,11 @@ def _convert_cell(value: Any, warnings: set[str] | None = None) -> tuple[str | i
         return value, False
 
     text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
-    if is_cut := len(text) > CELL_MAX:
+    is_cut = len(text) > CELL_MAX
+    if is_cut:
         text = f"{text[:CELL_MAX]}... {len(text) - CELL_MAX} characters left out"
-    return f"'{text}" if MISREAD.fullmatch(text) else text, is_cut
+    contents = f"'{text}" if MISREAD.fullmatch(text) else text
+    return contents, is_cut
 
 
 class LateName(str):
@@ -90,11 +96,13 @@ class Spreadsheet:
         """Add a row, given as a mapping from column names to values. Columns of `appended` follow those of `row`."""
         cells = {**row, **appended} if appended else row
         if not cells.keys() <= self._names:
+            # Add each new column to its part: 0 for the ordinary columns, 1 for the appended and 2 for the late.
             for part, names in (1, appended or ()), (0, row):
                 for name in (name for name in names if name not in self._names):
                     self._parts[2 if type(name) is LateName else part].append(name)
                     self._names.add(name)
 
+        # Store the three parts with their sizes, so that `lines` can pad each part for columns that appear later.
         ordinary_names, appended_names, late_names = self._parts
         ordinary_bytes = self._format_line(map(cells.get, ordinary_names))
         appended_bytes = b"," + self._format_line(map(cells.get, appended_names)) if appended_names else b""
@@ -117,6 +125,8 @@ class Spreadsheet:
         read = self._rows.read
         yield codecs.BOM_UTF8 + self._format_line(map(str, [*ordinary_names, *appended_names, *late_names])) + b"\r\n"
 
+        # Pad each part of a row with empty cells for the columns that were added after the row. The first part has no
+        # leading comma, so it counts as one cell even if it is empty.
         self._rows.seek(0)
         while head := read(_ROW.size):
             ordinary_count, ordinary_size, appended_count, appended_size, late_count, late_size = _ROW.unpack(head)
@@ -125,7 +135,11 @@ class Spreadsheet:
             yield line + read(late_size) + b"," * (len(late_names) - late_count) + b"\r\n"
 
     def _format_line(self, values: Iterable[Any]) -> bytes:
-        """Join cells as the `csv` module does, which is several times slower because it examines each character."""
+        """Convert values to cells, and return them as one line of CSV without a line ending.
+
+        Also updates `shortened_count` and `warnings`. The quoting follows the `csv` module, which is several times
+        slower because it examines each character.
+        """
         texts = []
         for value in values:
             contents, is_cut = _convert_cell(value, self.warnings)

@@ -41,21 +41,27 @@ class Number(str):
 
 
 def normalize_number(text: str, mark: str) -> str | None:
-    """Return a number whose decimal separator is `mark` as Python would read it, or None if `text` is not a number."""
+    """Rewrite a number in Python's notation, or return None if `text` is not a number.
+
+    `mark` is the decimal separator of `text`. With a comma, "1.234,5" becomes "1234.5", and "50 %" becomes "0.5".
+    """
     if type(text) is Number or (mark == POINT and _PLAIN.fullmatch(text)):
         return str(text)
 
     match = _GROUPED[mark].fullmatch(_to_ascii_forms(text).strip())
+    # An IP address such as 192.168.100.200 looks like a number with thousands separators.
     if match is None or _IP_ADDRESS.fullmatch(text):
         return None
 
     integer_part, group_separator, decimals, exponent, percent = match.groups()
+    # Remove the separators between groups of digits, and use a decimal point.
     normalized = integer_part.replace(group_separator or " ", "") + (
         "" if decimals is None else POINT + decimals.replace(" ", "")
     )
-    if not _PLAIN.fullmatch(normalized := normalized + (exponent or "")):
+    normalized = normalized + (exponent or "")
+    if not _PLAIN.fullmatch(normalized):  # `_GROUPED` also matches strings without any digit.
         return None
-    return repr(float(Decimal(normalized).scaleb(-2))) if percent else normalized
+    return repr(float(Decimal(normalized).scaleb(-2))) if percent else normalized  # scaleb(-2) divides by 100.
 
 
 def guess_decimal_mark(text: str) -> tuple[str, bool] | None:

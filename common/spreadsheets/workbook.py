@@ -32,7 +32,10 @@ CONTROL: Final = re.compile(r"_x(00[01][0-9A-F])_")  # A workbook stores a carri
 
 
 class Sheet(NamedTuple):
-    """The rows that are not empty, with a cell for each of the sheet's `columns` that has contents."""
+    """The rows that are not empty, with a cell for each of the sheet's `columns` that has contents.
+
+    `merged` has openpyxl's range for each merged cell, and `hidden` has the numbers of the hidden rows.
+    """
 
     name: str
     lines: list[Line]
@@ -41,13 +44,18 @@ class Sheet(NamedTuple):
     hidden: list[int]
 
     def fill_merged(self, header: Line) -> None:
-        """Copy the value of each merged cell below the header into the rows and columns that the cell spans."""
+        """Copy the value of each merged cell below the header into the rows and columns that the cell spans.
+
+        Raises InvalidArgument if a merged cell with a value spans all columns.
+        """
         for area in self.merged:
+            # Translate the sheet's row and column numbers to indexes into `lines` and into the cells of a line.
             first, end = (bisect_left(self.lines, (number,)) for number in (area.min_row, area.max_row + 1))
             indexes = range(bisect_left(self.columns, area.min_col), bisect_left(self.columns, area.max_col + 1))
             if area.min_row <= header.number or first == end or not indexes:
                 continue
 
+            # Fill only the first column, and the columns that have a name in the header.
             named_indexes = [index for index in indexes if header.cells[index] or index == indexes[0]]
             value = self.lines[first].cells[indexes[0]]
             if value and len(named_indexes) > 1 and len(named_indexes) >= sum(map(bool, header.cells)):
@@ -62,15 +70,21 @@ class Sheet(NamedTuple):
 
 
 def read_sheet(data: bytes, name: str, sheet: str | None) -> Sheet:
-    """Read a sheet. Without `sheet`, only one visible sheet may have contents. Raises InvalidArgument."""
+    """Read the sheet with the title `sheet` from the bytes of a workbook, whose file is called `name`.
+
+    Without `sheet`, only one visible sheet may have contents. Raises InvalidArgument.
+    """
     try:
         archive = zipfile.ZipFile(io.BytesIO(data))
         if sum(member.file_size for member in archive.infolist()) > UNPACKED_MAX:
             raise InvalidArgument(
                 f"{name} unpacks to more than {UNPACKED_MAX >> 30} GiB", "split it into several files"
             )
+
+        # Find out whether the stored results of formulas can be trusted.
         workbook_parts = [member for member in archive.namelist() if member.endswith("workbook.xml")]
         is_calculated = not any(UNCALCULATED.search(archive.read(member)) for member in workbook_parts)
+
         with (
             warnings.catch_warnings(action="ignore", category=UserWarning),  # These concern styles and extensions.
             closing(load_workbook(io.BytesIO(data), read_only=True, data_only=True)) as book,
@@ -100,11 +114,17 @@ class _Parser(WorkSheetParser):  # type: ignore[misc]
 
 
 def _read_rows(parser: _Parser, name: str, is_calculated: bool) -> Sheet:
-    rows = list[tuple[int, dict[int, str]]]()
+    """Read the rows of a sheet that are not empty, and leave out the empty columns.
+
+    Raises InvalidArgument if a cell has an error, or a formula without a result. If the workbook's formulas were never
+    calculated (`is_calculated` is false), a result of 0 is only a placeholder and counts as missing.
+    """
+    rows = list[tuple[int, dict[int, str]]]()  # Each row's number, and its strings by column number.
     hidden = list[int]()
     for number, cells in parser.rows():
         for cell, is_formula in cells:
             if cell.data_type == "e":
+                # The cell has an error such as #DIV/0!.
                 raise InvalidArgument(f"{name}, cell {cell.coordinate} is {cell.value}", "fix or empty the cell")
             is_empty = cell.value is None and cell.data_type != "str"  # "str" marks a formula whose result is "".
             if is_formula and (is_empty or (not is_calculated and type(cell.value) is int and not cell.value)):
@@ -114,9 +134,10 @@ def _read_rows(parser: _Parser, name: str, is_calculated: bool) -> Sheet:
                 )
 
         is_hidden = parser.row_dimensions.pop(str(number), {}).get("hidden") in ("1", "true")
-        if row := {cell.column: text for cell, _ in cells if (text := _format_cell(cell))}:
+        row = {cell.column: text for cell, _ in cells if (text := _format_cell(cell))}
+        if row:
             rows.append((number, row))
-            hidden += [number] * is_hidden
+            hidden += [number] * is_hidden  # Adds the number only if the row is hidden.
 
     columns = sorted({column for _, row in rows for column in row})
     lines = [Line(number, [row.get(column, "") for column in columns]) for number, row in rows]
@@ -124,6 +145,11 @@ def _read_rows(parser: _Parser, name: str, is_calculated: bool) -> Sheet:
 
 
 def _select_sheet(book: Any, name: str, title: str | None) -> Any:
+    """Return the sheet with this title. Without a title, return the only visible sheet that has contents.
+
+    If no visible sheet has contents, return the first sheet. Raises InvalidArgument if the title is unknown, or if
+    several sheets have contents. `name` is the file's name, for error messages.
+    """
     if title is not None:
         if title not in (titles := [sheet.title for sheet in book.worksheets]):
             raise InvalidArgument(f"{name} has no sheet {title!r}", f"its sheets are {', '.join(map(repr, titles))}")
@@ -144,11 +170,13 @@ def _select_sheet(book: Any, name: str, title: str | None) -> Any:
 
 
 def _format_cell(cell: Any) -> str:
+    """Return the value of a cell as a string. The subclasses `Number` and `Text` tell how the file stores it."""
     value = cell.value
     if type(value) is int and value >= 0 and re.fullmatch("00+", cell.number_format or ""):
         return str(value).zfill(len(cell.number_format))  # The sheet shows 007.
     if type(value) in (int, float):
         return Number(value)
+    # Midnight stands for a date without a time.
     if isinstance(value, datetime) and value.time() == time():
         value = value.date()
     if isinstance(value, (date, time)):

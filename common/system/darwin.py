@@ -150,14 +150,21 @@ _leaders: Final[set[int]] = set()
 
 
 def die_with_parent(parent: int | None = None) -> None:
-    # A task that holds the GIL delays this thread.
+    """Start a thread that kills this process when its parent exits.
+
+    `parent` is the expected pid of the parent. If the parent has already exited, this process exits immediately. A task
+    that holds the GIL delays the thread.
+    """
     actual_parent = os.getppid()
-    if actual_parent == 1 if parent is None else actual_parent != parent:
+    # Process 1 adopts the children of a process that has exited.
+    is_orphan = actual_parent == 1 if parent is None else actual_parent != parent
+    if is_orphan:
         os._exit(1)
 
     def watch() -> None:
         while os.getppid() == actual_parent:
             time.sleep(_POLL_INTERVAL_S)
+        # After `kill_group_on_exit`, kill the whole process group.
         (os.killpg if os.getpid() in _leaders else os.kill)(os.getpid(), signal.SIGKILL)
 
     # The thread inherits the mask, so it never takes a signal that is meant for the main thread.
@@ -337,7 +344,8 @@ def peer_pid(connection: socket.socket) -> int | None:
 
 @contextmanager
 def holding_name(name: str) -> Iterator[bool]:
-    # There are no abstract sockets, and a killed process leaves its file behind.
+    """Hold a name within the block, by binding a socket file. Yields False if the name could not be taken."""
+    # There are no abstract sockets, and a killed process leaves its file behind. So remove a file that nobody holds.
     path = _path_of(name)
     is_ours = False
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as marker:

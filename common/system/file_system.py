@@ -48,6 +48,7 @@ def file_system_of(directory: Path) -> FileSystem:
     directory = directory.resolve()
     file_system = FileSystem("")
     longest_prefix = 0
+    # Find the mount with the longest path that contains the directory.
     for mount_point, kind, options in system.mounts():
         # A later mount hides an earlier one at the same place.
         if len(mount_point) >= longest_prefix and directory.is_relative_to(mount_point):
@@ -64,13 +65,17 @@ def identify_disk(path: str) -> tuple[str, str, int, bool]:
 def is_same_disk(path: str, other_disk: Sequence[Any]) -> bool:
     """Return whether `path` may be on the disk that `identify_disk` has described in another process.
 
-    Equal inode numbers do not prove that, because hosts that were made from one image have them too.
+    `other_disk` is that description. Equal inode numbers do not prove that the disk is the same, because hosts that
+    were made from one image have them too.
     """
     (host, kernel, device, is_shared), (our_host, our_kernel, our_device, is_ours_shared) = (
         other_disk,
         identify_disk(path),
     )
+
+    # Device numbers can be compared only within one running kernel.
     if kernel == our_kernel and device == our_device:
         return True
+
     # A file server sees a local disk where its clients see a shared one. With an equal name, the host has rebooted.
     return bool(is_shared or is_ours_shared or (kernel != our_kernel and host == our_host))

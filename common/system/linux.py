@@ -93,6 +93,8 @@ def mounts() -> list[tuple[str, str, str]]:
         lines = _MOUNTS.read_text(errors="surrogateescape").split("\n")
     except OSError:
         return []
+
+    # Each line has the device, directory, type and options. The directory has octal escapes, such as \040 for a space.
     return [
         (re.sub(r"\\([0-7]{3})", lambda octal: chr(int(octal[1], 8)), escaped), kind, options)
         for _, escaped, kind, options, *_ in (line.split(" ") for line in lines if line)
@@ -177,7 +179,10 @@ def die_with_parent(parent: int | None = None) -> None:
 
     if _libc().prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0) != 0:
         raise OSError(ctypes.get_errno(), "prctl(PR_SET_PDEATHSIG) failed")
-    if os.getppid() == 1 if parent is None else os.getppid() != parent:
+
+    # The parent may have exited before the call above. Process 1 usually adopts its children then.
+    is_orphan = os.getppid() == 1 if parent is None else os.getppid() != parent
+    if is_orphan:
         os._exit(1)
 
 
@@ -188,11 +193,12 @@ def kill_group_on_exit() -> None:
     # When one end of a pipe is closed, the kernel signals the owner of the other end. Either end may be closed first.
     ends = [*os.pipe()]
     for end in ends:
-        fcntl.fcntl(end, fcntl.F_SETOWN, -os.getpid())
+        fcntl.fcntl(end, fcntl.F_SETOWN, -os.getpid())  # A negative owner means a process group.
         fcntl.fcntl(end, fcntl.F_SETSIG, signal.SIGKILL)
         fcntl.fcntl(end, fcntl.F_SETFL, os.O_ASYNC)
 
     def close_copies() -> None:
+        """Close a forked child's copies of the pipe, which would keep it open after this process has ended."""
         while ends:
             os.close(ends.pop())
 
@@ -264,6 +270,7 @@ def with_descendants(roots: Iterable[int]) -> Iterator[int]:
         pid = waiting.pop()
         yield pid
         with suppress(*_PROC_ERRORS):
+            # Each thread has its own list of children.
             for thread in os.listdir(f"/proc/{pid}/task"):
                 with suppress(*_PROC_ERRORS):
                     waiting += map(int, Path(f"/proc/{pid}/task/{thread}/children").read_text().split())
@@ -322,7 +329,7 @@ def open_paths(pid: int) -> set[str]:
     paths: set[str] = set()
     with suppress(*_PROC_ERRORS):
         lines = Path(f"/proc/{pid}/maps").read_text(errors="replace").splitlines()
-        paths.update(line.split(maxsplit=5)[-1] for line in lines)
+        paths.update(line.split(maxsplit=5)[-1] for line in lines)  # The path is the sixth and last column.
     with suppress(*_PROC_ERRORS):
         for entry in Path(f"/proc/{pid}/fd").iterdir():
             with suppress(*_PROC_ERRORS):
@@ -406,6 +413,7 @@ def count_queued_bytes(connection: socket.socket) -> int:
     import fcntl
     import termios
 
+    # The TIOCOUTQ request fills in a C int with the size of the send queue.
     queued: int = struct.unpack("i", fcntl.ioctl(connection, termios.TIOCOUTQ, bytes(4)))[0]
     if connection.family != socket.AF_UNIX:
         return queued

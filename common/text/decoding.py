@@ -82,6 +82,7 @@ def byte_lines(file: BinaryIO, name: str = "stdin", size_max: int = LINE_MAX) ->
     for number, raw_line in enumerate(_join_lines(_read_parts(file, name), name, size_max)):
         # Concatenated files also have byte order marks in the middle.
         line = raw_line.removeprefix(UTF8_BOM).rstrip(b"\r\n")
+        # Check only the first line, whose number is 0.
         if not number and b"\r" in line:
             log.warning(
                 "%s, line 1 contains carriage returns (CR), which do not end a line. If the file has CR line endings, "
@@ -94,8 +95,11 @@ def byte_lines(file: BinaryIO, name: str = "stdin", size_max: int = LINE_MAX) ->
 def read_bytes(path: Path, size_max: int) -> bytes:
     """Return the content of a file or pipe. Raises OSError, or TooLarge if it has more than `size_max` bytes."""
     hint = f"at most {size_max}: write larger data to a file and send its path"
-    if (size := path.stat().st_size) > size_max:
+    size = path.stat().st_size
+    if size > size_max:
         raise TooLarge(f"{path}: {size} bytes are more than the broker takes at once", hint)
+
+    # A pipe has no size in advance, so check again while reading.
     content = bytearray()
     with path.open("rb") as file:
         while part := file.read(PART_BYTES):
@@ -115,11 +119,12 @@ def _read_parts(file: BinaryIO, name: str) -> Iterator[bytes]:
 
 def _join_lines(parts: Iterator[bytes], name: str, size_max: int) -> Iterator[bytes]:
     """Join `parts` into lines. Raises TooLarge if a line would have more than `size_max` bytes."""
-    pending_parts: list[bytes] = []
-    number = 1
-    size = 0
+    pending_parts: list[bytes] = []  # The parts of the current line, while its end has not been read.
+    number = 1  # The number of the current line.
+    size = 0  # The bytes of the current line so far.
     for part in parts:
         size += len(part)
+        # A byte order mark and the line ending do not count towards the limit.
         if size > size_max + len(UTF8_BOM + b"\r\n"):
             raise TooLarge(
                 f"{name}, line {number} has more than {size_max} bytes",
@@ -136,7 +141,7 @@ def _join_lines(parts: Iterator[bytes], name: str, size_max: int) -> Iterator[by
         number = number + 1
         size = 0
 
-    if size:
+    if size:  # The last line has no line ending.
         yield b"".join(pending_parts)
 
 

@@ -72,6 +72,7 @@ def read_all(texts: Iterable[object], name: str, read: Callable[[object, str], s
 
 
 def _read_several(text: object, name: str, read: Callable[[object, str], str]) -> list[str]:
+    """Split `text` into endpoints, and validate each with `read`. Raises InvalidArgument for an invalid endpoint."""
     parts = _split(text) if isinstance(text, str) else []
     if len(parts) < 2:
         return [read(text, name)]
@@ -79,6 +80,7 @@ def _read_several(text: object, name: str, read: Callable[[object, str], str]) -
     try:
         return [read(part, name) for part in parts]
     except InvalidArgument:
+        # The commas may be typos for dots, as in "10,0,0,1:7470". If dots do not help, keep the original error.
         with_dots = str(text).strip().removeprefix("tcp://").replace(",", ".")
         if explain_bad_host_port(with_dots):
             raise
@@ -127,6 +129,10 @@ def is_same_host(first: str, second: str) -> bool:
 
 
 def _parse_checked(text: object, name: str) -> Endpoint:
+    """Validate and parse one endpoint. Without a scheme, it is a TCP endpoint.
+
+    Raises InvalidArgument with a suggestion if it is invalid. `name` is the argument's name for the error message.
+    """
     if not isinstance(text, str) or not text.strip():
         raise InvalidArgument(f"{name} is {text!r:.80}", f'give an endpoint, such as "{EXAMPLE}"')
 
@@ -138,6 +144,7 @@ def _parse_checked(text: object, name: str) -> Endpoint:
         return _parse_ipc_path(text, name, location)
 
     if scheme.lower() != "tcp":
+        # Refuse any other scheme, and suggest a TCP endpoint with the same host if that host is valid.
         host = location.partition("/")[0].partition(":")[0]
         example = EXAMPLE if explain_bad_host(host) else f"tcp://{host}:{PORT}"
         reason = f"{scheme}:// does not lead to a broker"
@@ -172,7 +179,9 @@ def explain_bad_host_port(host_and_port: str) -> str:
     host = host[1:-1] if is_bracketed else host
     if not host:
         return "it has no host"
-    return f"{host!r} is not an IPv6 address" if is_bracketed and ":" not in host else explain_bad_host(host)
+    if is_bracketed and ":" not in host:
+        return f"{host!r} is not an IPv6 address"
+    return explain_bad_host(host)
 
 
 def explain_bad_host(host: str) -> str:
@@ -181,7 +190,8 @@ def explain_bad_host(host: str) -> str:
         return ""
     if ":" in host:
         return f"{host!r} is not an IPv6 address"
-    if NUMBER.fullmatch(host.rstrip(".").rpartition(".")[2]):
+    last_label = host.rstrip(".").rpartition(".")[2]
+    if NUMBER.fullmatch(last_label):
         return f"{host!r} is not an IPv4 address, which has four numbers up to 255"
     if not NAME.fullmatch(host) or len(host) > NAME_MAX:
         return f"{host!r} is neither an address nor the name of a host"

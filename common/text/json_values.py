@@ -28,9 +28,9 @@ def jsonable(value: Any, warnings: set[str] | None = None) -> Any:
         return text_of(bytes(value))
     if isinstance(value, float):
         return value if math.isfinite(value) else str(value)
-    if hasattr(type(value), "tolist"):
+    if hasattr(type(value), "tolist"):  # An array, a NumPy scalar or a pandas Series.
         return jsonable(to_python_values(value, warnings), warnings)
-    if isinstance(value, (str, int)):
+    if isinstance(value, (str, int)):  # A subclass, such as an enum.
         return value
 
     contents = contents_of(value)
@@ -39,6 +39,7 @@ def jsonable(value: Any, warnings: set[str] | None = None) -> Any:
     if isinstance(contents, str):
         return contents
 
+    # Skip the slow loop if no item needs converting. A finite sum shows that no float is infinite or NaN.
     item_types = set(map(type, contents))
     if item_types <= _JSON_SCALARS or (item_types == {float} and math.isfinite(sum(contents))):
         return contents
@@ -56,7 +57,7 @@ def contents_of(value: Any) -> dict[str, Any] | list[Any] | str:
     if dataclasses.is_dataclass(kind):
         return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
 
-    if hasattr(kind, "_asdict"):
+    if hasattr(kind, "_asdict"):  # A named tuple.
         value = value._asdict()
     if isinstance(value, Mapping):
         return with_string_keys(value)
@@ -65,9 +66,9 @@ def contents_of(value: Any) -> dict[str, Any] | list[Any] | str:
     if isinstance(value, (Sequence, Set)):
         return [*value]
 
-    if hasattr(kind, "iloc"):
+    if hasattr(kind, "iloc"):  # A pandas data frame or Series.
         return _contents_of_pandas(value)
-    if hasattr(kind, "tocoo"):
+    if hasattr(kind, "tocoo"):  # A SciPy sparse matrix.
         matrix = kind.tocoo(value)
         coords = getattr(matrix, "coords", None) or (matrix.row, matrix.col)  # SciPy 1.11 has no `coords`.
         return {"shape": matrix.shape, "coords": coords, "data": matrix.data}
@@ -75,16 +76,21 @@ def contents_of(value: Any) -> dict[str, Any] | list[Any] | str:
 
 
 def with_string_keys(items: Mapping[Any, Any], name_of: Callable[[Any], str] = str) -> dict[str, Any]:
-    """Convert keys to distinct strings. A key that is not a string gets a number if its name is taken: "1 (2)"."""
+    """Return a copy of `items` whose keys are converted to distinct strings with `name_of`.
+
+    A key that is not a string gets a number if its name is taken: {1: a, "1": b} gives the keys "1 (2)" and "1".
+    """
     renamed = {name_of(key): item for key, item in items.items()}
     if len(renamed) == len(items):
         return renamed
 
+    # Some names collide, so start again and add numbers.
     used_names = set(renamed)
     renamed = {}
-    last_numbers = dict[str, int]()
+    last_numbers = dict[str, int]()  # The highest number that each name has been given so far.
     for key, item in items.items():
         name = base = name_of(key)
+        # The name is taken by an earlier key, or is reserved for a string key that may come later.
         if name in renamed or (not isinstance(key, str) and name in items):
             while name in used_names:
                 last_numbers[base] = last_numbers.get(base, 1) + 1
@@ -94,32 +100,43 @@ def with_string_keys(items: Mapping[Any, Any], name_of: Callable[[Any], str] = s
 
 
 def to_python_values(value: Any, warnings: set[str] | None) -> Any:
-    """Convert a NumPy array, a NumPy scalar or a pandas Series to Python values. Return other values unchanged."""
+    """Convert a NumPy array, a NumPy scalar or a pandas Series to Python values. Return other values unchanged.
+
+    If a Series has labels other than 0, 1, 2 and so on, they are lost, and a message is added to `warnings`.
+    """
     if not hasattr(type(value), "tolist"):
         return value
+
+    # The attribute `iloc` identifies a pandas Series.
     if warnings is not None and hasattr(value, "iloc") and _list_cells(value.index) != [*range(len(value))]:
         warnings.add(LABELS_DROPPED)
     if hasattr(type(value), "iloc"):
         return value.tolist() if value.dtype.name.startswith("float") else _list_cells(value)
+
     converted = (_convert_dates(value) if type(value).__module__.startswith("numpy") else value).tolist()
     return str(converted) if type(converted) is type(value) else converted  # Python has no type for a long double.
 
 
 def _convert_dates(array: Any) -> Any:
-    """Replace the dates that `tolist` would give as integers. They become strings if `datetime` cannot hold them."""
-    if array.dtype.kind not in "MV":
+    """Return a NumPy array in which dates finer than microseconds are replaced, as `tolist` gives them as integers.
+
+    They become dates in microseconds if that loses nothing, and strings otherwise.
+    """
+    if array.dtype.kind not in "MV":  # "M" stands for dates, and "V" for records, whose fields may be dates.
         return array
 
     numpy = sys.modules["numpy"]
     array = numpy.asanyarray(array)
     if names := array.dtype.names:
+        # Convert each field of the records, and copy the results into an array with the new field types.
         parts = {name: _convert_dates(array[name]) for name in names}
         array = array.astype([(name, part.dtype, part.shape[array.ndim :]) for name, part in parts.items()])
         for name, part in parts.items():
             array[name] = part
     elif array.dtype.kind == "M" and numpy.datetime_data(array.dtype)[0] in ("ns", "ps", "fs", "as"):
-        rounded = array.astype("M8[us]")
+        rounded = array.astype("M8[us]")  # Dates in microseconds.
         is_missing = numpy.isnat(numpy.ma.getdata(array))
+        # Missing dates (NaT) and masked dates need not survive the rounding.
         if numpy.all((rounded == array) | is_missing | numpy.ma.getmaskarray(array)):
             return rounded
         array = array.astype(str).astype(object)
@@ -135,10 +152,12 @@ def _contents_of_pandas(value: Any) -> dict[str, Any]:
     fields = {"index": _list_cells(value.index), "index_names": [*value.index.names]}
     if value.attrs:
         fields["attrs"] = value.attrs
-    if value.ndim == 1:
+    if value.ndim == 1:  # A Series.
         return fields | {"name": value.name, "data": _list_cells(value)}
 
     columns = [_list_cells(column) for _, column in value.items()]
+    # Transpose the columns into rows. The index is zipped in and dropped, so that a frame without columns keeps its
+    # rows.
     rows = [row[1:] for row in zip(fields["index"], *columns, strict=True)]
     return {"columns": _list_cells(value.columns), "column_names": [*value.columns.names], **fields, "data": rows}
 

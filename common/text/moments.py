@@ -76,6 +76,7 @@ def parse_relative_time(written: str) -> timedelta | None:
     match = _FROM_NOW.fullmatch(text)
     if text.lower() == "now":
         return timedelta()
+    # Accept only durations that point into the future, as in "+15m" or "in 15m".
     if match is None or not match["ahead"] or match["back"] or match["ago"]:
         return None
     try:
@@ -85,6 +86,11 @@ def parse_relative_time(written: str) -> timedelta | None:
 
 
 def _parse_moment(written: str, now: datetime, name: str, is_past: bool, by_program: bool = False) -> datetime:
+    """Parse a time in any of the accepted formats. Raises InvalidArgument with the reason if it is invalid.
+
+    `is_past` tells whether a past or a future time is expected. `past_moment` and `next_moment` describe the other
+    arguments.
+    """
     text = normalize_text(written)
     try:
         if _NUMBER.fullmatch(text):
@@ -103,6 +109,7 @@ def _parse_moment(written: str, now: datetime, name: str, is_past: bool, by_prog
         else:
             raise ValueError(_explain_bad_time(text))
 
+        # `fold` changes the timestamp only for a local time that is repeated or skipped when the clocks change.
         if not by_program and moment.replace(fold=0).timestamp() != moment.replace(fold=1).timestamp():
             raise ValueError("clocks are changed then; add the time zone, such as +01:00")
         return moment
@@ -120,20 +127,27 @@ def _explain_bad_time(text: str) -> str:
 
 
 def _parse_unix_time(text: str, is_past: bool) -> datetime:
+    """Parse a number as a Unix time in seconds or milliseconds, whichever is plausible for its size.
+
+    Raises ValueError if neither is plausible, or if the number is more likely a date or time without separators.
+    """
     number = float(text)
+
+    # Find each way to read the digits as a date or time, such as 1830 for 18:30, and suggest how to write it.
     suggestion = ""
     for typed_format, suggested_format in _SUGGESTED_FORMATS.items():
         try:
             moment = datetime.strptime(text, typed_format)
         except ValueError:
             continue
+        # `strptime` also accepts fields with too few digits, so require an exact round trip.
         if moment.strftime(typed_format) == text and ("%Y" not in typed_format or moment.year >= 1970):
-            suggestion = (
-                f"{suggestion} or {moment.strftime(suggested_format)}"
-                if suggestion
-                else f"write {moment.strftime(suggested_format)}"
-            )
+            if suggestion:
+                suggestion = f"{suggestion} or {moment.strftime(suggested_format)}"
+            else:
+                suggestion = f"write {moment.strftime(suggested_format)}"
 
+    # 0 means the earliest time. A number that also reads as a date counts as seconds only up to the year 2036.
     if (number == 0 and is_past) or (
         MOMENT_SECONDS.start <= number < MOMENT_SECONDS.stop and (number < _COMMON_SECONDS or not suggestion)
     ):
@@ -144,6 +158,11 @@ def _parse_unix_time(text: str, is_past: bool) -> datetime:
 
 
 def _parse_time_of_day(match: re.Match[str], now: datetime, is_past: bool) -> datetime:
+    """Return the time for a match of `_TIME_OF_DAY`, such as "18:00" or "tomorrow 6pm".
+
+    Without a day, a past time means today, and a future time means the next occurrence. Raises ValueError if the time
+    is on the wrong side of `now`, unless it is a past time with an explicit day.
+    """
     zoned_now = now if match["zone"] is None else now.astimezone(_parse_zone(match["zone"]))
     hour, minute, second = _parse_clock(match)
     moment = zoned_now.replace(hour=hour, minute=minute, second=second, microsecond=0, fold=0)
@@ -160,13 +179,16 @@ def _parse_time_of_day(match: re.Match[str], now: datetime, is_past: bool) -> da
 
 
 def _parse_clock(match: re.Match[str]) -> tuple[int, int, int]:
-    """Return the (hour, minute, second) of a matched time of day."""
+    """Return the (hour, minute, second) of a matched time of day, on the 24-hour clock.
+
+    Raises ValueError for an hour that has neither minutes nor am or pm, or that does not fit am or pm.
+    """
     hour = int(match["hour"])
     am_pm = (match["half"] or "").lower()
     if am_pm:
         if not 1 <= hour <= 12:
             raise ValueError("hours go from 1 to 12 with am and pm")
-        hour = hour % 12 + 12 * (am_pm == "p")
+        hour = hour % 12 + 12 * (am_pm == "p")  # 12am is 0, and 12pm is 12.
     elif match["minute"] is None:
         raise ValueError(f"write {hour:02}:00")
     return hour, int(match["minute"] or 0), int(match["second"] or 0)
@@ -195,6 +217,11 @@ def _parse_zone(text: str) -> tzinfo:
 
 
 def _parse_from_now(match: re.Match[str], now: datetime, is_past: bool) -> datetime:
+    """Return the time for a match of `_FROM_NOW`, such as "15m ago" or "+15m".
+
+    Raises ValueError if it does not point in the direction that `is_past` asks for. A duration without a direction is
+    accepted only for the past.
+    """
     distance = timedelta(milliseconds=read_duration(match["duration"]))
     is_back = bool(match["back"] or match["ago"])
     if is_back and match["ahead"]:

@@ -14,5 +14,6 @@ def mode_if_open(status: os.stat_result) -> str | None:
     """
     if not hasattr(os, "getuid"):
         return None
+    # 0o077 is any access by the group or by others. 0o037 is the same, except reading by the group.
     forbidden_bits = 0o037 if status.st_uid == 0 else 0o077
     return f"{status.st_mode & 0o777:04o}" if status.st_mode & forbidden_bits else None

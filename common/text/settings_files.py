@@ -24,6 +24,7 @@ def parse_toml(text: str) -> dict[str, Any]:
     except RecursionError:
         raise depth_error from None
 
+    # Descend one level at a time. Any container that is left after DEPTH_MAX steps is nested too deeply.
     level: list[Any] = [tables]
     for _ in range(DEPTH_MAX):
         children = (container.values() if isinstance(container, dict) else container for container in level)
@@ -44,7 +45,8 @@ def expand_home(path: str, key: str, *bases: Path) -> str:
 
     expanded = os.path.expanduser(path)
     for base in bases:
-        if _holds_data(literal := (base / path).absolute()):
+        literal = (base / path).absolute()
+        if _holds_data(literal):
             if expanded != path:
                 log.warning(
                     "%s is %r, and %s already holds data, so it stays in use. To use the home directory, stop "
@@ -53,6 +55,7 @@ def expand_home(path: str, key: str, *bases: Path) -> str:
                 )
             return str(literal)
 
+    # `expanduser` returns the path unchanged if it cannot find the home directory.
     if expanded == path:
         raise InvalidArgument(
             f"{key} is {path!r}, but the home directory {path.partition('/')[0]} is unknown",

@@ -60,6 +60,7 @@ def to_reach(text: object, name: str = "endpoint") -> str:
 
 def read_ssh(text: str, name: str = "endpoint") -> SshAddress:
     """Parse an ssh:// address. Raises InvalidArgument if it is invalid."""
+    # Split ssh://[USER@]HOST[:PORT][/FOLDER][?OPTIONS] into its parts.
     location, _, query = text.strip()[len(SSH) :].partition("?")
     authority, slash, path = location.partition("/")
     user, _, machine = authority.rpartition("@")
@@ -71,6 +72,7 @@ def read_ssh(text: str, name: str = "endpoint") -> SshAddress:
     pairs = (pair.partition("=") for pair in query.split("&") if pair)
     query_options = {key: unquote(value) for key, _, value in pairs}
 
+    # Each check gives its reason for refusing the address, or "" if it passes. The first reason is reported.
     if reason := (
         ("" if host else "it has no host")
         or explain_bad_host(host)
@@ -93,6 +95,7 @@ def read_ssh(text: str, name: str = "endpoint") -> SshAddress:
     ):
         raise InvalidArgument(f"{name} is {text!r:.80}: {reason}", f'{FORM_HINT}, such as "{SSH_EXAMPLE}"')
 
+    # A directory below "~" becomes relative to the home directory. Any other directory is absolute.
     if directory == HOME or directory.startswith(f"{HOME}/"):
         directory = directory[2:] or "."
     elif directory:

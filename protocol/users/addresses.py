@@ -116,6 +116,7 @@ def _is_key(text: Any) -> bool:
 
 
 def _foreign(kind: str) -> InvalidArgument:
+    """Return the error for an address or token whose checksum is right, but whose contents are invalid."""
     return InvalidArgument(f"this {kind} was not made by Penstock: its parts are wrong", f"ask for another {kind}")
 
 
@@ -125,16 +126,20 @@ def _pack(fields: list[Any]) -> str:
 
 
 def _unpack(text: str, prefix: str, kind: str, count: int) -> list[Any]:
-    """Decode the fields of an address or token. Errors never quote the string, because it may contain a secret."""
+    """Check the prefix and the checksum of an address or token, and return its `count` decoded fields.
+
+    `kind` is "address" or "token", for error messages. Raises InvalidArgument if the string is invalid. Errors never
+    quote the string, because it may contain a secret.
+    """
     text = text.strip() if isinstance(text, str) else ""
     if not text.startswith(prefix):
         raise InvalidArgument(f"this is no {kind}", f"give the whole string, which starts with {prefix}")
 
     digits = text.removeprefix(prefix)
     try:
-        data = urlsafe_b64decode(digits + "=" * (-len(digits) % 4))
+        data = urlsafe_b64decode(digits + "=" * (-len(digits) % 4))  # Restore the padding that `_pack` removed.
     except (binascii.Error, ValueError):
-        data = b""
+        data = b""  # Reported as damaged below.
 
     packed = data[:-CRC_BYTES]
     crc = data[-CRC_BYTES:]

@@ -56,6 +56,7 @@ def shorten_args(args: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _shorten(value: Any) -> Any:
+    """Return `value` as a short JSON value: cut off long strings and lists, and replace bytes with their size."""
     if value is None or type(value) in (bool, int):
         return value
     if isinstance(value, bytes):
@@ -123,15 +124,17 @@ class Verifier:
         self._has_pending_mismatch = False
         self._gaps: list[tuple[int, int]] = []  # The first and last record number of each gap.
         self._hashes: dict[str, int] = {}  # Maps the hash of every record to its number.
-        self._first_number = 0
+        self._first_number = 0  # The number of the first record, or 0 until a record is added.
         self._faults: list[Fault] = []
-        self._count = 0
+        self._count = 0  # How many lines have been added.
 
     def add(self, line: str) -> None:
+        """Check the next line of the log against the previous record, and remember any problem for `end`."""
         number, previous_hash = _parse_links(line)
         line_hash = hash_of(line)
         self._count += 1
 
+        # Find the number of the previous record. If it is unknown, assume that this record is in the right place.
         if self._last_number is not None:
             last_number = self._last_number
         elif number is None:
@@ -142,10 +145,11 @@ class Verifier:
         self._first_number = self._first_number or last_number + 1
 
         if number is None or (number != last_number + 1 and previous_hash == self._last_hash):
+            # The line is unreadable, or it follows the previous record by its hash but has the wrong number.
             self._report_pending_mismatch()
             self._add_fault(last_number + 1, "was changed")
             self._last_number = last_number + 1
-            self._last_hash = ""
+            self._last_hash = ""  # The next record cannot be checked against a changed line.
         elif number <= last_number:
             self._report_misplaced(number, last_number)
         else:
@@ -153,6 +157,7 @@ class Verifier:
                 self._check_previous_hash(last_number, previous_hash)
             else:
                 self._report_pending_mismatch()
+                # Records were skipped. They may still turn up later, in the wrong place.
                 self._gaps.append((last_number + 1, number - 1))
             self._last_number = number
             self._last_hash = line_hash
@@ -173,6 +178,7 @@ class Verifier:
                 Fault(self._last_number, "is not the newest that was written: it was changed, or others are missing")
             )
 
+        # `proven` becomes the number of the last record that has an expected hash.
         proven = 0
         for expected_hash in expected:
             number = self._hashes.get(expected_hash.lower())
@@ -186,12 +192,13 @@ class Verifier:
         return Report(self._count, self._last_hash, faults, self._first_number, last, proven)
 
     def _check_previous_hash(self, last_number: int, previous_hash: str | None) -> None:
-        """Check that a record's `previous_hash` hash matches the record before it, whose number is `last_number`.
+        """Check that a record's `previous_hash` is the hash of the record before it, whose number is `last_number`.
 
-        After a mismatch, it takes the next record to tell which of the two records was changed.
+        A mismatch stays pending, because it takes the next record to tell which of the two records was changed.
         """
-        is_match = self._last_hash in ("", previous_hash)
+        is_match = self._last_hash in ("", previous_hash)  # An unknown hash ("") matches anything.
         if self._has_pending_mismatch and not is_match:
+            # The previous record matches neither of its neighbours.
             self._add_fault(last_number, "was changed")
             self._has_pending_mismatch = False
         else:
@@ -199,11 +206,16 @@ class Verifier:
             self._has_pending_mismatch = not is_match
 
     def _report_pending_mismatch(self) -> None:
+        """If the previous record did not match its predecessor, report the predecessor as changed."""
         if self._has_pending_mismatch and self._last_number is not None:
             self._add_fault(self._last_number - 1, "was changed")
         self._has_pending_mismatch = False
 
     def _report_misplaced(self, number: int, last_number: int) -> None:
+        """Report a record whose number is too low.
+
+        It was moved if it belongs in a gap, and is a duplicate otherwise.
+        """
         for index, (first, end) in enumerate(self._gaps):
             if first <= number <= end:
                 remaining_gaps = [(first, number - 1), (number + 1, end)]
