@@ -64,10 +64,12 @@ def encode(entry: Entry) -> bytes:
     """Return the entry in its disk format, which starts with the checksum."""
     command = entry.command
     code = CODES[type(command)]
+    # Some commands have gained a last field. Omit it if it is empty, so that earlier releases can read the entry.
     if code in WITH_LATE_FIELD and not command[-1]:
         command = command[:-1]
 
     fields: tuple[Any, ...] = (entry.session, entry.sequence, code, command, entry.request_crc)
+    # The optional fields are stored by position, up to the last one that is set.
     if entry.values:
         fields += (entry.act, entry.once, entry.values)
     elif entry.act is not None or entry.once:
@@ -76,6 +78,7 @@ def encode(entry: Entry) -> bytes:
     packed_fields = Packer().pack(fields)
     prefix = _INDEXED_HEADER.pack(entry.index, entry.term, entry.stamp_ms, len(packed_fields)) + packed_fields
     checksum = zlib.crc32(entry.payload, zlib.crc32(prefix))
+    # Leave out the first 8 bytes, the index, which is checksummed but not stored.
     return b"".join((_CHECKSUM.pack(checksum), prefix[8:], entry.payload))
 
 
@@ -85,10 +88,10 @@ def verify(index: int, raw: bytes) -> None:
         raise CorruptEntry(index, "its record in the journal is damaged, or all its bytes are gone")
     if len(raw) < _HEADER_BYTES:
         raise CorruptEntry(index, f"it has {len(raw)} bytes, less than its fixed header")
-    if (
-        zlib.crc32(memoryview(raw)[_CHECKSUM.size :], zlib.crc32(index.to_bytes(8, "big")))
-        != _CHECKSUM.unpack_from(raw)[0]
-    ):
+
+    # The checksum covers the entry's index and all bytes after the checksum itself.
+    actual_checksum = zlib.crc32(memoryview(raw)[_CHECKSUM.size :], zlib.crc32(index.to_bytes(8, "big")))
+    if actual_checksum != _CHECKSUM.unpack_from(raw)[0]:
         raise CorruptEntry(index, "the checksum does not match")
 
 
@@ -131,6 +134,7 @@ def decode(index: int, raw: bytes) -> Entry:
         problem = f"command {code} ({len(fields)} fields) is unknown: was it written by a newer version?"
         raise UnknownCommand(index, problem) from None
 
+    # The optional fields are `request_crc`, `act`, `once` and `values`. `act` is stored as a plain tuple.
     if len(optional_fields) > 1 and optional_fields[1] is not None:
         optional_fields[1] = Act(*optional_fields[1])
     return Entry(index, term, stamp_ms, session, sequence, command, raw[end:], *optional_fields)

@@ -87,6 +87,7 @@ class Grant(NamedTuple):
         # The pattern `lab.*` must not match `lab.penstock-code`, the table that stores the code of the queue `lab`.
         if name.endswith(TABLE_SUFFIX) and name != self.pattern:
             name = name.removesuffix(TABLE_SUFFIX)
+        # Also try the name without its ".dead" suffixes, which gives the queue that a dead-letter queue belongs to.
         return any(map(self._matches, _with_origins(name)))
 
     def includes(self, other: Grant) -> bool:
@@ -141,8 +142,8 @@ def describe_scope(scope: Iterable[Grant | str]) -> str:
 def explain_denial(grants: Iterable[Grant], scope: Scope, rights: Iterable[str], name: str, remedy: str) -> str:
     """Return the hint for a caller who has none of these rights on `name`.
 
-    `remedy` says how the user can get such a right. That is needless if only the scope of a token lacks the right, and
-    it is not enough if the scope lacks the right too.
+    `grants` are the user's grants, and `scope` restricts the caller's token. `remedy` says how the user can get such a
+    right. That is needless if only the scope lacks the right, and it is not enough if the scope lacks the right too.
     """
     if scope is None:
         return remedy

@@ -61,7 +61,10 @@ NEED_OPTIONS: Final = dict(zip(("ranks", "cores", "gpus", "memory"), NEEDS.place
 
 
 def pack_needs(options: Mapping[str, Any]) -> list[int] | None:
-    """Pack the resource needs in these job options, or return None if there are none. Raises InvalidArgument."""
+    """Pack the resource needs in these job options as [ranks, cores, gpus, memory in bytes], with 0 for no need.
+
+    Returns None if the options state no needs. Raises InvalidArgument for an invalid value.
+    """
     if NEED_OPTIONS.keys().isdisjoint(options):
         return None
     user_values = [options.get(name) for name in NEED_OPTIONS]
@@ -135,7 +138,11 @@ class JobKind(NamedTuple):
 
 @lru_cache(maxsize=5_000)
 def kind_of(text: str | None) -> JobKind:
-    """Parse the string that a queue stores for a kind of job (task and resource needs) into a JobKind."""
+    """Parse the string that a queue stores for a kind of job (task and resource needs) into a JobKind.
+
+    The string is either just the task's name, or "=TASK", SEPARATOR and the comma-separated needs and time limit.
+    "=TASK" is left out if the job names no task.
+    """
     name, separator, numbers = (text or "").rpartition(SEPARATOR)
     if not separator:
         return JobKind(text)

@@ -85,10 +85,12 @@ def pack_stub(pieces: Iterable[Piece]) -> bytes:
 def pieces_of(stub: bytes) -> list[Piece]:
     """Return the pieces of a stub. Raises InvalidArgument if it is malformed."""
     try:
+        # After MARK comes a msgpack list, whose items are either bytes or [id, size].
         pieces = [
             piece if type(piece) is bytes else Ref(*piece) for piece in msgpack.unpackb(stub[MARK_OFFSET + len(MARK) :])
         ]
         refs = refs_in(pieces)
+        # A valid stub has at least one reference, and all references are well-formed.
         if refs and all(ID.fullmatch(id) and type(size) is int and size > 0 for id, size in refs):
             return pieces
     except (ValueError, TypeError, msgpack.UnpackException):

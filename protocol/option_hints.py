@@ -359,7 +359,7 @@ COMMAND_LINE_GUESSES: Final = {
 
 
 def translate_option(name: str, call: str, accepted: Collection[str]) -> str:
-    """Return what to use in place of the unknown option `name`, or "".
+    """Return advice on what to use in place of the unknown option `name`, or "" if there is none.
 
     `call` is a function or a command, such as "Executor.map" or "job run". `accepted` has its options, as users spell
     them.
@@ -375,6 +375,7 @@ def translate_option(name: str, call: str, accepted: Collection[str]) -> str:
         if row.option in spellings:
             return f"use {spellings[row.option]} instead" + (f", {row.advice}" if row.advice else "")
 
+    # The option may exist with another spelling, such as `--max-dead` for `--max_dead`.
     return f"use {spellings[guess]} instead" if spellings.get(guess, name) != name else ""
 
 

@@ -45,7 +45,11 @@ def format_opaque_outline(description: str) -> str:
 
 
 def may_accept(outline: str, refusing_outline: str, names: Collection[str]) -> bool:
-    """Return whether a task may accept arguments with these names, although another version has refused them."""
+    """Return whether a task may accept arguments with these names, although another version has refused them.
+
+    `outline` describes the task, and `refusing_outline` the version that refused. `names` is UNKNOWN_NAMES if the names
+    are not known. Extra items with the prefix BLAMED name the arguments whose values were refused.
+    """
     if tuple(names) == UNKNOWN_NAMES:
         return outline != refusing_outline
 
@@ -56,7 +60,7 @@ def may_accept(outline: str, refusing_outline: str, names: Collection[str]) -> b
         return False
     if not _accepts_names(refusing_outline, names):
         return True
-    # Both versions know the names, so a value was refused.
+    # Both versions know the names, so a value was refused. The task may accept it if that parameter has changed.
     return any(_find_digest(outline, name) != _find_digest(refusing_outline, name) for name in blamed_names or names)
 
 

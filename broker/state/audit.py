@@ -51,7 +51,10 @@ class AuditLog:
     # -- writing ------------------------------------------------------------------------------------------------------
 
     def add(self, act: Act, index: int, stamp_ms: int, time_ms: int) -> None:
-        """Append a record for log entry `index`. `stamp_ms` is the log time, and `time_ms` is the wall-clock time."""
+        """Append a record for log entry `index`, and delete a few old records that exceed the retention limits.
+
+        `act` says who did what. `stamp_ms` is the log time, and `time_ms` is the wall-clock time.
+        """
         line = format_line(self.next, time_ms, act, index, self.newest)
         self._records.put(number(self.next), Record(stamp_ms, line))
         self.next += 1
@@ -59,6 +62,7 @@ class AuditLog:
         self.newest = hash_of(line)
         self.index = index
 
+        # Remember the key and address of a connection for `is_new_origin`. If there are too many, forget the oldest.
         if act.op == CONNECT:
             self._origins[_origin(act)] = None
             if len(self._origins) > ORIGINS_MAX:

@@ -37,7 +37,8 @@ class EntryReferences:
             self.shared[entry_index] = self.shared.get(entry_index, 0) + 1
 
     def drop(self, entry_index: int) -> None:
-        """Remove a reference to an entry."""
+        """Remove a reference to a log entry. If it was the last one, record that the entry is no longer needed."""
+        # An entry that is not in `shared` has only one reference.
         if entry_index not in self.shared:
             self.unused.add(entry_index)
             self.dropped.append(entry_index)

@@ -93,9 +93,10 @@ def cursor(position: EventPosition) -> str:
 
 
 def position_of(text: object) -> EventPosition:
-    """Parse a cursor string into an event position. Raises InvalidArgument."""
+    """Parse a cursor string, "INDEX.NUMBER", into an event position. Raises InvalidArgument."""
     if type(text) is str and len(text) <= 40:
         index, dot, number = text.partition(".")
+        # The number -1 is the position before the first event of a log entry.
         if dot and index.isdecimal() and (number == "-1" or number.isdecimal()):
             return int(index), int(number)
     raise InvalidArgument(
@@ -109,6 +110,7 @@ def types_of(patterns: tuple[str, ...]) -> frozenset[str]:
     """Return the event types that match these glob patterns. Raises InvalidArgument if a pattern matches none."""
     types: set[str] = set()
     for pattern in patterns:
+        # Most patterns are plain type names, which need no glob matching.
         matches = {pattern} & TYPES or {type for type in TYPES if fnmatchcase(type, pattern)}
         if not matches:
             raise InvalidArgument(
@@ -133,7 +135,12 @@ class EventBuffer:
         return len(self._events)
 
     def take(self, events: list[EventFields]) -> None:
-        """Move new events from the list `events` into the buffer, leaving the list empty."""
+        """Move new events from the list `events` into the buffer, leaving the list empty.
+
+        Events that the buffer has already received are skipped. If the buffer grows too large, its oldest events are
+        dropped.
+        """
+        # The first field of an event is its position.
         if events and events[0][0] <= self.last:  # The state was rebuilt, which emitted these events a second time.
             del events[: bisect_right(events, self.last, key=itemgetter(0))]
         if not events:
@@ -176,6 +183,7 @@ class EventBuffer:
         matches: list[Event] = []
         events = self._events[self._index_after(position) :]
         for event in reversed(events) if newest else events:
+            # Fields 0, 1 and 3 of an event are its position, type and queue (see `Event`).
             is_match = event[1] in types and (subject is None or subject.has(event))
             if is_match and (may_see is None or may_see(event[3])):
                 matches.append(Event(*event))

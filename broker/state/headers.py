@@ -18,11 +18,9 @@ def lasting_headers(headers: dict[str, Any] | None, index: int) -> dict[str, Any
 
     `headers` are the broker's headers for a batch of messages, and `index` is the job's index in that batch.
     """
-    return (
-        {}
-        if headers is None
-        else {name: value for name, value in headers_at(headers, index).items() if name in LASTING_HEADERS}
-    )
+    if headers is None:
+        return {}
+    return {name: value for name, value in headers_at(headers, index).items() if name in LASTING_HEADERS}
 
 
 def headers_of_retried(headers: dict[str, Any], index: int, is_fresh: bool) -> dict[str, Any]:
@@ -43,9 +41,11 @@ def headers_at(headers: dict[str, Any], index: int) -> dict[str, Any]:
     """Return the broker's headers for the message at index `index` in a batch, given the first message's `headers`."""
     if not index:
         return headers
+
     shifted = dict(headers)
     if ORIGIN_OFFSET in headers:
         shifted[ORIGIN_OFFSET] += index
+    # These headers hold job ids, which have the form "queue/offset".
     for name in (JOB, FIRST_JOB):
         if name in headers:
             queue, _, offset = headers[name].rpartition("/")

@@ -23,10 +23,14 @@ def count_errors(
     """
     counts: Counter[str] = Counter()
     letters = state.queues.get(dead_letter_name(state, queue))
+
+    # `state.work` is a running total of estimated cost, so turn the budget into the total at which to stop.
     work_max += state.work
+    # Each range of dead letters has the same headers, and therefore the same error.
     for first, end, headers in () if letters is None else _iter_unfinished_letters(letters, after):
         if state.work >= work_max:
             return counts, first
+
         count = end - first
         if user is not None and letters is not None:
             count = sum(

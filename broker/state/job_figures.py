@@ -69,8 +69,11 @@ class Histogram:
         To keep it short without losing information, it has only the main bounds and the two bounds of each non-empty
         bucket.
         """
-        used = self.counts.keys() - {len(BOUNDS_S)}
-        buckets = sorted(MAIN_BOUND_INDEXES | used | {bucket - 1 for bucket in self.counts if bucket})
+        # The bucket with the index len(BOUNDS_S) holds the longer durations. It has no bound, and is always counted
+        # last.
+        non_empty = self.counts.keys() - {len(BOUNDS_S)}
+        # The lower bound of a bucket is the upper bound of the bucket before it.
+        buckets = sorted(MAIN_BOUND_INDEXES | non_empty | {bucket - 1 for bucket in self.counts if bucket})
         counts = [self.counts.get(bucket, 0) for bucket in (*buckets, len(BOUNDS_S))]
         return {"bounds": [BOUNDS_S[bucket] for bucket in buckets], "counts": counts, "sum": self.sum_ms / 1000}
 
@@ -108,6 +111,8 @@ class Figures:
             recent = 0.0, 0.0
 
         self.settled[kind] += count
+        # `recent` is (number of jobs, total run time). Halve both once there are enough jobs, so that older jobs fade
+        # out.
         weight = 1.0 if recent[0] < RECENT_JOBS else 0.5
         self._recent[kind] = recent[0] * weight + count, recent[1] * weight + ms * count
 

@@ -34,6 +34,8 @@ def attempts_of(jobs: Jobs, first: int, end: int, outcome: Outcome | None, recor
     """Return the recorded runs of the jobs [first, end), oldest first. The jobs share `outcome` and `record`."""
     attempts: list[Attempt] = []
     final_runs = () if outcome is None else slice_runs(outcome.runs, first, end)
+
+    # Add the runs from the job record, except for the final attempt if the outcome has its runs.
     for stored in () if record is None else record.runs:
         assert record is not None
         if final_runs and outcome is not None and stored.attempt == outcome.attempt:
@@ -41,14 +43,19 @@ def attempts_of(jobs: Jobs, first: int, end: int, outcome: Outcome | None, recor
 
         status, end_ms = _find_attempt_end(jobs, first, stored, outcome, record)
         for run in map(Run._make, slice_runs([stored.run], first, end)):
+            # `open_ms` is when the pool reported a run that was still going, or 0 for a finished run. An unfinished run
+            # is extended to the end of its attempt.
             extra_us = 1000 * max(0, end_ms - stored.open_ms) if stored.open_ms else 0
             if stored.open_ms and not end_ms:
+                # The end of the attempt is unknown, so extend the run until its pool stopped or it last saved.
                 extra_us = max(
                     0, max(stored.saved_us, _duration_at_stop_us(jobs, stored, outcome, record)) - run.took_us
                 )
             elif extra_us and status != JobStatus.RUNNING and (lost_us := _time_to_loss_us(jobs, stored)) is not None:
+                # The run cannot have lasted beyond the loss of its pool.
                 extra_us = min(extra_us, lost_us)
             attempts.append(Attempt(stored.attempt, stored.owner, status, _extend_run(run, extra_us)))
+
     if outcome is not None:
         attempts += [Attempt(outcome.attempt, outcome.owner, outcome.status, Run._make(run)) for run in final_runs]
     return attempts
@@ -61,23 +68,28 @@ def _extend_run(run: Run, extra_us: int) -> Run:
 
 
 def _duration_at_stop_us(jobs: Jobs, stored: StoredRun, outcome: Outcome | None, record: JobRecord) -> int:
-    """Return how many microseconds a run had lasted when its pool stopped, or 0 if the pool has not stopped."""
+    """Return how many microseconds a run had lasted when its pool stopped, or 0 if the pool has not stopped.
+
+    If a later attempt started before the pool stopped, the run counts only until then.
+    """
     run = Run._make(stored.run)
+    # Find the period in which the pool was running at `open_ms`, the time at which it reported the unfinished run.
     open_ms = jobs.clock.at(stored.open_ms)
     periods = jobs.state.pools.periods.values
     jobs.state.work += len(periods) >> 2
-    ended = (
+    matching_periods = (
         candidate
         for candidate in periods.values()
         if candidate.owner == stored.owner and candidate.began_ms <= open_ms <= candidate.ended_ms
     )
-    if (period := next(ended, None)) is None or period.how != STOPPED:
+    if (period := next(matching_periods, None)) is None or period.how != STOPPED:
         return 0
 
     later_starts_ms = [
         Run._make(other_run.run).began_us // 1000 for other_run in record.runs if other_run.attempt > stored.attempt
     ]
     later_starts_ms += [] if outcome is None else [jobs.clock.at(outcome.leased_ms or outcome.stamp_ms)]
+    # `took_us` is how long the run had lasted at `open_ms`.
     return run.took_us + 1000 * (min([period.ended_ms, *later_starts_ms]) - open_ms)
 
 
@@ -93,11 +105,16 @@ def _time_to_loss_us(jobs: Jobs, stored: StoredRun) -> int | None:
 def _find_attempt_end(
     jobs: Jobs, offset: int, stored: StoredRun, outcome: Outcome | None, record: JobRecord
 ) -> tuple[str, int]:
-    """Return how an attempt ended, and the log time at which it did, or 0 if that is unknown."""
+    """Return how the attempt of the run `stored` ended, and the log time at which it did, or 0 if that is unknown.
+
+    An attempt that is still going is returned as RUNNING, with the current time. An attempt that neither failed nor
+    finished the job is returned as RETURNED.
+    """
     for failure in record.failures:
         if failure.attempt == stored.attempt:
             return AFTER_FAILURE.get(failure.how, "failed"), failure.at_ms
     if outcome is not None:
+        # The outcome ends this attempt only if the job was still leased when it finished.
         is_last = outcome.attempt == stored.attempt and outcome.leased_ms
         return (outcome.status, outcome.stamp_ms) if is_last else (RETURNED, 0)
     if jobs.lease_at(offset) is not None and jobs.describe(offset)["attempt"] == stored.attempt:
@@ -106,7 +123,11 @@ def _find_attempt_end(
 
 
 def estimate_run(jobs: Jobs, first: int, end: int, outcome: Outcome | None, record: JobRecord | None) -> Run | None:
-    """Derive the latest run of jobs from their lease, for consumers that report no runs. Return None without one."""
+    """Estimate the latest run of the jobs [first, end) from their lease, for consumers that report no runs.
+
+    The run lasts until the jobs finished, or until now. Returns None if the jobs are not leased, or were not leased
+    when they finished.
+    """
     if outcome is not None:
         leased_ms = outcome.leased_ms
         end_ms = outcome.stamp_ms
@@ -114,8 +135,11 @@ def estimate_run(jobs: Jobs, first: int, end: int, outcome: Outcome | None, reco
         lease = jobs.lease_at(first)
         leased_ms = 0 if lease is None else lease.since_ms
         end_ms = jobs.now_ms
+
     if not leased_ms:
         return None
+
     # The recorded start time may belong to an earlier attempt, which `began_ms` allows for.
+    # `record.start` is the (attempt, time) of the last reported start.
     start_ms = int(began_ms(leased_ms, 0 if record is None or record.start is None else record.start[1]))
     return Run(first, end - first, 1000 * jobs.clock.at(start_ms), 1000 * max(0, end_ms - start_ms), ESTIMATED)

@@ -38,18 +38,21 @@ class Jobs:
         self.state = state
         self.queue = queue
         self.clock = state.clock
-        self.group: Group = queue.groups[""]
+        self.group: Group = queue.groups[""]  # A queue has a single consumer group, whose name is "".
         self.now_ms = now_ms
         self._users = state.access.users
+
         # Scan the broker's leases only once. There may be very many, and this runs for every request about jobs.
         leases = state.leases_of(queue)
         # No two leases hold the same range of messages, so sorting never has to compare `Lease` objects.
         leased_spans = sorted([(span, lease) for lease in leases for span in lease.spans])
-        self._leased = [span for span, _ in leased_spans]
-        self._holders = [lease for _, lease in leased_spans]
+        self._leased = [span for span, _ in leased_spans]  # The ranges of leased messages, in offset order.
+        self._holders = [lease for _, lease in leased_spans]  # The lease of each range in `_leased`.
+
         # The number of leases and leased ranges that had to be examined to build this view.
         self.leased = len(self._leased) + len(state.leases)
         state.work += len(self._leased) + len(state.leases)
+        # The offsets of the leased jobs whose consumers have reported that they started.
         self._running = sorted(offset for lease in leases if lease.running for offset in lease.running)
 
     def submitter(self, offset: int) -> str:
@@ -83,6 +86,7 @@ class Jobs:
             return info if self.queue.outcomes.acked.end_at(offset) is None else info | {"acked": True}
 
         info["submitter"] = self.submitter(offset)
+        # An unfinished job is leased, pending (for example, delayed or waiting for a retry), or simply queued.
         index = self._find_leased_span(offset)
         if index is not None:
             span = self._leased[index]
@@ -95,18 +99,24 @@ class Jobs:
         return info | {"attempt": span.attempt, "failures": span.failures, "status": status}
 
     def is_later(self, offset: int, term_ms: int) -> bool | None:
-        """Return whether a job was submitted since the start of a term, or None if that is no longer known."""
+        """Return whether a job was submitted after the log time `term_ms`, or None if that cannot be determined.
+
+        `term_ms` is the start of a term, which is the time at which a node became the primary.
+        """
         if offset >= self.queue.next:
             return None
+        # `firsts_of_term` has the first offset that each queue has used since this node became the primary.
         is_of_this_term = offset >= self.state.firsts_of_term.get(self.queue.id, self.queue.next)
         if is_of_this_term or term_ms == self.state.term_ms:
             return is_of_this_term
 
+        # For another term, compare the job's submission time.
         if not self.group.has_ended(offset):
             return self.queue.extents.at(offset).stamp_ms > term_ms
         if (outcome := self.queue.outcomes.at(offset)) is None:
             return None
-        # An outcome has only the time of the first job in its range.
+        # An outcome has only the submission time of the first job in its range. This decides the question only if
+        # that job was submitted after `term_ms`, or if all the jobs had finished by then.
         is_known = outcome.submitted_ms > term_ms or outcome.stamp_ms <= term_ms
         return outcome.submitted_ms > term_ms if is_known else None
 
@@ -127,11 +137,15 @@ class Jobs:
         }  # fmt: skip
         if outcome.reason:
             info["reason"] = outcome.reason
+        # `dead_offset` is where the outcome's first job is in the dead-letter queue, or -1 if it is not there.
         if outcome.dead_offset >= 0:
             info["dead_offset"] = outcome.dead_offset + offset - outcome.first
+
         if outcome.dead_offset >= 0 or self.queue.job_records.has_reruns:
             record = self.queue.job_records.at(offset)
             if record is not None and record.again is not None:
+                # The job was retried as a new job. `distance` is the new offset minus the old one, and `queue` is None
+                # for the same queue.
                 queue, distance = record.again
                 info["retried_as"] = f"{queue or self.queue.name}/{offset + distance}"
         return info
@@ -145,13 +159,17 @@ class Jobs:
         index = bisect_right(self._leased, first, key=itemgetter(1))
         spans = takewhile(lambda span: span.first < end, islice(self._leased, index, None))
         leased = ((*part, None) for span in spans for part in self._split_by_running(span.first, span.end))
+
+        # Pending jobs are not delivered in offset order, for example because they are delayed or have a priority.
         waiting = self.group.pending.chunks.between(first, end)
         pending = ((item.first, item.end, self._status(item), None) for item in waiting)
+        # Fresh jobs are ready and have never been delivered.
         fresh = ((start, stop, JobStatus.QUEUED, None) for start, stop in self.group.fresh(end, first))
         return merge(leased, pending, fresh, key=itemgetter(0))
 
     def counts(self) -> dict[str, int]:
         """Return the number of jobs with each status. Finished jobs count as long as their outcomes are kept."""
+        # Count the unfinished jobs. Those that have no other status are queued.
         group = self.group
         pending = self.group.pending
         running = len(self._running)
@@ -161,6 +179,7 @@ class Jobs:
         }  # fmt: skip
         queued = group.count_unfinished(self.queue.next) - sum(live.values())
 
+        # Count the finished jobs. Dead jobs that were retried are counted as RETRIED instead.
         outcome_totals = self.queue.outcomes.counts.totals
         retried = self.queue.job_records.retried
         finished: dict[str, int] = {status: outcome_totals.get(status, 0) for status in ENDED}
@@ -190,17 +209,25 @@ class Jobs:
         `numbers` restricts the count to certain kinds of job (task and resource needs).
         """
         group = self.group
-        first = next(group.fresh(self.queue.next, 0, numbers), (self.queue.next, 0))[0]
+        # Fresh jobs are ready and have never been delivered. Find the first of them, or else the end of the queue.
+        first_fresh = next(group.fresh(self.queue.next, 0, numbers), (self.queue.next, 0))[0]
+        # Pending jobs are not delivered in offset order, for example because they have a priority or were returned.
         pending_range = group.pending.at(offset)
-        job_order = (0, 2, 0, offset) if pending_range is None else delivery_order(pending_range, first, self.clock)
+        job_order = (
+            (0, 2, 0, offset) if pending_range is None else delivery_order(pending_range, first_fresh, self.clock)
+        )
         count = 0 if pending_range is None else offset - pending_range.first
 
+        # Count the pending jobs that are sorted before this job.
         ready = group.pending.ready_ranges(self.now_ms)
         for item in islice(ready, AHEAD_MAX):
             self.state.work += 1
             is_counted = numbers is None or group.kinds.number_at(item.first) in numbers
-            if is_counted and delivery_order(item, first, self.clock) < job_order:
+            if is_counted and delivery_order(item, first_fresh, self.clock) < job_order:
                 count += item.end - item.first
+
+        # A sort key that starts with (0, 2) means that the job is delivered in offset order, like a fresh job. So the
+        # fresh jobs with lower offsets are ahead of it too.
         if job_order[:2] == (0, 2):
             count += sum(stop - start for start, stop in group.fresh(offset, 0, numbers))
         return count, next(ready, None) is None

@@ -43,6 +43,7 @@ def find_repeated_answer(state: State, entry: Entry) -> Answer | None:
     code, body, checksum = stored
     if code != CODES[type(entry.command)]:
         raise InvalidArgument(f"the id {entry.once!r} was used for another request", "give each request its own id")
+    # A reply that an older release stored has no checksum.
     differs = {"differs": True} if checksum not in (None, _checksum(entry)) else {}
     return Answer("ok", body | {"repeated": True} | differs)
 

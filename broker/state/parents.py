@@ -44,15 +44,18 @@ class Parents:
         # When the last complete search began. Jobs that were submitted later may depend on jobs that are not in
         # `ranges`.
         self.since_ms = -1
+        # The results of the search in progress, by queue name: all jobs to keep, and the stalled jobs.
         self._collected: defaultdict[str, RangeSet] = defaultdict(RangeSet)
         self._stalled: defaultdict[str, RangeSet] = defaultdict(RangeSet)
+        # When the latest search started, and when the next one is due.
         self._started_ms = self._next_ms = now_ms
+        # The search in progress, or None. It is a generator that yields after each small step.
         self._search: Iterator[None] | None = None
 
     def continue_search(self, now_ms: int) -> bool:
         """Continue the search for job dependencies, or start a new one if it is due.
 
-        Return False while one is in progress.
+        Returns False while a search is unfinished, and True otherwise. A finished search replaces `ranges`.
         """
         if self._search is None:
             if now_ms < self._next_ms:
@@ -60,7 +63,8 @@ class Parents:
             self._collected, self._stalled = defaultdict(RangeSet), defaultdict(RangeSet)
             self._started_ms, self._search = now_ms, self._search_queues()
 
-        if sum(1 for _ in islice(self._search, SEARCH_STEP_MAX)) == SEARCH_STEP_MAX:
+        steps_taken = sum(1 for _ in islice(self._search, SEARCH_STEP_MAX))
+        if steps_taken == SEARCH_STEP_MAX:
             return False
 
         self.ranges = self._collected
@@ -76,11 +80,14 @@ class Parents:
         followed = set[Range]()
         for queue_id in queues.ids():
             yield
+            # Skip the queues whose jobs cannot have parents, if possible without loading an idle queue from disk.
             if queue_id in queues.idle and not queues.idle[queue_id].may_have_children:
                 continue
             if (queue := queues.with_id(queue_id)) is None or queue.kind == TOPIC or not queue.has_properties:
                 continue
 
+            # Keep the parents (the property "after") of each batch of unfinished jobs. `groups[""]` is the queue's only
+            # consumer group, and all jobs below its `floor` have finished.
             offset = 0
             while not queue.deleted and (offset := max(offset, queue.groups[""].floor)) < queue.next:
                 if (ended_stop := queue.groups[""].ended.end_at(offset)) is not None:
@@ -93,11 +100,13 @@ class Parents:
                 offset = extent.end
                 yield
 
+            # Collect the jobs that were cancelled because a parent failed.
             for outcome in _iter_outcomes(queue, [JobStatus.CANCELLED], 0, queue.next):
                 if outcome.message is not None and outcome.reason.startswith(PARENT_FAILED):
                     cancelled.append((queue.name, outcome))
                 yield
 
+        # Check the cancelled jobs in the order in which they were cancelled.
         yield from self._keep_stalled(sorted(cancelled, key=lambda pair: pair[1].entry_index))
 
     def _keep(self, parents: Iterable[Range]) -> None:
@@ -105,7 +114,11 @@ class Parents:
             self._collected[name].include(first, first + count)
 
     def _keep_retries(self, parents: Iterable[Range], followed: set[Range]) -> Iterator[None]:
-        """Keep these jobs and their retries. A dead job's retry takes their results, or is found through their ids."""
+        """Keep these jobs and, recursively, their retries, yielding after each range to allow a pause.
+
+        The retry of a dead job takes their results, or is found through their ids. `followed` collects the ranges that
+        have been visited.
+        """
         stack = [(name, first, count) for name, first, count in parents]
         while stack:
             name, first, count = jobs = stack.pop()
@@ -113,18 +126,27 @@ class Parents:
                 followed.add(jobs)
                 self._keep([jobs])
                 for low, high, record in queue.job_records.along(first, first + count):
+                    # `again` is set for a retried job. It is (queue of the retry or None for the same queue, new offset
+                    # minus old offset).
                     if record is not None and record.again is not None and record.again[0] in (None, name):
                         stack.append((name, low + record.again[1], high - low))
                 yield
 
     def _keep_stalled(self, cancelled: list[tuple[str, Outcome]]) -> Iterator[None]:
-        """Keep the stalled jobs. A job is usually cancelled after its parents, so a second pass seldom finds more."""
-        count = -1
-        while count != len(cancelled):
-            count = len(cancelled)
+        """Keep the stalled jobs among `cancelled`, with their parents and the parents' retries.
+
+        `cancelled` has a (queue name, outcome) pair for each range of cancelled jobs. Yields to allow a pause.
+        """
+        # A stalled job also stalls its children, so repeat until a pass finds no more. A job is usually cancelled after
+        # its parents, so a second pass seldom does.
+        previous_count = -1
+        while previous_count != len(cancelled):
+            previous_count = len(cancelled)
             remaining = list[tuple[str, Outcome]]()
+            # The retries of each range of parents, or None if that range does not stall its children.
             retries: dict[Range, list[Range] | None] = {}
             for name, outcome in cancelled:
+                # The last field of `message` holds the job's properties, in which "after" lists its parents.
                 parents = [(*parent,) for parent in ((outcome.message or NO_MESSAGE)[2] or {}).get("after", ())]
                 for jobs in parents:
                     if jobs not in retries:
@@ -133,6 +155,8 @@ class Parents:
                     remaining.append((name, outcome))
                     continue
 
+                # The jobs are stalled. Keep the retries of all their parents, including the parents that do not stall
+                # them.
                 self._stalled[name].include(outcome.first, outcome.first + outcome.count)
                 self._keep([(name, outcome.first, outcome.count), *parents])
                 for jobs in parents:
@@ -148,19 +172,26 @@ class Parents:
     def _find_stalling_retries(
         self, jobs: Range, is_stalling: bool = False
     ) -> Generator[None, None, list[Range] | None]:
-        """Return the retries of the failed jobs in a range if one of them stalls its children, and otherwise None."""
+        """Return the retries of the failed jobs in a range if one of them stalls its children, and otherwise None.
+
+        Retries of retries are included. If `is_stalling` is true, the retries are always returned. This generator
+        yields only to allow a pause.
+        """
         (name, first, count), retries = jobs, list[Range]()
         queue = self._state.queues.get(name)
-        failed = (
+        failed_statuses = (
             [status for status in queue.outcomes.counts.totals if status != JobStatus.DONE] if queue is not None else []
         )
         if queue is not None:
-            for outcome in _iter_outcomes(queue, failed, first, first + count):
+            for outcome in _iter_outcomes(queue, failed_statuses, first, first + count):
                 assert queue is not None
+                # Follow each chain of retries to its end, because only the latest retry can stall the children.
                 stack = [(outcome.first, outcome.first + outcome.count, False)]
                 while stack and not queue.deleted:
                     start, stop, is_retry = stack.pop()
                     for low, high, record in [*queue.job_records.along(start, stop)]:
+                        # `again` is set for a retried job. It is (queue of the retry or None for the same queue, new
+                        # offset minus old offset).
                         if record is not None and record.again is not None and record.again[0] in (None, name):
                             retries.append((name, low + record.again[1], high - low))
                             stack.append((low + record.again[1], high + record.again[1], True))
@@ -170,7 +201,12 @@ class Parents:
         return retries if is_stalling else None
 
     def _stalls_children(self, queue: Queue, first: int, end: int, is_retry: bool) -> bool:
-        """Return whether one of these jobs, which have no later retries, keeps its cancelled children."""
+        """Return whether one of the jobs [first, end), which have no later retries, stalls its cancelled children.
+
+        A job does so if it is unfinished, is stalled itself, is a retry that finished less than `result_ttl` ago, or is
+        dead and still has its dead letter.
+        """
+        # If none of the jobs is stalled, the whole range is a single gap in `_stalled`.
         if queue.groups[""].count_unfinished_between(first, end) or [*self._stalled[queue.name].gaps(first, end)] != [
             (first, end)
         ]:
@@ -179,6 +215,7 @@ class Parents:
         for outcome in queue.outcomes.between(first, end):
             if is_retry and outcome.stamp_ms + queue.options.result_ttl_ms > self._started_ms:
                 return True
+            # The range is empty unless the jobs went to the dead-letter queue.
             indexes = range(outcome.count if outcome.status == JobStatus.DEAD and outcome.dead_offset >= 0 else 0)
             if any(
                 self._has_letter(self._state, queue, outcome.first + index, outcome.dead_offset + index)
@@ -195,18 +232,25 @@ def _list_first_jobs(letters: Extent) -> list[Range]:
 
 
 def _iter_outcomes(queue: Queue, statuses: list[str], first: int, end: int) -> Iterator[Outcome]:
-    """Yield the outcomes with these statuses in a range. The queue may change between two of them."""
-    counts = queue.outcomes.counts.blocks
-    numbers = range(first // BLOCK, (end - 1) // BLOCK + 1)
-    blocks = [counts.get(status, {}) for status in statuses]
+    """Yield the outcomes of the jobs [first, end) that have one of these statuses.
+
+    The queue may change between two outcomes.
+    """
+    # Outcomes are counted by status for each block of BLOCK offsets, so only the blocks with a match need to be read.
+    blocks_by_status = queue.outcomes.counts.blocks
+    block_numbers = range(first // BLOCK, (end - 1) // BLOCK + 1)
+    blocks_of_each_status = [blocks_by_status.get(status, {}) for status in statuses]
     matching_blocks = {
         block_number
-        for status_blocks in blocks
-        for block_number in min(status_blocks, numbers, key=len)
-        if block_number in status_blocks and block_number in numbers
+        for status_blocks in blocks_of_each_status
+        # Iterate over the shorter of the two collections to find their intersection.
+        for block_number in min(status_blocks, block_numbers, key=len)
+        if block_number in status_blocks and block_number in block_numbers
     }
+
     for block in sorted(matching_blocks):
         outcomes = (
             () if queue.deleted else queue.outcomes.between(max(first, block * BLOCK), min(end, (block + 1) * BLOCK))
         )
+        # Build a list first, because the queue may change while this generator is paused.
         yield from [outcome for outcome in outcomes if outcome.status in statuses]

@@ -21,20 +21,24 @@ Figures = tuple[Any, ...]  # A queue's statistics for the `overview` request, as
 
 def count_unfinished(group: Group, next_offset: int, now_ms: int) -> tuple[int, int, int, int]:
     """Return the numbers of ready, delayed, waiting (for parents) and leased messages."""
+    # Pending messages are not delivered in offset order. They include all delayed and waiting messages.
     pending = group.pending
     leased = group.leased
     unfinished = group.count_unfinished(next_offset)
     if not pending.total:
         return unfinished - leased, 0, 0, leased
+
     ready = group.ready_count(next_offset, now_ms)
     waiting = pending.awaiting_parents
-    return ready, unfinished - ready - waiting - leased, waiting, leased
+    delayed = unfinished - ready - waiting - leased
+    return ready, delayed, waiting, leased
 
 
 def group_info(group: Group, queue: Queue, now_ms: int) -> dict[str, Any]:
-    """Return a group's message counts and its lag."""
+    """Return a group's message counts, its lag (the number of unfinished messages), and the age of the oldest one."""
     ready, delayed, waiting, leased = count_unfinished(group, queue.next, now_ms)
     lag = ready + delayed + waiting + leased
+    # `floor` is the offset of the oldest unfinished message.
     oldest_ms = max(0, now_ms - queue.extents.at(group.floor).stamp_ms) if lag else None
     return {
         "name": group.name,
@@ -57,6 +61,7 @@ def queue_info(state: State, queue: Queue, now_ms: int, group_name: str | None =
     """
     names = sorted(queue.groups) if group_name is None else [group_name]
     groups = [group_info(queue.groups[name], queue, now_ms) for name in names]
+    # Add the cost of counting the ready messages to the work estimate of this loop iteration.
     state.work += sum([queue.groups[name].pending.bucket_count for name in names]) >> 3
     info: dict[str, Any] = {
         "name": queue.name,
@@ -74,6 +79,7 @@ def queue_info(state: State, queue: Queue, now_ms: int, group_name: str | None =
 
     for field in ("ready", "delayed", "waiting", "leased", "done", "dead"):
         info[field] = sum(group[field] for group in groups)
+    # List the names of the retry options that were set for the queue.
     if queue.kind == QUEUE and state.protocol >= LONG_LIFE_PROTOCOL and (overrides := queue.overrides()):
         info["overrides"] = [*overrides]
     return info
@@ -102,6 +108,7 @@ def figures_of(queue: Queue, now_ms: int) -> Figures:
     The result stays the same while nothing happens, because it has the oldest message's timestamp instead of its age.
     """
     ready = delayed = waiting = leased = done = dead = 0
+    # `oldest` becomes the offset of the oldest message that some group has not finished (the lowest `floor`).
     oldest = next_offset = queue.next
     for group in queue.groups.values():
         counts = count_unfinished(group, next_offset, now_ms)
@@ -122,14 +129,20 @@ def figures_of(queue: Queue, now_ms: int) -> Figures:
 
 
 def read_stored_figures(state: State, queue_id: int) -> Figures:
-    """Return a queue's statistics for `overview` from its checkpoint row, without loading the queue."""
+    """Return a queue's statistics for `overview` from its checkpoint row, without loading the queue.
+
+    The fields are the same as in `figures_of`. All unfinished messages count as ready, and none as delayed, waiting or
+    leased.
+    """
     row = read_row(state.rows, queue_id)
     groups = [GroupRow(*fields) for fields in row.groups]
+    # A group has finished the messages below its `floor`, and the later ones in `ended`.
     ready = sum([row.next - group.floor - RangeSet.unpack(group.ended).total for group in groups])
-    oldest = Extents(queue_id, state.rows).at(min([group.floor for group in groups])) if ready else None
+    oldest_extent = Extents(queue_id, state.rows).at(min([group.floor for group in groups])) if ready else None
     return (
         row.name, row.kind, row.paused, ready, 0, 0, 0, sum([group.done for group in groups]),
-        sum([group.dead for group in groups]), row.size, row.next, oldest and state.clock.at(oldest.stamp_ms),
+        sum([group.dead for group in groups]), row.size, row.next,
+        oldest_extent and state.clock.at(oldest_extent.stamp_ms),
     )  # fmt: skip
 
 

@@ -46,7 +46,7 @@ class Schedule:
     - If `overlap` is false, no job is created while the previous job is unfinished.
     - `arrears` counts the missed due times that have been caught up in a row.
     - `reason` says why the broker paused the schedule.
-    - `left_ms` holds an interval's last due times before each clock change.
+    - `past_due_ms` holds an interval's last due times before each clock change.
     - `former` is the last job of a replaced schedule that had another queue. It stands in for `last` to avoid overlaps.
     """
 
@@ -74,19 +74,19 @@ class Schedule:
         self, name: str, job: AppendMessages, timing: Timing, missed: str, overlap: bool, entry_index: int
     ) -> None:
         self.name = name
-        self.job = job
+        self.job = job  # The command that appends one job.
         self.timing = timing
         self.missed = missed
         self.overlap = overlap
-        self.entry_index = entry_index
+        self.entry_index = entry_index  # The log entry that holds the job's body.
         self.created_ms = 0
         self.next_ms = timing.first_ms
         self.paused = False
         self.reason = ""
         self.arrears = 0
-        self.fired = 0
-        self.skipped = 0
-        self.last: Run | None = None
+        self.fired = 0  # The number of due times at which a job was created.
+        self.skipped = 0  # The number of due times at which no job was created.
+        self.last: Run | None = None  # The most recent job.
         self.former: Run | None = None
         self.past_due_ms: list[int] = []
         # The id of the user who owns the schedule and its jobs. This user must have the right to push to the queue.
@@ -100,7 +100,8 @@ class Schedule:
     def list_past_due_times(self) -> list[int]:
         """Return this interval schedule's last due time before each change of the wall clock, including one now.
 
-        The result becomes `left_ms`. Each time in it also stands for all earlier due times at intervals of `every_ms`.
+        The result becomes `past_due_ms`. Each time in it also stands for all earlier due times at intervals of
+        `every_ms`.
         """
         every_ms = self.timing.every_ms
         latest = {due_ms % every_ms: due_ms for due_ms in sorted([*self.past_due_ms, self.next_ms - every_ms])}
@@ -109,9 +110,8 @@ class Schedule:
     def pack(self) -> list[Any]:
         """Return all fields, for a checkpoint or a digest."""
         optional_fields = [self.user, self.past_due_ms, self.former]
-        while (
-            optional_fields and not optional_fields[-1]
-        ):  # Omit unused trailing fields, so that earlier releases can read the row.
+        # Omit unused trailing fields, so that earlier releases can read the row.
+        while optional_fields and not optional_fields[-1]:
             optional_fields.pop()
         return [
             self.name,
@@ -133,8 +133,10 @@ class Schedule:
 
     @classmethod
     def unpack(cls, fields: list[Any]) -> Schedule:
+        """Build a schedule from the fields that `pack` returned."""
         name, job, timing, missed, overlap, entry_index, *other_fields = fields
         append = AppendMessages(*job)
+        # msgpack returns tuples as lists, so convert them back.
         if append.keys is not None:
             append = append._replace(keys=tuple(append.keys))
         if isinstance(append.kinds, list):
@@ -143,6 +145,8 @@ class Schedule:
         schedule = cls(name, append, Timing(*timing), missed, overlap, entry_index)
         schedule.created_ms, schedule.next_ms, schedule.paused, schedule.reason, *other_fields = other_fields
         schedule.arrears, schedule.fired, schedule.skipped, last, *optional_fields = other_fields
+
+        # `pack` omits these fields from the end if they are unused.
         schedule.user = optional_fields[0] if optional_fields else 0
         schedule.past_due_ms = [*optional_fields[1]] if optional_fields[1:] else []
         schedule.former = Run(*optional_fields[2]) if optional_fields[2:] else None
@@ -207,8 +211,8 @@ class Schedules:
     def set_clock(self, shift_ms: int, next_times: Iterable[tuple[str, int]], remembers: bool) -> None:
         """Adjust the schedules after the wall clock was set forward by `shift_ms`, which may be negative.
 
-        `next_times` gives new due times by schedule name. If `remembers` is true, interval schedules record their
-        earlier due times in `left_ms`, which all nodes must support.
+        Interval schedules shift with the clock. `next_times` gives new due times by schedule name. If `remembers` is
+        true, interval schedules record their earlier due times in `past_due_ms`, which all nodes must support.
         """
         for schedule in self.by_name.values():
             if schedule.timing.cron is None:
@@ -217,6 +221,7 @@ class Schedules:
                 schedule.timing = schedule.timing._replace(first_ms=schedule.timing.first_ms + shift_ms)
                 schedule.next_ms += shift_ms
                 self.arm(schedule)
+
         for name, next_ms in next_times:
             self.by_name[name].next_ms = next_ms
             self.arm(self.by_name[name])

@@ -81,9 +81,9 @@ class Session:
         return f"{self.id:x}-{self.secret}"
 
     def recall(self, sequence: int, request_crc: int = 0) -> Answer | None:
-        """Return the reply to a request whose sequence number is not the next expected one, or None if it is.
+        """Return None if `sequence` is the next expected number, and otherwise the reply to send without executing it.
 
-        A repeated request gets its original reply. The result is an error if the number skips ahead, is too old, or was
+        A repeated request gets its original reply. The reply is an error if the number skips ahead, is too old, or was
         used for a different request. `request_crc` is the request's checksum, or 0 if unknown.
         """
         if sequence == self.last + 1:
@@ -154,7 +154,10 @@ def key_of(session_id: int) -> bytes:
 
 
 def _answer_if_same_request(sequence: int, answer: Answer, crc: int, request_crc: int) -> Answer:
-    """Return the stored reply if the checksums show that the request is the same, and an error otherwise."""
+    """Return the stored reply if the checksums show that the request is the same, and an error otherwise.
+
+    `crc` is the checksum of the original request. A checksum of 0 means "unknown" and matches any request.
+    """
     if crc == request_crc or not crc or not request_crc:
         return answer
     return refusal(

@@ -196,10 +196,13 @@ class State(Meter):
         """Create a queue or topic for this user. The caller has checked that the name is free."""
         queue = Queue(self.next_queue_id, name, kind, options, self.stamp_ms, self.rows, self.clock)
         queue.user = user
-        if self.protocol >= LONG_LIFE_PROTOCOL:  # The time tells this queue from that of another broker.
+        # The incarnation tells this queue from other queues with the same name. It includes the creation time,
+        # because a queue of another broker may have the same id.
+        if self.protocol >= LONG_LIFE_PROTOCOL:
             queue.incarnation = f"{queue.id}.{self.stamp_ms:x}"
         if kind == QUEUE:
-            queue.new_group("", 0)
+            queue.new_group("", 0)  # A queue has a single consumer group, whose name is "". It starts at offset 0.
+
         self.next_queue_id += 1
         self.queues.add(queue)
         self.touched_queues.add(queue.id)
@@ -210,6 +213,7 @@ class State(Meter):
 
     def table(self, name: str) -> Table:
         """Return the table with this name. Raises NotFound, or InvalidArgument for a queue or a reserved name."""
+        # The table ONCE holds the stored replies to idempotent requests.
         if name == ONCE:
             raise InvalidArgument(f"{name} belongs to the broker", "ask for the answer to a request with answered")
         if name not in self.tables:
@@ -263,6 +267,7 @@ class State(Meter):
         if old_row is None and row is None:
             return
 
+        # A row can be bound to a lease, so that it is deleted when the lease ends. Keep the index `bound` up to date.
         if old_row is not None and old_row.lease:
             self._unbind(old_row.lease, table.id, key)
         if row is not None and row.lease:
@@ -294,8 +299,9 @@ class State(Meter):
         if hold is not None and hold.session in self.sessions:
             self.sessions[hold.session].holds.remove(lease_id)
 
-        ids = [id for id, _ in self.bound.get(lease_id, ()) if id in self.bound_queues]
-        queues = [*filter(None, map(self.queues.with_id, ids))]
+        # `bound` lists both rows and queues, so pick out the queues that still exist.
+        queue_ids = [id for id, _ in self.bound.get(lease_id, ()) if id in self.bound_queues]
+        queues = [*filter(None, map(self.queues.with_id, queue_ids))]
         for queue in queues:
             self.unbind_queue(queue)
         self._remove_bound_rows(lease_id)
@@ -393,6 +399,7 @@ class State(Meter):
 
     def append(self, queue: Queue, extent: Extent, submitter: Submitter, kinds: JobKinds) -> None:
         """Append the messages that `extent` locates to a queue or topic, recording their submitter and tasks."""
+        # Submitters are stored once for each run of messages that have the same submitter and kinds of job.
         if (submitter, kinds) != queue.submitters.latest:
             queue.submitters.begin_run(extent.first, submitter, kinds)
         if queue.id not in self.firsts_of_term and extent.stamp_ms >= self.term_ms:
@@ -400,8 +407,8 @@ class State(Meter):
 
         self.references.add(extent.entry_index, self.applied)
         queue.extents.append(extent)
-        # Skip this in the usual case, in which the new jobs have the same task and resource needs as all others in the
-        # queue.
+        # Record the kind of the new jobs (their task and resource needs) in the queue's only consumer group, "". This
+        # is unnecessary in the usual case, in which all jobs in the queue have the same kind.
         if queue.kind == QUEUE and queue.groups[""].kinds.names != [kinds]:
             queue.groups[""].add(extent.first, extent.count, kinds, user_of(submitter), self.protocol)
 
@@ -410,10 +417,12 @@ class State(Meter):
         queue.bytes += extent.size
         if extent.properties is not None:
             queue.has_properties = True
+            # The property "after" lists the parents that the jobs wait for.
             if "after" in extent.properties:
                 self.children.add(queue, extent)
 
         self.touched_queues.add(queue.id)
+        # Wake the waiting pulls. A group of None means all groups of a topic.
         self.groups_to_wake[queue.name, "" if queue.kind == QUEUE else None] = None
 
     def counts_sizes(self, queue: Queue) -> bool:
@@ -456,6 +465,7 @@ class State(Meter):
         self.leases[lease.id] = lease
         count = sum([span.end - span.first for span in lease.spans])
 
+        # Add the lease to its holder: either all sessions of a user (a shared lease), or one session that still exists.
         if lease.shared_by is not None:
             user = user_of(lease.shared_by)
             shared = self.shared_leases.setdefault(user, SharedLeases())
@@ -468,6 +478,7 @@ class State(Meter):
         else:
             return
 
+        # Count the leased messages by user only if the cluster has users, which is when it has a realm.
         if self.access.realm:
             lease.group.count_leased(user, count)
 
@@ -483,10 +494,12 @@ class State(Meter):
         `runs` has the consumer's records of the messages, and is None if it has not worked on them.
         """
         count = spans[0].end - spans[0].first if len(spans) == 1 else sum([span.end - span.first for span in spans])
+        # A fair queue also tracks the leased jobs of each user or tenant.
         if isinstance(lease.group.pending.shares, FairShares):
             lease.group.pending.shares.on_returned(lease, spans, self.stamp_ms, runs)
         lease.group.leased -= count
 
+        # Update the count of the lease's holder: either all sessions of a user (a shared lease), or one session.
         if lease.shared_by is not None:
             user = user_of(lease.shared_by)
             self.shared_leases[user].leased -= count
@@ -496,6 +509,7 @@ class State(Meter):
         else:
             return
 
+        # The counts by user are empty unless the cluster has users.
         if lease.group.leased_by:
             lease.group.count_leased(user, -count)
 
@@ -504,6 +518,8 @@ class State(Meter):
         del self.leases[lease.id]
         if lease.id in self.bound:
             self._remove_bound_rows(lease.id)
+
+        # Remove the lease from its holder: either all sessions of a user (a shared lease), or one session.
         if lease.shared_by is not None:
             shared = self.shared_leases[user_of(lease.shared_by)]
             shared.leases.pop((lease.session, lease.pull), None)
@@ -515,17 +531,21 @@ class State(Meter):
     # -- finishing messages ------------------------------------------------------------------------------------------
 
     def finish(self, queue: Queue, group: Group, first: int, end: int, status: str = JobStatus.DONE) -> None:
-        """Mark messages as finished. They must already have been removed from their lease or from the pending set.
+        """Mark the messages [first, end) as finished. For jobs, also update the statistics and notify dependent jobs.
 
-        The caller must then call `drop_unneeded`, once for all messages of the command.
+        The messages must already have been removed from their lease or from the pending set. The caller must then call
+        `drop_unneeded`, once for all messages of the command.
         """
         self.changes += 1
-        if group.finish(first, end):
+        has_unblocked_messages = group.finish(first, end)  # Other messages may have waited for the same ordering key.
+        if has_unblocked_messages:
             self.wake_group(queue.name, group.name)
 
         if queue.kind != QUEUE:
             return
+
         self.queues_with_ended_jobs[queue.name] = None
+        # Only the messages below `sizes.end` have known individual sizes, which can be released at once.
         if first < queue.sizes.end:
             queue.release_bytes(queue.sizes.between(first, end))
         if queue.arrays.unfinished:
@@ -550,6 +570,7 @@ class State(Meter):
 
     def drop_unneeded(self, queue: Queue) -> None:
         """Delete a queue's data that is no longer needed. If there is too much, later `Sweep` commands continue."""
+        # Delete the finished messages, and release the log entries that hold them.
         dropped, has_more = queue.drop_done()
         for extent in dropped:
             self.references.drop(extent.entry_index)
@@ -558,6 +579,9 @@ class State(Meter):
 
         if queue.job_records.to_drop:
             has_more = self._sweep_job_records(queue) or has_more
+
+        # For a deleted queue, go on to its outcomes, deduplication ids and arrays. Each call deletes one batch and
+        # returns whether more remain. Once nothing remains, remove the queue itself.
         if queue.deleted and not has_more:
             has_more = self.forget(queue, self.applied) or self._sweep_ids(queue) or queue.arrays.sweep()
             if not has_more:
@@ -587,7 +611,9 @@ class State(Meter):
         Returns whether more remain.
         """
         outcomes = queue.outcomes
+        # A step is the list of outcomes that one log entry produced. `steps_after` yields (log index, step) pairs.
         old_steps = takewhile(lambda step: step[0] <= entry_index, outcomes.steps_after(0))
+        # Take one step too many, to find out whether more remain.
         steps = list(islice(old_steps, FORGET_MAX + 1))
 
         for index, step in steps[:FORGET_MAX]:
@@ -647,6 +673,7 @@ class State(Meter):
         Call this only after the last check that could refuse the command.
         """
         assert type in TYPES, type
+        # Events are numbered from 0 within each log entry.
         index, number = self.last_event
         self.last_event = position = (self.applied, number + 1 if index == self.applied else 0)
         if details:

@@ -37,9 +37,12 @@ class StatusRun(NamedTuple):
 def status_runs(jobs: Jobs, first: int, end: int, has_times: bool) -> Iterator[StatusRun]:
     """Yield the statuses of the jobs [first, end) as ranges in offset order.
 
-    Adjacent ranges may have the same status.
+    Adjacent ranges may have the same status. If `has_times` is true, the ranges include run times. Offsets beyond the
+    end of the queue have the status UNKNOWN.
     """
     existing_end = min(end, jobs.queue.next)
+    # Go through the jobs one block of BLOCK offsets at a time. If the counts show that a whole block has a single
+    # status, its jobs need not be read.
     while first < existing_end:
         stop = min(existing_end, (first // BLOCK + 1) * BLOCK)
         can_use_counts = stop - first == BLOCK and not has_times
@@ -59,7 +62,11 @@ def _read_status_runs(jobs: Jobs, first: int, end: int, has_times: bool) -> Iter
 
 
 def stretches(jobs: Jobs, first: int, end: int) -> Iterator[tuple[int, int, str, Outcome | None]]:
-    """Yield (first, end, status, outcome) for all the jobs [first, end), which must have been submitted."""
+    """Yield (first, end, status, outcome) for all the jobs [first, end), which must have been submitted.
+
+    The ranges are in offset order. The outcome is None for unfinished jobs, and for finished jobs without a stored
+    outcome.
+    """
     ended = (
         (outcome.first, outcome.first + outcome.count, outcome.status, outcome)
         for outcome in jobs.queue.outcomes.between(first, end)
@@ -69,6 +76,7 @@ def stretches(jobs: Jobs, first: int, end: int) -> Iterator[tuple[int, int, str,
         start = max(start, first)
         stop = min(stop, end)
         if start < stop:
+            # A gap between the ranges consists of finished jobs without a stored outcome.
             if first < start:
                 yield from ((*run[:3], None) for run in without_outcome(jobs, first, start))
             yield start, stop, status, outcome
@@ -91,12 +99,15 @@ def _split_run(jobs: Jobs, status_run: StatusRun, outcome: Outcome | None, has_t
     """Split a range of jobs with the same status wherever their run times differ or some were retried."""
     first, end, status, _ = status_run
     jobs.state.work += RUN_WORK
+    # Only finished jobs with an outcome and jobs that a consumer holds have a run time.
     has_times = has_times and (outcome is not None or status in IN_HAND)
+    # There is nothing to split if no times are needed and none of the jobs can be a dead job that was retried.
     if not has_times and (status != JobStatus.DEAD or not jobs.queue.job_records.retried):
         yield status_run
         return
 
     for start, stop, record in jobs.queue.job_records.along(first, end):
+        # `again` is set once a job has been retried as a new job.
         is_retried = status == JobStatus.DEAD and record is not None and record.again is not None
         reported_status = RETRIED if is_retried else status
         if has_times:
@@ -111,14 +122,19 @@ def _split_run(jobs: Jobs, status_run: StatusRun, outcome: Outcome | None, has_t
 def _durations(
     jobs: Jobs, first: int, end: int, outcome: Outcome | None, record: JobRecord | None
 ) -> Iterator[tuple[int, int, int | None]]:
-    """Yield (first, end, ms) with the time that the latest attempt of jobs took, or has taken so far."""
+    """Yield (first, end, ms) with the time that the latest attempt of jobs took, or has taken so far.
+
+    The ranges cover all the jobs [first, end). Jobs without a reported run get an estimate from their lease, or None if
+    there is no estimate.
+    """
     latest_attempt = jobs.describe(first)["attempt"] if outcome is None else outcome.attempt
     estimate = estimate_run(jobs, first, end, outcome, record)
     estimate_ms = None if estimate is None else _round_duration(estimate.took_us // 1000)
 
-    for run in [
+    latest_runs = [
         attempt.run for attempt in attempts_of(jobs, first, end, outcome, record) if attempt.attempt == latest_attempt
-    ]:
+    ]
+    for run in latest_runs:
         jobs.state.work += RUN_WORK
         if first < run.first:
             yield first, run.first, estimate_ms
@@ -144,17 +160,21 @@ def counts_of_block(jobs: Jobs, block: int) -> Counter[str]:
     end = (block + 1) * BLOCK
     jobs.state.work += RUN_WORK
 
+    # Start with the stored counts of finished jobs, and move the dead jobs that were retried to RETRIED.
     counts = Counter({status: blocks.get(block, 0) for status, blocks in queue.outcomes.counts.blocks.items()})
     if counts[JobStatus.DEAD] and queue.job_records.retried:
         for start, stop, record in queue.job_records.along(first, end):
+            # `again` is set for a retried job. Its first field, the new queue, is None unless the job was dead.
             if record is not None and record.again is not None and record.again[0] is not None:
                 counts[RETRIED] += stop - start
         counts[JobStatus.DEAD] -= counts[RETRIED]
 
+    # Add the unfinished jobs. Their ranges may extend beyond the block.
     for start, stop, status, _ in jobs.live(first, end):
         jobs.state.work += 1
         counts[status] += max(0, min(stop, end) - max(start, first))
 
+    # The remaining jobs have finished without a stored outcome. They are done if they were acked, and else expired.
     counts[JobStatus.DONE] += queue.outcomes.acked.count_between(first, end)
     counts[JobStatus.EXPIRED] += BLOCK - counts.total()
-    return +counts
+    return +counts  # Unary plus removes the statuses whose count is not positive.

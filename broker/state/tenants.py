@@ -16,12 +16,17 @@ STEP_WORK: Final = 2  # The cost of one step of `FairShares`, in the units of `S
 
 
 def shares_of(state: State, queue: Queue, now_ms: int) -> FairShares | None:
-    """Return the index of a fair queue, or None while it is still being built. Each call builds some more of it."""
-    pending = queue.groups[""].pending
+    """Return the index of a fair queue, or None while it is still being built. Each call builds some more of it.
+
+    A fair queue divides its deliveries among users or tenants, and the index tracks the jobs of each.
+    """
+    pending = queue.groups[""].pending  # A queue has a single consumer group, whose name is "".
     if not isinstance(pending.shares, FairShares) or pending.shares.is_bloated:
         pending.shares = FairShares(queue)
+
     shares = pending.shares
     is_complete = shares.catch_up(state.leases.values(), now_ms)
+    # Move the index's count of steps to the broker's estimate of the work in this loop iteration.
     state.work += STEP_WORK * shares.work
     shares.work = 0
     return shares if is_complete else None
@@ -39,7 +44,7 @@ def check_tenant(state: State, queue: Queue, tenant: str) -> None:
 
 
 def name_of(state: State, key: Key) -> str:
-    """Return the name of a user or tenant. It is empty for jobs that have none."""
+    """Return the name for a key, which is a tenant's name or a user's id. The name is "" for jobs without either."""
     if isinstance(key, str):
         return key
     user = state.access.users.get(key)
@@ -51,7 +56,10 @@ def name_of(state: State, key: Key) -> str:
 
 
 def tenants_info(state: State, queue: Queue, now_ms: int) -> dict[str, Any]:
-    """Return the part of a fair queue's description that lists its largest tenants as [name, waiting, leased]."""
+    """Return the part of a fair queue's description that lists its largest tenants as [name, waiting, leased].
+
+    While the queue's index is still being built, the result has only the field `is_counting`.
+    """
     shares = shares_of(state, queue, now_ms)
     if shares is None:
         return {"is_counting": True}

@@ -89,13 +89,14 @@ class Values:
     # -- changes -----------------------------------------------------------------------------------------------------
 
     def put(self, id: str, value: Value, old_value: Value | None) -> None:
-        """Add or change a value. `old_value` must be what `get` returns."""
+        """Add or change a value, and keep `unheld` up to date. `old_value` must be what `get` returns."""
         self._values.put(id.encode(), value, old_value)
         self.count += old_value is None
         if value.holders:
             self._leave_unheld(id)
             return
 
+        # No log entry holds the value, so the primary must check whether it can be deleted.
         self.to_check[id] = None
         if id not in self.unheld:
             self.unheld[id] = None
@@ -137,8 +138,9 @@ class Values:
 
     def free(self, id: str, value: Value) -> None:
         """Delete the last few parts of a value that has no holder, and the value itself once it has no parts."""
-        if stored := self._drop_parts(id, FREED_MAX):
-            self.put(id, Value(value.size, stored), value)
+        bytes_left = self._drop_parts(id, FREED_MAX)
+        if bytes_left:
+            self.put(id, Value(value.size, bytes_left), value)
             return
 
         self._values.remove(id.encode(), value)

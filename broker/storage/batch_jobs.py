@@ -28,11 +28,13 @@ def describe_current_job() -> str:
 def has_ended(job: str) -> bool:
     """Return whether the batch system confirms the end of a job that `describe_current_job` has described."""
     match job.split(), describe_current_job().split():
+        # This process runs in the same Slurm job. The described run has ended if the job has been restarted since.
         case ["slurm", id, restarts, cluster], ["slurm", current_id, current_restarts, current_cluster] if (
             id,
             cluster,
         ) == (current_id, current_cluster):
             return restarts.isdecimal() and current_restarts.isdecimal() and int(restarts) < int(current_restarts)
+        # For any other Slurm job, ask Slurm, and wait for a while if the job's processes are still being killed.
         case ["slurm", id, _, cluster], _ if id.isdecimal():
             # Another cluster may share the disk, and use the same ids.
             if not re.search(
@@ -58,7 +60,9 @@ def _states_of(id: str) -> list[str]:
     All components of a heterogeneous job count. If the job itself is not listed, every line counts.
     """
     output = _run_for_output("squeue", "-h", "-t", "all", "-j", id, "-o", "%A %i %T")
+    # A line is "job id, displayed id, state". Match the job itself, and components whose displayed id is "ID+N".
     states = re.findall(rf"(?m)^(?:{id} \S+|\d+ {id}\+\d+) (\w+)$", output)
+    # Slurm forgets a job some time after it has ended.
     if not states and "Invalid job id" in output:
         return ["COMPLETED"]
     return states or [line.split()[-1] for line in output.splitlines() if line.strip()]
@@ -66,6 +70,7 @@ def _states_of(id: str) -> list[str]:
 
 def _run_for_output(*command: str) -> str:
     """Return all output of a command, or "" if the command is missing or does not answer."""
+    # Variables such as SQUEUE_PARTITION would change what squeue lists.
     environment = {name: value for name, value in os.environ.items() if not name.startswith("SQUEUE_")}
     try:
         process = subprocess.run(

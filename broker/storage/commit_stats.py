@@ -42,7 +42,7 @@ class CommitStats:
         return self._overlap_streak >= OVERLAP_COMMITS
 
     def count(self, ms: float) -> None:
-        """Record a commit that has taken `ms` milliseconds."""
+        """Record a commit that has taken `ms` milliseconds, and log a rate-limited warning if it was slow."""
         counters = self.counters
         counters.commits += 1
         self._overlap_streak = self._overlap_streak + 1 if OVERLAP_MIN_MS <= ms <= OVERLAP_MAX_MS else 0

@@ -63,6 +63,7 @@ class DamagedEntries:
             try:
                 log.load(replay(log.floor))
             except CorruptEntry as error:
+                # Start again with an empty log whose floor is the next intact entry.
                 intact = self._next_intact_entry(error, applied)
                 log = RaftLog(intact.index, intact.term, log.source, log.cache_bytes)
             else:

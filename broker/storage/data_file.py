@@ -104,6 +104,10 @@ def check_readable(directory: Path, everything: bool = False) -> None:
 
 
 def _check_file(file: Path, everything: bool) -> None:
+    """Check the file's LMDB format, and test-read the file in a child process.
+
+    Raises StartError if the installed py-lmdb does not support the format, and Unreadable if reading fails.
+    """
     size = file.stat().st_size
     with file.open("rb") as raw:
         data_format, metas = _read_metas(raw)
@@ -117,6 +121,7 @@ def _check_file(file: Path, everything: bool) -> None:
     *_, page_bytes, last_page, _ = max(metas, key=lambda meta: meta[-1])
     expected_size = page_bytes * (last_page + 1)
     try:
+        # A file that seems too short may still be intact, so read all of it to find out.
         run_in_child(lambda: _probe_file(file, size, everything or size < expected_size))
     except (RefusedBySystem, UnexpectedReadError):
         raise
@@ -133,8 +138,10 @@ def _read_metas(raw: BinaryIO) -> tuple[int, list[tuple[int, ...]]]:
     if len(first_page) < length:
         raise Unreadable(f"it has only {len(first_page)} bytes")
 
+    # The size of the page header depends on the format, so try each size until the magic number matches.
     for header_bytes in HEADER_BYTES.values():
         first = META.unpack_from(first_page, header_bytes)
+        # Fields 0, 1 and 4 of META are the magic number, the format and the page size.
         if first[0] == MAGIC:
             raw.seek(first[4])
             second_page = raw.read(length)
@@ -164,6 +171,10 @@ def engines() -> tuple[int, ...]:
 
 
 def _probe_file(file: Path, size: int, everything: bool) -> None:
+    """Read the data file as the broker does at startup, and try a write that is then aborted.
+
+    If `everything` is true, all tables are read. Runs in a child process, because LMDB may crash on a damaged file.
+    """
     is_writable = os.access(file, os.W_OK)
     with lmdb.open(
         str(file.parent), map_size=size + SPARE_BYTES, max_dbs=16, lock=False, readonly=not is_writable
@@ -174,6 +185,7 @@ def _probe_file(file: Path, size: int, everything: bool) -> None:
             with contextlib.suppress(lmdb.NotFoundError):
                 tables[table] = env.open_db(table, create=False)
 
+        # Startup reads the table `state`, and the log from its floor (the index up to which it was deleted) on.
         with env.begin() as txn:
             for table in tables if everything else tables.keys() & {b"state"}:
                 _read_rows(txn.cursor(tables[table]))
@@ -213,6 +225,7 @@ def run_in_child(work: Callable[[], None]) -> None:
         warnings.simplefilter("ignore", DeprecationWarning)
         child = os.fork()
 
+    # In the child, run the work. Report the kind of error in the exit code, and its message through the pipe.
     if not child:
         code = UNEXPECTED_CODE
         try:
@@ -228,6 +241,7 @@ def run_in_child(work: Callable[[], None]) -> None:
         finally:
             os._exit(code)
 
+    # In the parent, collect the message and the exit code. A negative code is the signal that killed the child.
     os.close(writer)
     with open(reader, "rb") as output:
         message = output.read().decode(errors="replace").strip()

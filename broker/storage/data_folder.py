@@ -82,7 +82,11 @@ def free_space_hint(directory: Path) -> str:
 
 
 def refuse_other_host(directory: Path, is_locked_by_us: bool = False) -> None:
-    """Raise StartError if a process on another host may be using the directory."""
+    """Raise StartError if a process on another host may be using the directory.
+
+    The file HOST names the host and process that last locked the directory. Pass `is_locked_by_us=True` if this process
+    holds the lock.
+    """
     if not (directory / HOST).exists():
         return
     if owner := other_owner(directory, is_locked_by_us or _has_only_readers(directory)):
@@ -142,6 +146,7 @@ class FolderLock:
             try:
                 self._record_holder(file)
             except OSError as error:
+                # If the disk is full, delete the file that reserves spare space, and try once more.
                 if error.errno not in FULL_ERRNOS or not DiskReserve(directory).release():
                     raise
                 sync_folder(directory)  # btrfs frees a deleted file's space only with its next commit.
@@ -151,6 +156,7 @@ class FolderLock:
                 (directory / ".gitignore").touch(0o600)
                 (directory / ".gitignore").write_text("*\n", encoding="utf-8")
         except BlockingIOError as error:
+            # Another process holds the lock. Find out which kind of process, for the error message.
             self.close()
             if _has_only_readers(directory):
                 raise InUse(
@@ -179,6 +185,10 @@ class FolderLock:
         os.ftruncate(lock_file, size)
 
     def _lock(self, path: Path, flags: int) -> int:
+        """Open and lock `path` without waiting, and return its file descriptor, which stays open until `close`.
+
+        Raises BlockingIOError if another process holds the lock, and NoLock if the file system cannot lock it.
+        """
         descriptor = os.open(path, flags, 0o600)
         self._descriptors.append(descriptor)
         try:
@@ -208,6 +218,7 @@ class FolderLock:
 def _has_only_readers(directory: Path) -> bool:
     """Return whether the directory has only shared locks, which means that a reader holds it and not a broker."""
     try:
+        # A shared lock is refused only if another process holds an exclusive lock. Closing the file releases it again.
         for path in filter(Path.exists, (directory, directory / LOCK)):
             descriptor = os.open(path, os.O_RDONLY)
             try:
@@ -247,6 +258,7 @@ def _user_name(uid: int) -> str:
 def _check_contents(directory: Path) -> None:
     """Raise StartError if the directory has no data file but is not empty, because it was used for something."""
     other_files = set(os.listdir(directory)) - INITIAL_FILES
+    # The suffix ".new" marks a temporary file that was still being written.
     if DATA in other_files or all(name.removesuffix(".new") in JOINING_FILES for name in other_files):
         return
     if other_files & FILES_AFTER_USE:
@@ -261,7 +273,10 @@ def _check_contents(directory: Path) -> None:
 
 
 def _make_private(directory: Path) -> None:
-    """Restrict the directory and its files to their owner, whatever umask or release created them."""
+    """Restrict the directory and its files to their owner, whatever umask or release created them.
+
+    Logs a warning if other users had access to existing data.
+    """
     exposed: list[str] = []
     for path in (directory, *directory.iterdir()):
         mode = path.lstat().st_mode

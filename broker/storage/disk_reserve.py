@@ -86,6 +86,7 @@ class DiskReserve:
         return True
 
     def _allocate(self, size: int) -> None:
+        """Create the reserve file with `size` bytes. If that fails, log a warning and never try again."""
         if self._is_disabled or not system.CAN_PREALLOCATE:
             return
 

@@ -60,13 +60,14 @@ class Journal:
     def add(self, index: int, entries: list[bytes]) -> bool:
         """Write a journal record with the encoded log entries from `index` on.
 
-        Returns False if they do not fit. The caller must then commit them with LMDB instead.
+        Returns True on success, and False if they do not fit. The caller must then commit them with LMDB instead.
         """
         if sum(map(len, entries)) > RECORD_BYTES:
             return False
 
         if not self.records:
             self._first = index
+        # The body is (record number, first log index of the run, first log index of this record, entries).
         body = Packer().pack((self.records + 1, self._first, index, entries))
         size = len(body)
         end = self._position + _HEADER.size + size
@@ -75,6 +76,7 @@ class Journal:
             return False
 
         self.records = self.records + 1
+        # Round up, so that the next record starts on a new block.
         self._position = end + -end % BLOCK_BYTES
         return True
 
@@ -91,8 +93,11 @@ def read(content: bytes, run: bytes) -> Journaled:
     """
     records = 0
     entries = dict[int, bytes]()
-    for body in (body for record_run, body in _iter_intact_records(content) if _is_same_run(run, record_run)):
+    bodies = (body for record_run, body in _iter_intact_records(content) if _is_same_run(run, record_run))
+    for body in bodies:
+        # `records` is this record's number. `first` is the first log index of the run, and `index` of this record.
         records, first, index, record_entries = unpackb(body)
+        # A gap before `index` means that a record was damaged. Fill the gap with empty entries.
         entries |= dict.fromkeys(range(first + len(entries), index), b"")
         entries.update(enumerate(record_entries, index))
     return Journaled(records, entries)

@@ -54,15 +54,21 @@ class JournalFile:
     def begin_run(self, txn: Any, state: Any) -> Journal | None:
         """Start writing the journal from its beginning, under a new id that becomes valid when `txn` is committed.
 
-        Returns None if no journal can be used. Every write is then committed with LMDB.
+        The file is created on first use. Returns None if that fails, or if the disk format is too old for a journal.
+        Every write is then committed with LMDB.
         """
         if int(txn.get(b"format", db=state)) < FIRST_FORMAT or (self._descriptor < 0 and not self._create()):
             return None
+
         run = self._number + secrets.token_bytes(RUN_BYTES - NUMBER_BYTES)
         put(txn, state, RUN, run + b"".join(map(_POSITION.pack, NUMBER_POSITIONS)))
         return Journal(self, run)
 
     def _create(self) -> bool:
+        """Durably create the journal file, with a new random number before and after the space for records.
+
+        Returns False if there is no disk space or no free file descriptor, and True on success.
+        """
         try:
             self._descriptor = os.open(self.path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW, 0o600)
         except OSError as error:
@@ -140,6 +146,7 @@ def content_of(directory: Path) -> bytes | None:
 
 
 def missing_journal_error(directory: Path) -> JournalMissing:
+    """Build the error for a journal file that is missing, or that does not match the data file."""
     path = directory / JOURNAL
     problem = "is missing"
     remedy = "put it back"
@@ -156,12 +163,14 @@ def missing_journal_error(directory: Path) -> JournalMissing:
 
 def read_journal(txn: Any, state: Any, directory: Path, content: bytes | None) -> Journaled:
     """Return the entries from the journal `content` that follow the log in `txn`. Raises StartError or CorruptRow."""
+    # The row RUN exists only while the data file refers to a journal.
     row = txn.get(RUN, db=state)
     if row is None:
         return Journaled(0, {})
     if warn_if_given_up(directory, content):
         return Journaled(0, {})
 
+    # The row holds the run's id, followed by the positions at which the file must have the id's first bytes.
     reference = bytes(unseal(RUN, row, "state"))
     run = reference[:RUN_BYTES]
     positions = _POSITION.iter_unpack(reference[RUN_BYTES:])

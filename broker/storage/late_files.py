@@ -39,7 +39,10 @@ class LateFiles:
         (self.directory / name).unlink(missing_ok=True)
 
     def write_outstanding(self) -> None:
-        """Write the files that are still outstanding. Raises OSError for any error except a full disk."""
+        """Write the files that are still outstanding, skipping any that already have the right content.
+
+        If the disk is full, the remaining files stay outstanding. Any other OSError is raised.
+        """
         for name, content in list(self._unwritten.items()):
             path = self.directory / name
             try:

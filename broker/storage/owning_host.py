@@ -42,16 +42,22 @@ def other_owner(directory: Path, is_lock_free: bool) -> Owner | None:
     if not disk.is_shared or (owner := _read_owner(directory)) is None or owner.host == socket.gethostname():
         return None
 
-    # FUSE may number the inodes differently on each machine.
+    # Ignore a record that was copied from another directory, which gives it another inode.
+    # This cannot be checked with FUSE, which may number the inodes differently on each machine.
     if not disk.is_fuse and owner.inode != (directory / HOST).stat().st_ino:
         return None
 
     boot, pid_namespace = system.namespace("pid")
     is_same_kernel = bool(boot) and owner.boot == boot
+    # If locks work across hosts, the lock decides, and the record is not needed.
     if disk.has_global_locks and owner.has_global_locks and (is_lock_free or is_same_kernel):
         return None
+
+    # On the same kernel, check directly whether the process is gone. `parent_of` returns None in that case.
     if is_same_kernel and owner.pid_namespace == pid_namespace and system.parent_of(owner.pid) is None:
         return None
+
+    # If the owner ran in a batch job that has ended, the owner has ended too.
     return None if owner.batch_job and has_ended(owner.batch_job) else owner
 
 
@@ -63,7 +69,10 @@ class HostRecord:
         self._written: Owner | None = None
 
     def write(self) -> None:
-        """Write the record if the file system is shared. Call this with the lock, once `other_owner` has found none."""
+        """Replace the record with one for this process, or just delete it if the file system is not shared.
+
+        Call this while holding the lock, after `other_owner` has found no owner.
+        """
         path = self._directory / HOST
         disk = file_system_of(self._directory)
         path.unlink(missing_ok=True)

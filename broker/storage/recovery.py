@@ -74,6 +74,7 @@ def recover(disk: Disk, initial_members: Members, cache_bytes: int, directory: P
     """
     saved = disk.read_saved_state()
     state_machine = _restore(disk, saved)
+    # `consensus` is Raft's part of the checkpoint: the log's floor, that entry's term, and the membership history.
     consensus = None if saved.consensus is None else checkpoint.unpack_consensus(saved.consensus)
     # Until the first election, the configuration decides who the members are, even if a checkpoint has been written.
     if consensus is None or (not consensus.floor and saved.hard == HardState(0, 0)):
@@ -85,6 +86,7 @@ def recover(disk: Disk, initial_members: Members, cache_bytes: int, directory: P
             disk.keep_members(checkpoint.pack_consensus(consensus))
 
     log = RaftLog(consensus.floor, consensus.term, disk.entries, cache_bytes)
+    # The scan appends the membership changes to `consensus.history` while the log is loaded.
     scan = _LogScan(disk.replay, consensus.history)
     if directory is not None:
         log = DamagedEntries(directory, disk).load_log(log, scan.replay, state_machine.state.applied)

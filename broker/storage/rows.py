@@ -65,7 +65,11 @@ class SavedState(NamedTuple):
 
 
 def build_saved_state(rows: Mapping[bytes, bytes]) -> SavedState:
-    """Build a `SavedState` from the rows of the table `state`, whose checksums have been stripped."""
+    """Build a `SavedState` from the rows of the table `state`, whose checksums have been stripped.
+
+    Keys that start with "q" belong to queues, and keys that start with "s" to sessions. A missing row gives an empty
+    value.
+    """
     hard, disk, disks, reports = (rows.get(key) for key in (b"hard", b"disk", b"disks", b"reports"))
     return SavedState(
         HardState(0, 0) if hard is None else HardState(*msgpack.unpackb(hard)),
@@ -158,9 +162,13 @@ def check(table: bytes, key: Raw, raw: Raw) -> None:
 
 
 def read(cursor: Any, table: str, start: bytes, end: bytes, limit: int, is_reverse: bool) -> list[tuple[bytes, bytes]]:
-    """Read and verify a range of rows, as described in `CheckpointReader.rows`. Raises CorruptRow."""
+    """Return up to `limit` (key, value) pairs with keys in [start, end), in descending order if `is_reverse`.
+
+    Reading stops early after READ_BYTES. The checksums are verified and stripped. Raises CorruptRow.
+    """
     if is_reverse:
         step = cursor.prev
+        # `set_range` moves to the first key at or after `end`, so the last row in the range is the one before it.
         has_row = cursor.prev() if cursor.set_range(end) else cursor.last()
     else:
         step = cursor.next

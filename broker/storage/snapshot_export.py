@@ -52,18 +52,22 @@ class SnapshotExport:
         self._txn = env.begin()
         self._dbs = dbs
         try:
+            # The snapshot ends with the last entry that the checkpoint covers. Find that entry's index and term.
             meta = self._read_state_row(b"meta")
             self.index = msgpack.unpackb(meta)["applied"]
             consensus = unpack_consensus(self._read_state_row(b"consensus"))
             self.index_term = consensus.term
             self._last_key = INDEX.pack(self.index)
+            # `consensus.term` is the term of the last deleted entry (`floor`). A later entry is still in the log.
             if self.index > consensus.floor:
                 raw = self._txn.get(self._last_key, db=dbs[_LOG])
                 self.index_term = decode(self.index, raw or b"").term
         except BaseException:
             self.close()
             raise
+
         self._first_piece: bytes = msgpack.packb((format_of(meta), used_bytes))
+        # Where each piece starts, from piece 1 on. Reading a piece adds the position of the next one.
         self._positions = [_Position(0, b"", 0, chain(b"", self._first_piece))]
 
     def _read_state_row(self, key: bytes) -> bytes:
@@ -96,7 +100,9 @@ class SnapshotExport:
         """
         if number == 0:
             return self._first_piece, False
+
         position = self._positions[number - 1]
+        # Once all tables have been read, the last piece holds the record count and the digest.
         if position.table == len(TABLES):
             return msgpack.packb((position.records, position.digest)), True
 
@@ -106,6 +112,10 @@ class SnapshotExport:
         return payload, False
 
     def _read_piece(self, position: _Position) -> tuple[bytes, _Position]:
+        """Read and verify the records of the piece that starts at `position`.
+
+        Returns the piece's payload and the position of the next piece.
+        """
         parts: list[bytes] = []
         size = count = 0
         table, start, records, digest = position
@@ -118,7 +128,10 @@ class SnapshotExport:
                         continue
                     if table == _LOG and key > self._last_key:
                         break  # Entries after the checkpoint may be uncommitted.
+
                     size += RECORD.size + len(key) + len(value)
+                    # If the piece is full, the next piece starts with this record. A piece always has at least one
+                    # record.
                     if count and (size > PIECE_BYTES or count == PIECE_RECORDS):
                         payload = b"".join(parts)
                         return payload, _Position(table, key, records + count, chain(digest, payload))

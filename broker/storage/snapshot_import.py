@@ -75,9 +75,12 @@ class SnapshotImport:
                     key = bytes(view[position + RECORD.size : value_start])
                     position = value_start + value_length
                     value = view[value_start:position]
+
+                    # Reject a record that is cut short, and rows that belong to one node only, such as its vote.
                     if position > len(view) or (TABLES[table] == b"state" and key in LOCAL_ROWS):
                         raise BadSnapshot(f"record {key.hex()} must not be in a snapshot")
                     check(TABLES[table], key, value)
+                    # With `append=True`, LMDB refuses a key that does not come after all existing keys.
                     if not txn.put(key, value, db=self._dbs[table], append=True):
                         raise BadSnapshot(f"record {key.hex()} is out of order")
                     records += 1
@@ -86,6 +89,7 @@ class SnapshotImport:
         return records
 
     def _reserve_space(self, size: int) -> None:
+        """Preallocate disk space for writing `size` bytes, and enlarge LMDB's memory map if needed. Raises NoRoom."""
         info = self._env.info()
         file_bytes = (info["last_pgno"] + 1) * self._page_bytes
         # Reserve twice the size, because writes take whole pages and LMDB reuses freed pages only after the next
@@ -109,6 +113,7 @@ class SnapshotImport:
         applied = msgpack.unpackb(meta)["applied"]
         if applied != index:
             raise BadSnapshot(f"it ends with entry {applied}, not with {index} as announced")
+        # `history` has a (log index, members) pair for each membership, oldest first.
         return unpack_consensus(consensus).history[-1][1]
 
     def seal(self, local_rows: Mapping[bytes, bytes]) -> None:

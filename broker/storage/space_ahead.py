@@ -44,6 +44,7 @@ class SpaceAhead:
         Returns False if the disk does not have that much space.
         """
         missing_bytes = used_bytes + extra_bytes - self.enough_bytes
+        # After a refusal, try again even if nothing is missing, to find out whether the quota still refuses space.
         if missing_bytes <= 0 and not self.is_refused:
             return True
 
@@ -52,13 +53,18 @@ class SpaceAhead:
         if disk.f_bavail * disk.f_frsize < size + self.margin_bytes:
             return missing_bytes <= 0  # The disk is nearly full, so leave the remaining space for other files.
         self.is_refused = not self._extend(size)
+        # If the larger amount was refused, settle for the bytes that are really missing.
         return not self.is_refused or missing_bytes <= 0 or self._extend(missing_bytes)
 
     def _extend(self, size: int) -> bool:
+        """Preallocate `size` more bytes. Return False if that fails for now, for example because the disk is full.
+
+        If the file system cannot preallocate at all, return True and stop trying.
+        """
         if error_number := system.preallocate(self._descriptor, self.end_bytes, size):
             if error_number in TEMPORARY_ERRNOS:
                 return False
-            self.enough_bytes = 1 << 62
+            self.enough_bytes = 1 << 62  # No file gets this large, so `preallocate` never finds bytes missing.
             logger.info("this file system cannot preallocate space for the data: %s", os.strerror(error_number))
             return True
 

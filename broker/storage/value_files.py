@@ -42,9 +42,10 @@ class ValueFiles:
     def copy_to(self, data_directory: Path) -> None:
         """Durably copy the files that the data directory `data_directory` lacks."""
         make_folder(target := data_directory / DIRECTORY)
-        for name in {name for name in os.listdir(self.directory) if not name.endswith(DRAFT_SUFFIX)} - {
-            *os.listdir(target)
-        }:
+        # A draft is a file that is still being written.
+        complete_names = {name for name in os.listdir(self.directory) if not name.endswith(DRAFT_SUFFIX)}
+        missing_names = complete_names - {*os.listdir(target)}
+        for name in missing_names:
             # A running broker may delete the file at any time.
             with (
                 suppress(FileNotFoundError),

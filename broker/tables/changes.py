@@ -33,7 +33,7 @@ class RowChanges:
         self._count = 0
 
     def add(self, table_id: int, key: str, entry_index: int) -> None:
-        """Record that a row was written or deleted."""
+        """Record that log entry `entry_index` wrote or deleted a row. Forget old changes if there are too many."""
         table = self._tables.get(table_id)
         if table is None:
             table = self._tables[table_id] = _TableChanges(self._start)

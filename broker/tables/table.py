@@ -98,14 +98,16 @@ class Table:
     ) -> Iterator[tuple[str, Row]]:
         """Yield the rows whose keys start with `prefix` and come after `after`, including expired rows.
 
-        `limit` is a hint for how many rows the caller will take.
+        If `is_reverse` is true, the order is descending, so the keys are smaller than `after`. Pass "" as `after` to
+        start at the beginning. `limit` is a hint for how many rows the caller will take.
         """
         start = prefix.encode()
+        # Incrementing the last byte of the prefix gives the first key that no longer starts with it.
         end = start[:-1] + bytes([start[-1] + 1]) if start else END
         if after and is_reverse:
             end = min(end, after.encode())
         elif after:
-            start = max(start, after.encode() + b"\0")
+            start = max(start, after.encode() + b"\0")  # This is the smallest key that is greater than `after`.
         return ((key.decode(), row) for key, row in self._rows.scan(start, end, is_reverse, limit))
 
     # -- changing ----------------------------------------------------------------------------------------------------

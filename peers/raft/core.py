@@ -95,9 +95,11 @@ class Raft(RaftState):
         """
         if not self.has_committed:
             return "the primary has not yet committed an entry of its own term"
+        # Each item of `member_history` is (log index, members).
         if self.member_history[-1][0] > self.log.commit:
             return "the change before this one is not yet committed"
-        if len({*self.members.voters} ^ {*members.voters}) > 1:
+        changed_voters = {*self.members.voters} ^ {*members.voters}
+        if len(changed_voters) > 1:
             return "one voter at a time"
         return "" if members.voters else "at least one voter must be left"
 
@@ -113,9 +115,9 @@ class Raft(RaftState):
             return ()
 
         since_ms = now_ms - self.timing.election_ms
-        alive = {node for node, peer in self.peers.items() if peer.round and peer.last_received_ms > since_ms} | {
-            self.node
-        }
+        # `peer.round` is 0 until the node has answered a broadcast in this term.
+        responsive = {node for node, peer in self.peers.items() if peer.round and peer.last_received_ms > since_ms}
+        alive = responsive | {self.node}
         unresponsive = tuple(voter for voter in voters if voter not in alive)
         return unresponsive if len(voters) - len(unresponsive) < quorum.size(voters) else ()
 
@@ -181,7 +183,7 @@ class Raft(RaftState):
             # The node may come back with another release, so assume the oldest protocol version.
             peer.last_received_ms = -FOREVER_MS
             peer.protocol = 1
-            peer.served_after = -1
+            peer.served_after = -1  # A reply that was on its way to the node is lost, so it may be sent again.
             self.quorum_check_ms = min(self.quorum_check_ms, now_ms + 2 * self.timing.heartbeat_ms)
 
     def on_data_arriving(self, node: int, is_fetched: bool, now_ms: int) -> None:
@@ -213,18 +215,20 @@ class Raft(RaftState):
             primary.advance_commit(self)
 
     def snapshot_installed(self, index: int, term: int, members: Members) -> bool:
-        """Replace the log with a received snapshot that ends at `index`.
+        """Replace the log with a received snapshot that ends at `index`, and return True.
 
         Return False if the log already contains those entries, in which case the caller must ignore the snapshot.
         """
         if index <= self.log.commit:
             return False
         if self.log.term_at(index) == term:
+            # The log has the snapshot's last entry. A snapshot covers only committed entries, so commit up to there.
             self.log.commit = index
             return False
+
         self.log.restart(index, term)
         self.restart_members(index, members)
-        self.matched = 0
+        self.matched = 0  # Nothing is known yet about how far the new log matches the primary's.
         return True
 
     # -- time ---------------------------------------------------------------------------------------------------------
@@ -254,6 +258,7 @@ class Raft(RaftState):
             # heartbeat would make this node refuse the vote.
             self.primary = 0
 
+        # Compare the terms. Pre-vote messages only name a future term, so they do not change this node's term.
         if message.term > self.term and not _has_prospective_term(message):
             if type(message) is RequestVote and not message.transfer and self.has_primary(now_ms):
                 return  # The sender has only lost contact with a working primary, so ignore its term (thesis 4.2.3).
@@ -278,6 +283,7 @@ class Raft(RaftState):
                 election.handle_request_vote(self, message, now_ms)
             case RequestVoteResponse():
                 election.handle_vote(self, message, now_ms)
+            # The primary transfers its role to this node, which starts an election at once if it may lead.
             case TimeoutNow():
                 if (
                     self.role is Role.REPLICA
@@ -308,6 +314,7 @@ class Raft(RaftState):
         If the caller applies entries itself, it passes the last applied index as `applied`, and `committed` stays
         empty.
         """
+        # First queue the remaining messages, and then collect the work for the disk and the state machine.
         log = self.log
         if self.members_changed:
             primary.track_members(self, now_ms)
@@ -317,6 +324,7 @@ class Raft(RaftState):
                 # write. So its entries can already count as durable, and a command can be committed in the same loop
                 # iteration that proposes it.
                 log.stable = log.commit = log.last
+            # This primary is no longer a voter, and the change that removed it is committed.
             elif self.node not in self.members.voters and self.member_history[-1][0] <= log.commit:
                 primary.step_down_removed(self, now_ms)
         if self.transfer_is_ready:

@@ -25,9 +25,10 @@ DOUBLINGS_MAX = 3  # A candidate waits at most two to six election timeouts for 
 def can_campaign(raft: RaftState) -> bool:
     """Return whether this node may stand for election.
 
-    It must be a voter in the latest committed membership, or in a later, uncommitted membership. A node may hold the
-    only copy of the uncommitted entry that removes it. Its log is then longer than all others, so no other node can win
-    an election, and the broker would stall if this node did not campaign.
+    Its disk must be undamaged (`may_campaign`) and not full (`has_room`). It must also be a voter in the latest
+    committed membership, or in a later, uncommitted membership. A node may hold the only copy of the uncommitted entry
+    that removes it. Its log is then longer than all others, so no other node can win an election, and the broker would
+    stall if this node did not campaign.
     """
     for index, members in reversed(raft.member_history):
         if raft.node in members.voters:
@@ -60,6 +61,10 @@ def campaign(raft: RaftState, now_ms: int, transfer: bool = False) -> None:
 
 
 def _request_votes(raft: RaftState, term: int, pre: bool, transfer: bool, now_ms: int) -> None:
+    """Vote for this node, ask the other voters for their votes in `term`, and set the time for the next attempt.
+
+    `pre` is true for a pre-vote, and `transfer` if the primary asked for this election.
+    """
     raft.votes = {raft.node: True}
     raft.votes_asked_ms = now_ms
 
@@ -73,7 +78,7 @@ def _request_votes(raft: RaftState, term: int, pre: bool, transfer: bool, now_ms
     for voter in raft.members.voters:
         if voter != raft.node:
             raft.send(voter, request)
-    _tally(raft, now_ms)
+    _tally(raft, now_ms)  # If this node is the only voter, its own vote already decides the election.
 
 
 def _tally(raft: RaftState, now_ms: int) -> None:
@@ -89,6 +94,7 @@ def _tally(raft: RaftState, now_ms: int) -> None:
 def handle_request_vote(raft: RaftState, request: RequestVote, now_ms: int) -> None:
     """Reply to a request for a pre-vote or a vote."""
     is_up_to_date = (request.last_term, request.last_index) >= (raft.log.last_term, raft.log.last)
+    # A pre-vote only asks whether this node would vote for the sender, so it changes neither term nor vote.
     if request.pre:
         is_granted = (
             is_up_to_date
@@ -103,6 +109,7 @@ def handle_request_vote(raft: RaftState, request: RequestVote, now_ms: int) -> N
         )
         return
 
+    # A real vote goes to only one node per term. `raft.vote` is 0 if this node has not voted yet.
     is_granted = is_up_to_date and raft.vote in (0, request.sender) and raft.role is not Role.PRIMARY
     if is_granted:
         raft.vote = request.sender
@@ -115,11 +122,9 @@ def _wins_tie(raft: RaftState, request: RequestVote, now_ms: int) -> bool:
 
     This node refuses if it has just started its own pre-vote, has an equal log, and has a lower id.
     """
-    is_tied = (request.last_term, request.last_index) == (
-        raft.log.last_term,
-        raft.log.last,
-    ) and raft.node < request.sender
-    return raft.role is Role.ASKING and is_tied and now_ms < raft.votes_asked_ms + raft.timing.heartbeat_ms
+    has_equal_log = (request.last_term, request.last_index) == (raft.log.last_term, raft.log.last)
+    has_precedence = has_equal_log and raft.node < request.sender
+    return raft.role is Role.ASKING and has_precedence and now_ms < raft.votes_asked_ms + raft.timing.heartbeat_ms
 
 
 def handle_vote(raft: RaftState, vote: RequestVoteResponse, now_ms: int) -> None:

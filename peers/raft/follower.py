@@ -28,9 +28,16 @@ SNAPSHOT_RETRY_MS = 60_000  # The interval between snapshot requests from a node
 
 
 def handle_append(raft: RaftState, append: AppendEntries, now_ms: int) -> None:
-    """Handle entries or a heartbeat from the primary of the current term."""
+    """Handle entries or a heartbeat from the primary of the current term.
+
+    If the entries continue this node's log, append them, advance the commit index and respond. Otherwise, request the
+    missing entries.
+    """
     if raft.role is Role.PRIMARY:
         raise SafetyViolation(f"nodes {raft.node} and {append.sender} are both primary of term {raft.term}")
+
+    # The primary numbers its broadcasts (`round`). A new broadcast, or a current reply to a fetch, shows that the
+    # primary is alive, so restart the election timer.
     if append.round > raft.received_round or (append.fetched and append.round == raft.received_round):
         if raft.role is not Role.REPLICA or raft.primary != append.sender:
             raft.become_replica(raft.term, append.sender, now_ms)
@@ -46,6 +53,7 @@ def handle_append(raft: RaftState, append: AppendEntries, now_ms: int) -> None:
     entries = append.entries
     prev_index = append.prev_index
     prev_term = append.prev_term
+    # A node whose disk is nearly full takes no entries, and treats the message as a heartbeat.
     if not raft.has_room:
         entries = ()
 
@@ -54,6 +62,7 @@ def handle_append(raft: RaftState, append: AppendEntries, now_ms: int) -> None:
         entries = entries[skipped:]
         prev_index = min(log.commit, prev_index + len(append.entries))
         prev_term = log.term_at(prev_index) or 0
+        # The whole message lies before the commit index, so there is nothing to append.
         if prev_index < log.commit:
             _respond(raft, append, log.commit)
             return
@@ -70,6 +79,7 @@ def handle_append(raft: RaftState, append: AppendEntries, now_ms: int) -> None:
     _respond(raft, append, raft.matched)
 
     if append.fetched and raft.matched > raft.fetch_after:  # A duplicate reply must not start another fetch.
+        # The fetch has succeeded. Allow the next one at once, and continue if the primary has more entries.
         raft.fetch_ms = 0
         if raft.matched < append.last:
             _request_entries(raft, append.sender, raft.matched, now_ms)
@@ -79,11 +89,13 @@ def on_data_arriving(raft: RaftState, is_fetched: bool, now_ms: int) -> None:
     """Handle the news that data from the primary is arriving, behind which its heartbeats may be waiting.
 
     This node starts no election, and tells the primary that it is alive, without confirming anything new. It still
-    grants votes, because the data may be the backlog of a primary that hangs.
+    grants votes, because the data may be the backlog of a primary that hangs. `is_fetched` is true if the data is the
+    reply to a fetch, which then is not repeated yet.
     """
     if is_fetched:
         raft.fetch_ms = max(raft.fetch_ms, now_ms + raft.timing.election_ms // 2)
     if now_ms - raft.last_received_ms > raft.timing.heartbeat_ms:
+        # Restart the election timer, whose duration is random, but never move the election earlier.
         due_ms = raft.election_due_ms
         raft.reset_election_timer(now_ms)
         raft.election_due_ms = max(due_ms, raft.election_due_ms)
@@ -98,6 +110,7 @@ def announce_protocol(raft: RaftState, now_ms: int) -> None:
 
 
 def _append_new(raft: RaftState, entries: Sequence[Entry]) -> None:
+    """Append the entries that the log does not have yet, after removing any conflicting entries."""
     for position, entry in enumerate(entries):
         existing_term = raft.log.term_at(entry.index)
         if existing_term == entry.term:
@@ -116,7 +129,7 @@ def _respond(raft: RaftState, append: AppendEntries, match: int) -> None:
 
 
 def _fetch_missing(raft: RaftState, append: AppendEntries, prev_index: int, now_ms: int) -> None:
-    """Request the log entries that this replica lacks.
+    """Request the log entries that this replica lacks, or a snapshot if its disk is full.
 
     The request is repeated only if it timed out, or if its reply still did not match the log.
     """
@@ -126,9 +139,11 @@ def _fetch_missing(raft: RaftState, append: AppendEntries, prev_index: int, now_
         _request_snapshot(raft, append.sender, now_ms)
         return
 
+    # Find the last index at which this log might match the primary's.
     after = min(log.last, prev_index)
     while after > log.commit and (log.term_at(after) or 0) > append.prev_term:
         after -= 1  # Terms never decrease along a log, so the primary cannot have a later term at this index.
+    # Wait for the previous request until `fetch_ms`, unless its reply shows that earlier entries are needed.
     if now_ms < raft.fetch_ms and not (append.fetched and after < raft.fetch_after):
         return
     _request_entries(raft, append.sender, after, now_ms)

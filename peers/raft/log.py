@@ -38,6 +38,7 @@ class RaftLog:
     """
 
     def __init__(self, floor: int, floor_term: int, source: Source, cache_bytes: int = 64 << 20) -> None:
+        # The module's docstring explains the following indexes.
         self.floor = floor
         self.last = floor
         self.stable = floor
@@ -48,13 +49,14 @@ class RaftLog:
         # Entries on disk from this index onwards must be deleted before writing.
         self.truncated_from: int | None = None
         self.source = source
+        # For each term in `_terms`, `_starts` has the index at which it starts.
         self._starts = [floor]
         self._terms = [floor_term]
         self._ends = array("Q")  # For each entry that has not been deleted, the total size of the log up to its end.
-        self._floor_end = 0
-        self._recent: dict[int, Entry] = {}
-        self._recent_first = floor + 1
-        self._recent_bytes = 0
+        self._floor_end = 0  # The total size of the log up to the end of the entry at `floor`.
+        self._recent: dict[int, Entry] = {}  # The cache of the latest entries, by index.
+        self._recent_first = floor + 1  # The index of the oldest cached entry.
+        self._recent_bytes = 0  # The estimated memory of the cached entries.
         self.cache_bytes = cache_bytes
 
     @property
@@ -88,12 +90,14 @@ class RaftLog:
             self.unwritten.append(entry)
 
     def _add(self, entry: Entry) -> None:
+        """Record the next entry's term and size, and add it to the cache. It is not queued for writing."""
         index = entry.index
         term = entry.term
         size = len(entry.payload)
         last_term = self._terms[-1]
         assert index == self.last + 1, (index, self.last)
         assert term >= last_term, (term, last_term)
+
         if term != last_term:
             self._starts.append(index)
             self._terms.append(term)
@@ -107,6 +111,7 @@ class RaftLog:
         if index <= self.commit:
             raise SafetyViolation(f"entry {index} is committed (up to {self.commit}) and was about to be truncated")
 
+        # Remove the entries from the cache and from the running total of sizes.
         for removed_index in range(index, self.last + 1):
             entry = self._recent.pop(removed_index, None)
             if entry is not None:
@@ -114,12 +119,14 @@ class RaftLog:
         del self._ends[index - self.floor - 1 :]
         self._recent_first = min(self._recent_first, index)
 
+        # If some of the entries were already handed to the disk, the next write must delete them there.
         if index <= self.written:
             self.truncated_from = index if self.truncated_from is None else min(self.truncated_from, index)
         self.unwritten = [entry for entry in self.unwritten if entry.index < index]
         self.stable = min(self.stable, index - 1)
         self.last = index - 1
 
+        # Forget the terms that have no entries left.
         while len(self._starts) > 1 and self._starts[-1] > self.last:
             self._starts.pop()
             self._terms.pop()
@@ -139,12 +146,14 @@ class RaftLog:
         """Return about `bytes_max` bytes of entries starting at `first`, and at least one entry if there is any."""
         entries: list[Entry] = []
         index = first
+        # Entries that are older than the cache come from disk.
         if index <= self.last and index not in self._recent:
             last_on_disk = min(self.last, self._recent_first - 1)
             entries = list(self.source(index, last_on_disk, bytes_max))
             bytes_max -= sum(len(entry.payload) + ENTRY_BYTES for entry in entries)
             index += len(entries)
 
+        # Continue with cached entries, as far as `bytes_max` allows.
         while index <= self.last and (bytes_max > 0 or not entries) and (entry := self._recent.get(index)) is not None:
             entries.append(entry)
             bytes_max -= len(entry.payload) + ENTRY_BYTES
@@ -181,16 +190,19 @@ class RaftLog:
         term = self.term_at(index)
         assert term is not None
 
+        # Forget the terms before the new floor.
         position = bisect_right(self._starts, index) - 1
         self._starts = [index, *self._starts[position + 1 :]]
         self._terms = [term, *self._terms[position + 1 :]]
 
+        # Remove the deleted entries from the cache.
         for removed_index in range(self._recent_first, index + 1):
             entry = self._recent.pop(removed_index, None)
             if entry is not None:
                 self._recent_bytes -= len(entry.payload) + ENTRY_BYTES
         self._recent_first = max(self._recent_first, index + 1)
 
+        # Remove them from the running total of sizes.
         self._floor_end = self._ends[index - self.floor - 1]
         del self._ends[: index - self.floor]
         self.floor = index

@@ -40,8 +40,11 @@ def become_primary(raft: RaftState, now_ms: int) -> None:
     raft.next_heartbeat_ms = now_ms + raft.timing.heartbeat_ms
     raft.quorum_check_ms = now_ms + raft.timing.election_ms
     raft.published = raft.log.last
-    # Committing this empty entry also commits all entries of earlier terms. The entry does not advance the log's clock:
-    # clients could not renew leases while there was no primary, so that time must not count against them.
+
+    # Append an empty entry.
+    # Committing it also commits all entries of earlier terms. The entry does not advance the log's clock: clients could
+    # not renew leases while there was no primary, so that time must not count against them.
+    # The zeros are the entry's timestamp, session and sequence number.
     raft.term_start = propose(raft, 0, 0, 0, Noop(raft.node), b"").index
 
 
@@ -66,7 +69,10 @@ def propose(
     once: str = "",
     values: tuple[str, ...] = (),
 ) -> Entry:
-    """Append a command to the log. The next `Ready` broadcasts it."""
+    """Append a command to the log, and return the new entry. The next `Ready` broadcasts it.
+
+    The arguments after `raft` become the fields of the `Entry`. A membership change takes effect at once.
+    """
     assert raft.role is Role.PRIMARY, raft.role
     assert not raft.transferee, raft.transferee
     index = raft.log.last + 1
@@ -98,7 +104,8 @@ def tick(raft: RaftState, now_ms: int) -> None:
         timeout_ms = raft.timing.election_ms + raft.log.bytes_after(raft.log.commit) // HANDLED_BYTES_PER_MS
         answering = [node for node, peer in raft.peers.items() if peer.last_received_ms + timeout_ms > now_ms]
         alive = {*answering, raft.node}
-        if sum(1 for voter in raft.members.voters if voter in alive) < quorum.size(raft.members.voters):
+        alive_voter_count = sum(1 for voter in raft.members.voters if voter in alive)
+        if alive_voter_count < quorum.size(raft.members.voters):
             raft.become_replica(raft.term, 0, now_ms)
             return
 
@@ -135,6 +142,7 @@ def handle_fetch(raft: RaftState, fetch: FetchEntries, bytes_max: int, now_ms: i
     if (peer := raft.peers.get(fetch.sender)) is not None:
         peer.last_received_ms = now_ms
 
+    # Find the last index at which the replica's log might match this log.
     after = min(fetch.after, raft.log.last)
     term = fetch.after_term
     while after > raft.log.floor and (raft.log.term_at(after) or 0) > term:
@@ -146,7 +154,9 @@ def handle_fetch(raft: RaftState, fetch: FetchEntries, bytes_max: int, now_ms: i
 
     if peer is not None and after == peer.served_after and now_ms < peer.served_ms:
         return  # The replica has repeated its request while the reply is still under way.
+
     entries = tuple(raft.log.entries(after + 1, bytes_max)) if after < raft.log.last else ()
+    # Remember a large reply and when it should have arrived, so that it is not sent twice.
     if peer is not None and (size := sum(len(entry.payload) for entry in entries)) >= LARGE_BYTES:
         peer.served_after = after
         peer.served_ms = now_ms + raft.timing.election_ms // 2 + size // HANDLED_BYTES_PER_MS
@@ -202,6 +212,7 @@ def broadcast_append(raft: RaftState) -> None:
 
     raft.round += 1
     entries: tuple[Entry, ...] = ()
+    # `published` is the last index that was broadcast, so the later entries are at the end of `unwritten`.
     if raft.published < raft.log.last:
         entries = tuple(raft.log.unwritten[-(raft.log.last - raft.published) :])
     append = _append_message(raft, raft.published, entries, fetched=False)

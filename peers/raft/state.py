@@ -69,13 +69,16 @@ class RaftState:
         self.primary = 0  # The id of the current primary, or 0 if it is unknown.
         self.may_campaign = True  # False if committed entries are damaged on this disk, so this node must not lead.
         self.has_room = True  # False if the disk is nearly full, so this node takes no entries and must not lead.
+        # Each membership with the log index at which it took effect, oldest first.
         self.member_history: list[tuple[int, Members]] = [(log.floor, members)]
         self._member_changes: dict[int, SetMembers] = {}  # The membership changes in the log, by index.
         self.apply_member_changes(log.changes)
+
         # Output for the next `Ready`.
         self.messages: list[tuple[int, RaftMessage]] = []
         self.broadcasts: list[RaftMessage] = []
         self.snapshot_targets: list[int] = []
+
         # State that is used as a replica.
         self.last_received_ms = -FOREVER_MS  # When the last message from the primary arrived.
         self.election_due_ms = 0  # When the election timeout expires.
@@ -86,9 +89,11 @@ class RaftState:
         # The later protocol version that this node should announce to the primary, or 0 if there is none.
         self.newer_protocol = 0
         self.announce_ms = 0  # When to announce `newer_protocol` to the primary again.
+
         # State that is used as a pre-candidate or candidate.
         self.votes: dict[int, bool] = {}
         self.votes_asked_ms = -FOREVER_MS
+
         # State that is used as the primary.
         self.peers: dict[int, PeerProgress] = {}
         self.round = 0  # The number of the latest broadcast.
@@ -190,8 +195,10 @@ class RaftState:
         if term != self.term:
             self.term = term
             self.vote = 0
+            # What this node knew about the previous primary's log and broadcasts no longer applies.
             self.matched = self.received_round = 0
         if primary != self.primary:
+            # Allow fetching from the new primary, and announcing the protocol to it, at once.
             self.fetch_ms = self.announce_ms = 0
         self.role = Role.REPLICA
         self.primary = primary

@@ -126,6 +126,8 @@ def encode_message(message: AnyMessage, cluster: str, disk: DiskReport, encode: 
     shape = SHAPES[code]
     fields: list[Any] = list(message)
 
+    # Move the entries or the payload out of the fields, into frames after the header. The small entries share the first
+    # of these frames, and each large entry gets its own.
     sizes: list[int] = []
     tail: list[bytes] = []
     if shape.entries is not None and (entries := fields.pop(shape.entries)):
@@ -143,6 +145,7 @@ def encode_message(message: AnyMessage, cluster: str, disk: DiskReport, encode: 
 
 def cut_frames(frames: list[bytes]) -> list[bytes]:
     """Cut a message's large frames into pieces, without copying them. An empty frame follows the pieces of each."""
+    # The first two frames, the magic bytes and the header, are never cut.
     if all(len(frame) <= FRAME_BYTES for frame in frames[2:]):
         return frames
     pieces: list[Any] = [MAGIC_OF_CUT, frames[1]]
@@ -154,9 +157,13 @@ def cut_frames(frames: list[bytes]) -> list[bytes]:
 
 
 def join_frames(pieces: list[bytes]) -> list[bytes]:
-    """Undo `cut_frames`. Raises BadFrames if the last frame is incomplete."""
+    """Undo `cut_frames`, or return the frames unchanged if they were not cut.
+
+    Raises BadFrames if the last frame is incomplete.
+    """
     if not pieces or pieces[0] != MAGIC_OF_CUT:
         return pieces
+    # After the magic bytes and the header, each empty piece marks the end of a frame.
     frames = [MAGIC, *pieces[1:2]]
     start = 2
     for end in range(2, len(pieces)):
@@ -176,6 +183,7 @@ def read_header(frames: Sequence[bytes]) -> Header:
         raise BadFrames(f"the header has {len(frames[1])} bytes")
 
     try:
+        # The argument False makes msgpack arrays decode as tuples.
         header = Header(*unpack(frames[1], "the header", False, NESTING_MAX))
     except Exception as error:  # This includes the TypeError for a wrong number of fields.
         raise BadFrames(f"the header cannot be decoded: {type(error).__name__}") from error
@@ -198,6 +206,8 @@ def decode_message(header: Header, frames: Sequence[bytes]) -> tuple[AnyMessage,
     if tuple(map(type, fields)) != types or min(fields) < 0 or max(fields) > NUMBER_MAX:
         raise BadFrames("the fields of the message are of other types or out of range")
 
+    # The entries or the payload travel in the frames after the header. Put them back among the fields. The entries get
+    # a placeholder, because decoding them needs the other fields.
     raws: list[bytes] = []
     if entries_index is not None:
         raws = _split_entries(header.sizes, frames[2:])
@@ -213,6 +223,7 @@ def decode_message(header: Header, frames: Sequence[bytes]) -> tuple[AnyMessage,
     if message.sender != header.sender:
         raise BadFrames(f"node {header.sender} sent a message of node {message.sender}")
 
+    # Decode or verify the contents of the message types that carry data.
     if type(message) is AppendEntries:
         return message._replace(entries=_decode_entries(message, raws)), raws
     if type(message) is SnapshotChunk and not message.is_sound:
@@ -231,7 +242,10 @@ def decode_message(header: Header, frames: Sequence[bytes]) -> tuple[AnyMessage,
 
 
 def _split_entries(sizes: tuple[Any, ...], tail: Sequence[bytes]) -> list[bytes]:
-    """Split the frames after the header into the raw bytes of each entry."""
+    """Split the frames after the header into the raw bytes of each entry. Raises BadFrames if `sizes` does not fit.
+
+    The first frame holds all small entries, and each further frame holds one large entry.
+    """
     if not sizes and not tail:
         return []
     if {*map(type, sizes)} != {int} or min(sizes) < 0:
@@ -248,6 +262,7 @@ def _split_entries(sizes: tuple[Any, ...], tail: Sequence[bytes]) -> list[bytes]
         else:
             raws.append(next(large_frames, b""))
 
+    # All frames must be used up, and no entry may be shorter or longer than announced.
     if position != len(small_frame) or next(large_frames, None) is not None or sum(map(len, raws)) != sum(sizes):
         raise BadFrames("the entries are of other sizes than the header says")
     return raws

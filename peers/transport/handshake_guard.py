@@ -75,10 +75,12 @@ class HandshakeGuard:
             monitor.close(0)
 
     def _run(self) -> None:
+        """Watch new connections and enforce the limit until `close` is called. Runs in the guard's thread."""
         poller = zmq.Poller()
         for source in (self._stopped, *self._monitors):
             poller.register(source, zmq.POLLIN)
         try:
+            # `close` closes the other end of `_stopped`, which makes it readable.
             while self._stopped.fileno() not in dict(poller.poll(self._wait_ms())):
                 for monitor in self._monitors:
                     self._watch_accepted(monitor)
@@ -98,6 +100,10 @@ class HandshakeGuard:
                 self._watched[connection] = time.monotonic() + self._watch_s
 
     def _enforce_limit(self) -> None:
+        """Close the connections that have sent the most, until the rest have sent at most RECEIVED_MAX bytes in total.
+
+        Connections that are no longer new are not watched anymore.
+        """
         now_s = time.monotonic()
         self._watched = {connection: until_s for connection, until_s in self._watched.items() if now_s < until_s}
 

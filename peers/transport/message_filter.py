@@ -50,16 +50,17 @@ class MessageFilter:
                 f"a node with the key of node {key_owner} claims to be node {node}",
                 "if it is new, run `penstock cluster add`; otherwise compare the public keys in all configurations",
             )
+        # Accept only the exact spelling of the id, without leading zeros.
         elif route == b"%d" % node:
             return node
         self.dropped["foreign"] += 1
         return 0
 
     def accept(self, frames: list[bytes], sender: int, is_proven: bool) -> AnyMessage | None:
-        """Decode frames that arrived on a connection from `sender`. Return None if the message is ignored.
+        """Decode frames that arrived on a connection from `sender`. Return the message, or None if it is dropped.
 
         `is_proven` is true if the connection is known to belong to `sender`. Only then is the sender's disk id
-        remembered.
+        remembered. Received log entries are added to the entry cache.
         """
         try:
             frames = join_frames(frames)
@@ -88,6 +89,10 @@ class MessageFilter:
         return message
 
     def _reason_to_drop(self, header: Header, sender: int, is_proven: bool) -> str:
+        """Return the reason for dropping a message ("foreign", "replaced" or "outdated"), or "" to accept it.
+
+        Problems that an operator must fix are also logged.
+        """
         if header.cluster != self._cluster:
             self._log(
                 f"{_describe_sender(sender, is_proven)} belongs to cluster {header.cluster!r:.80}, not to "

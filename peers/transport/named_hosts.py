@@ -31,7 +31,8 @@ class NamedHosts:
     def resolve(self, endpoint: str, listen: str) -> str | None:
         """Return `endpoint` with its host name resolved, or None if the address is not known yet.
 
-        `listen` is the main endpoint of the same node, whose lookup is used.
+        `listen` is the main endpoint of the same node, whose lookup is used, and started if necessary. An endpoint
+        without a host name, or with another host than `listen`, is returned unchanged.
         """
         parsed = parse(endpoint)
         host = self._hosts.get(listen)
@@ -55,6 +56,10 @@ class NamedHosts:
         return [node for node, listen in missing.items() if parse(listen).is_name and self._has_moved(listen, now_s)]
 
     def _has_moved(self, listen: str, now_s: float) -> bool:
+        """Advance the lookup of an endpoint's host name, and return whether it has just found a new address.
+
+        This starts a lookup if one is due, or collects the result of a finished one and updates `reasons`.
+        """
         search = self._searches.get(listen)
         if search is None:
             if now_s >= self._next_s.get(listen, 0.0):
@@ -74,6 +79,7 @@ class NamedHosts:
         new_host = search.resolved_endpoint.host
         self._hosts[listen] = new_host
         address = parse_ip_address(new_host)
+        # The node is still unreachable at the same loopback address, which suggests a wrong entry in /etc/hosts.
         if old_host == new_host and address is not None and address.is_loopback:
             self.reasons[listen] = f"on this machine, {parse(listen).host} is {new_host}: see /etc/hosts"
         else:

@@ -70,6 +70,7 @@ class NodeIdentities:
         self.reports: dict[int, DiskReport] = dict(reports or {})
         self.is_changed = False  # True if `disk_ids` has changed, and must be written before messages are handled.
         self.confirmed_by: set[int] = set()  # The nodes that have confirmed that they accept this process's messages.
+        # Set once another node has reported that this node's disk is a different disk or an older copy.
         self.refusal: IdentityConflict | None = None
         self.members: Collection[int] | None = None  # The members according to the log, or None if not known yet.
         self.removed: set[int] = set()  # The nodes that were removed from the membership.
@@ -149,9 +150,17 @@ class NodeIdentities:
             self.greet(message.sender, needs_reply=False)
 
     def _compare(self, message: IdentityMessage) -> None:
+        """Compare what the sender knows about this node with this node's disk, and record the result.
+
+        The result is a conflict (`refusal`), an objection that may pass (`objecting`), or a confirmation
+        (`confirmed_by`).
+        """
         objection = self.objection(message)
         self.objecting.discard(message.sender)
+        # `message.known`, `process` and `written` are the disk id, process and write count that the sender last saw
+        # from this node. `known` is 0 if it has seen none.
         is_this_process = message.process == self.local_report.process
+
         # Check whether this node's disk is an outdated copy before looking at objections. An objection that this node
         # was removed is not final: the removal may still be undone while the node that knows of the lost writes is
         # down.
@@ -165,6 +174,7 @@ class NodeIdentities:
             if objection is not Objection.REMOVED:
                 self.objecting.add(message.sender)
         elif message.known not in (0, self.local_report.number):
+            # The sender remembers a different disk.
             self.refusal = IdentityConflict(message.sender, message.known)
         elif is_this_process:
             self.confirmed_by.add(message.sender)

@@ -62,7 +62,10 @@ class Refusals:
         self._log(f"no connection to node {node} at {endpoint}: {reason}")
 
     def on_handshake_failed(self, node: int, endpoint: str, event: int, status: int) -> None:
-        """Record a failed handshake with `node`. `event` and `status` come from libzmq's socket monitor."""
+        """Record and log why a handshake with `node` failed. `event` and `status` come from libzmq's socket monitor.
+
+        A connection that was simply closed is reported only if that keeps happening.
+        """
         if event == CLOSED:  # For this event, `status` is an errno.
             if status not in (errno.EPIPE, errno.ECONNRESET):
                 self._closed.pop(node, None)
@@ -73,6 +76,7 @@ class Refusals:
             if count + 1 < CLOSED_MAX or now_s < first_s + STARTING_S:
                 return
 
+        # Choose the explanation. For a refused key (the event AUTH), `status` is the other node's status code.
         if event == CLOSED and self._has_keys:
             reason = f"it has no key, or its key differs from the public_key that is listed here for node {node}"
             remedy = "correct the list: `penstock init` shows the key on that node"
@@ -95,7 +99,7 @@ class Refusals:
         self._log(f"no connection to node {node} at {endpoint}: {reason}; {remedy}")
 
     def on_objection(self, node: int, objection: Objection | None) -> None:
-        """Record why `node` does not accept this node as a member, or clear the reason if `objection` is None."""
+        """Record and log why `node` does not accept this node as a member. If `objection` is None, clear the reason."""
         if objection is None:
             self.reasons.pop(node, None)
             return

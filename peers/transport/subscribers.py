@@ -58,7 +58,9 @@ class Subscribers:
             return
         self._checked_bytes = published
 
+        # The `_then` counts date from the last time that the connection had no backlog.
         for descriptor, (connection, published_then, arrived_then) in [*self._connections.items()]:
+            # The kernel reports the bytes that have reached the node (or None if unknown), and the bytes still queued.
             arrived, queued = connection.count_outgoing_bytes()
             if not queued:
                 self._connections[descriptor] = connection, published, arrived or 0

@@ -47,7 +47,11 @@ class Transfers:
             self._flows.pop((node, channel), None)
 
     def check_progress(self, now_ms: int) -> list[tuple[int, Direction]]:
-        """Return the connections on which data has moved in bulk since the last check."""
+        """Return (node, direction) for the connections on which data has moved in bulk since the last check.
+
+        This also counts how long each peer has been silent, for `take_silent`. Before `due_ms`, it does nothing and
+        returns an empty list.
+        """
         if now_ms < self.due_ms:
             return []
         self.due_ms = now_ms + self._election_ms // CHECKS_PER_TIMEOUT if self._flows else FOREVER_MS
@@ -55,7 +59,8 @@ class Transfers:
         moving = []
         for (node, channel), (flow, count_bytes) in self._flows.items():
             flow.update(count_bytes(), now_ms)
-            if flow.is_leaving if channel is Direction.TO_PEER else flow.is_arriving:
+            is_moving = flow.is_leaving if channel is Direction.TO_PEER else flow.is_arriving
+            if is_moving:
                 moving.append((node, channel))
             if channel is Direction.FROM_PEER:
                 self._quiet_checks[node] = self._quiet_checks[node] + 1 if flow.is_quiet else 0
@@ -78,8 +83,10 @@ class Transfers:
         A heartbeat that has overtaken the broadcasts names entries that are still arriving. It must not reveal a gap,
         or the replica would fetch them too.
         """
+        # Only heartbeats are changed, and only if the sender's broadcasts have recently been arriving in bulk.
         if not isinstance(message, AppendEntries) or message.entries or message.fetched:
             return message
         if now_ms - self._broadcasts_ms.get(message.sender, -FOREVER_MS) >= self._election_ms // 2:
             return message
+        # Index 0 is before the start of every log, so it never looks like a gap.
         return message._replace(prev_index=0, prev_term=0)

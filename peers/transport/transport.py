@@ -122,20 +122,22 @@ class PeerTransport:
         self.drained = True
         self.cuts_frames = False  # Whether all nodes can read frames that are cut into pieces.
         self.transfers = Transfers(election_ms)
-        self.moving: list[
-            tuple[int, Direction]
-        ] = []  # The connections on which the last `receive` saw data move in bulk.
+        # The connections on which the last `receive` saw data move in bulk.
+        self.moving: list[tuple[int, Direction]] = []
+
         self._now_ms = 0
         self._dealer_connections: dict[int, KernelSocket] = {}  # The connection of each peer's DEALER.
         self.addresses = {peer: address for peer, address in peers.items() if peer != node}
         context.set(zmq.IO_THREADS, THREADS)  # This must be set before the context's first socket is created.
         self._sockets = Sockets(context, election_ms, frame_max, keys)
         self._peers: dict[int, _Peer] = {}
+        # The function that reads one message from each socket.
         self._sources: dict[Any, Callable[[Socket], PeerMessage | None]] = {}
         self._ready = ReadySockets()
         self._connected: set[int] = set()
-        self._lost: list[int] = []
+        self._lost: list[int] = []  # The peers whose connection has broken since the last `take_lost`.
         self.received_bytes = 0  # The number of bytes that the latest `receive` read.
+
         self._given_up: dict[int, float] = {}  # When to reconnect to each peer that libzmq has given up on.
         self._unanswered: dict[int, int] = {}  # The number of unanswered identity requests, by peer.
         self._next_ask_s = 0.0  # When to send the next identity requests to silent peers.
@@ -161,6 +163,10 @@ class PeerTransport:
             raise
 
     def _open_sockets(self, has_keys: bool) -> None:
+        """Create the ROUTER and XPUB sockets without binding them.
+
+        With keys, also set up authentication and its guard.
+        """
         if has_keys:
             self._authenticator = ZapAuthenticator(self._sockets.open(zmq.REP, QUEUE_MAX), self._on_key_refused)
             self._watch(self._authenticator.socket, self._answer_zap)
@@ -198,6 +204,7 @@ class PeerTransport:
         if self._authenticator is not None:
             self._authenticator.allow(node, address.key)
 
+        # Give the peer the least used I/O thread. Thread 0 serves incoming connections.
         used_threads = [peer.thread for peer in self._peers.values()]
         thread = min(range(1, THREADS), key=used_threads.count)
         dealer = self._sockets.open(zmq.DEALER, QUEUE_MAX, address.listen, address.key, thread)
@@ -225,13 +232,17 @@ class PeerTransport:
                     'give "tcp://HOST:PORT" or "ipc://PATH"',
                 ) from error
 
+        # Register the function that reads each socket. This node chose the address, so the sender is proven.
         self._watch(sub, lambda source: self._accept(self._read(source), node, is_proven=True))
         self._watch(dealer, lambda source: self._read_dealer(source, node))
         for monitor in monitors:
             self._watch(monitor, lambda source: self._read_monitor(source, node))
 
     def remove_peer(self, node: int) -> None:
-        """Close any outgoing connections to a node. Its incoming connections stay open."""
+        """Close any outgoing connections to a node, and forget its address and key.
+
+        Its incoming connections stay open.
+        """
         self._connected.discard(node)
         self._given_up.pop(node, None)
         self._dealer_connections.pop(node, None)
@@ -259,7 +270,7 @@ class PeerTransport:
             self._authenticator.revoke(node, is_removed=True)
         self.remove_peer(node)
         self.identities.removed.add(node)
-        self.refusals.on_connected(node)
+        self.refusals.on_connected(node)  # This only clears any recorded problem with the node.
         self._incoming.close_all(node)
         self.transfers.forget(node, Direction.TO_PEER)
 
@@ -296,7 +307,8 @@ class PeerTransport:
             if message is not previous:  # The same message often goes to several nodes, so encode it only once.
                 previous = message
                 frames = self._encode_frames(message)
-            if not self._send_to(node, frames, type(message) is IdentityMessage and message.answer):
+            is_question = type(message) is IdentityMessage and message.answer
+            if not self._send_to(node, frames, is_question):
                 self.unsent += 1
 
     def _send_to(self, node: int, frames: list[bytes], is_question: bool) -> bool:
@@ -308,6 +320,7 @@ class PeerTransport:
         peer = self._peers.get(node)
         if is_question and peer is not None:
             return self._send(peer.dealer, frames)
+        # Prefer the connection that the receiver made, on which it can trust the sender. The first frame addresses it.
         return self._send(self._router, [b"%d" % node, *frames]) or (
             peer is not None and self._send(peer.dealer, frames)
         )
@@ -322,6 +335,7 @@ class PeerTransport:
         self._ready.mark_used(socket)
         send: Any = super(zmq.Socket, socket).send  # This skips a wrapper that is written in Python.
         try:
+            # The third argument of `send` says whether to copy the frame.
             for frame in frames[:-1]:
                 send(frame, NOBLOCK_SNDMORE, len(frame) < ZERO_COPY)
             send(frames[-1], NOBLOCK, len(frames[-1]) < ZERO_COPY)
@@ -350,11 +364,13 @@ class PeerTransport:
         `drained` is set to False.
         """
         received: list[PeerMessage] = []
+        # Re-raise an error that has stopped the handshake guard's thread.
         if self._guard.fault is not None:
             raise self._guard.fault
         self._now_ms = now_ms
         self.moving = []
 
+        # Maintain the connections before reading from them.
         if now_ms >= self.transfers.due_ms:
             self._check_transfers()
         if self._given_up:
@@ -408,9 +424,10 @@ class PeerTransport:
         return frames
 
     def _accept(self, frames: list[bytes], sender: int, is_proven: bool) -> PeerMessage | None:
-        """Filter one message, and return it if the caller should handle it.
+        """Filter one message, and return it if the caller should handle it, or else None.
 
-        `is_proven` is true if the key or the connection's address proves that it comes from `sender`.
+        Identity messages are handled here. `is_proven` is true if the key or the connection's address proves that the
+        message comes from `sender`.
         """
         message = self.filter.accept(frames, sender, is_proven)
         if isinstance(message, IdentityMessage):
@@ -421,6 +438,8 @@ class PeerTransport:
                 if objection is Objection.REMOVED:
                     self._to_disconnect.append(sender)
             return None
+
+        # An unproven message is passed on only if it claims to come from an unknown node, which may have just joined.
         if is_proven or not (sender in self._peers or sender in self.identities.removed):
             return message
         # Drop the message, because any process could have sent it. A real peer replies on this node's connection to it.
@@ -449,18 +468,21 @@ class PeerTransport:
                 self.identities.greet(node, needs_reply=True)
 
     def _read_router(self, router: Socket) -> PeerMessage | None:
-        """Read a message from a connection that another node made.
+        """Read a message from a connection that another node made. Return None if there is nothing to pass on.
 
         Without keys, unknown nodes can also send messages, and Raft decides whether to use them.
         """
         route = router.recv(NOBLOCK, copy=False)
         frames = self._read(router) if route.more else []
+        # `key_owner` is None if keys are not in use, and 0 if the connection's key has been revoked.
         key_owner = self._key_owner(route)
         sender = 0 if key_owner == 0 else self.filter.sender(route.bytes, key_owner)
         if not sender:
             return None
 
         connection = self._incoming.record(route, sender)
+        # This connection carries this node's messages to the sender, so follow its progress if the kernel counts its
+        # bytes.
         if has_counters(self.address.listen) and (key_owner or sender in self._peers):
             self._track_transfer(sender, Direction.TO_PEER, connection)
         return self._accept(frames, sender, is_proven=key_owner is not None)
@@ -472,6 +494,7 @@ class PeerTransport:
         fill the memory.
         """
         frame = pub.recv(NOBLOCK, copy=False)
+        # The frame is one byte (1 to subscribe, 0 to unsubscribe), followed by the topic.
         if len(frame) > 1:
             self._incoming.close_connection(frame)
             return
@@ -491,6 +514,7 @@ class PeerTransport:
         # The authenticator sets User-Id to the public key.
         owner = self._authenticator.owner(str(frame.get("User-Id")))
         if not owner:
+            # Record the connection under the node id 0, so that `close_all` finds it.
             self._incoming.record(frame, owner)
             self._incoming.close_all(owner)
         return owner
@@ -509,10 +533,12 @@ class PeerTransport:
         self._authenticator.answer(self._read(socket))
 
     def _read_monitor(self, monitor: Socket, node: int) -> None:
+        """Handle one event about the outgoing connections to `node`: opened, connected, failed or disconnected."""
         report = socket_event(self._read(monitor))
         event = report.event
         if event == OPENED:
             if has_counters(self.addresses[node].listen):
+                # The first monitor belongs to the DEALER socket, and the second to the SUB socket.
                 channel = Direction.FROM_PEER if monitor is self._peers[node].monitors[0] else Direction.BROADCASTS
                 self._track_transfer(node, channel, KernelSocket.of(report.value))
         elif event == CONNECTED:
@@ -545,6 +571,7 @@ class PeerTransport:
         """Close all sockets. Messages that libzmq cannot send within LINGER_MS are dropped."""
         for node in list(self._peers):
             self.remove_peer(node)
+        # These attributes may not exist if `__init__` has failed.
         for name in ("_router", "_pub"):
             socket = getattr(self, name, None)
             if socket is not None:
