@@ -243,10 +243,10 @@ class Connection(BaseConnection):
         closed.
         """
         is_io_thread = thread_id == self._io_ident
-        if self._leader is not None and self._leader != thread_id:
-            self._wake_io.set()
         wakeup = self._wake_io if is_io_thread else self._wake_app
-        is_nested = self._leader == thread_id
+        if self._leader not in (None, thread_id):
+            self._wake_io.set()  # this thread takes over from the background thread
+        is_nested = self._leader == thread_id  # a signal handler has interrupted this thread's own I/O
         self._leader = thread_id
 
         try:
@@ -266,7 +266,8 @@ class Connection(BaseConnection):
 
                 socket = self._io_loop.socket
                 # A poll object is not reentrant, so a nested call from a signal handler gets a new poll object.
-                poll = self._new_poll(wakeup) if is_nested or wakeup not in self._polls else self._polls[wakeup]
+                needs_new_poll = is_nested or wakeup not in self._polls
+                poll = self._new_poll(wakeup) if needs_new_poll else self._polls[wakeup]
                 self.lock.release()
                 try:
                     readable = poll.poll(timeout_ms)
@@ -278,19 +279,23 @@ class Connection(BaseConnection):
                 if self._leader != thread_id:
                     self._wake_leader()  # another thread has taken over the I/O, and its reply may just have arrived
                 if is_io_thread and self._turn_ms - self._used_ms < USED_MS:
-                    break
+                    break  # another thread is using the connection, so leave the I/O to it
         finally:
-            if is_nested:
-                wakeup.set()  # the wait that the signal handler interrupted may be over, so make it check again
-            elif self._leader == thread_id:
-                self._stop_leading(is_io_thread)
+            self._stop_leading(thread_id, wakeup, is_nested)
         return None
 
-    def _stop_leading(self, is_io_thread: bool) -> None:
+    def _stop_leading(self, thread_id: int, wakeup: Wakeup, is_nested: bool) -> None:
+        """Hand the I/O back to the interrupted wait of this thread, or else to any thread that needs it."""
+        if is_nested:
+            wakeup.set()  # the wait that the signal handler interrupted may be over, so make it check again
+            return
+        if self._leader != thread_id:  # another thread has already taken over
+            return
+
         self._leader = None
         if self._follower_count:
             self._changed.notify_all()
-        if not is_io_thread:
+        if thread_id != self._io_ident:
             self._used_ms = self._turn_ms
             self._has_other_led = True
             self._end_rest()

@@ -99,13 +99,13 @@ class IoLoop:
 
                 if session.epoch != self._epoch:
                     self._renew_epoch()
-                if session.finished:
+
+                finished = session.finished
+                session.finished = []
+                for request in finished:
                     has_changed = True
-                    finished = session.finished
-                    session.finished = []
-                    for request in finished:
-                        if request.then is not None:
-                            request.then(request)
+                    if request.then is not None:
+                        request.then(request)
 
                 if session.held:
                     session.send_held(now_ms)
