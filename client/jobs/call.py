@@ -22,12 +22,14 @@ from ..connection.steps import Deadline, Steps, within
 from ..connection.traced_steps import Pack, trace_steps
 from ..messages.tracked_sends import wait_for_lanes
 from ..session.request import OneWayRequest, Request
+from ..session.terms import Term
 from . import idle, other_code
 from .idle import explain_delay
 from .outcomes import LONG_POLL_MS, JobOutcome, fetch_large
 from .spec import JobSpec
 
 TTL_OVER = "its time to live was over"  # the broker's reason for a job whose ttl has expired
+_WAIT_LONGER = "wait longer"  # the hint if no cause of a delay is known
 
 
 def call(connection: BaseConnection, spec: JobSpec, body: bytes, timeout: Duration | None, keep: bool) -> Steps[Any]:
@@ -66,29 +68,19 @@ def _call(
 
     if request.body["status"] in UNFINISHED and not deadline.over:
         Background(connection, idle.warn_if_not_taken(queue, offset))
-    while (status := request.body["status"]) in UNFINISHED or (
-        has_timeout_ttl and request.body.get("reason") == TTL_OVER
-    ):
-        if deadline.over or status not in UNFINISHED:
-            hint = "wait longer"
-            with contextlib.suppress(PenstockError):
-                hint = (yield from explain_delay(queue, offset)) if status in UNFINISHED else hint
-            if not keep:
-                yield from _give_up(job_args)
-                cause_prefix = "" if hint == "wait longer" else f"{hint}; "
-                hint = f"{cause_prefix}the job will not continue: use a longer timeout, or keep=True"
-            within_text = f"within {deadline.timeout_s:g} s"
-            raise make_overdue(f"job {queue}/{offset} is {status} and did not end {within_text}", hint)
-
+    while request.body["status"] in UNFINISHED and not deadline.over:
         wait_ms = deadline.wait_ms(LONG_POLL_MS)
         request = yield Request("job_result", {**job_args, "wait_ms": wait_ms}, wait_ms=wait_ms, orphaned=abandon)
         if term_count != terms.count:
-            from .restores import find_lost, make_error  # imported here because few programs need it
-
             term = terms.find_next(term_count)
             term_count = terms.count
-            if (yield from find_lost(queue, term, {offset: 0})):
-                raise make_error(queue, offset)
+            yield from _check_not_lost(queue, offset, term)
+
+    status = request.body["status"]
+    has_timed_out = status in UNFINISHED or (has_timeout_ttl and request.body.get("reason") == TTL_OVER)
+    if has_timed_out:
+        hint = yield from _handle_timeout(queue, offset, status, job_args, keep)
+        raise make_overdue(f"job {queue}/{offset} is {status} and did not end within {deadline.timeout_s:g} s", hint)
 
     outcome = JobOutcome.from_answer(queue, offset, request)
     yield from fetch_large([outcome])
@@ -101,6 +93,28 @@ def _call(
 
 def _job_args(queue: str, reply: Request) -> dict[str, Any]:
     return {"queue": queue, "offset": reply.body["offset"], **QueueRef.of_reply(queue, reply.body).args}
+
+
+def _check_not_lost(queue: str, offset: int, term: Term) -> Steps[None]:
+    """Raise an error if the broker has lost the job, which was submitted before `term`, in a restore."""
+    from .restores import find_lost, make_error  # imported here because few programs need it
+
+    if (yield from find_lost(queue, term, {offset: 0})):
+        raise make_error(queue, offset)
+
+
+def _handle_timeout(queue: str, offset: int, status: str, job_args: Mapping[str, Any], keep: bool) -> Steps[str]:
+    """Give up an overdue job unless `keep` is set, and return the hint for the error."""
+    hint = _WAIT_LONGER
+    if status in UNFINISHED:
+        with contextlib.suppress(PenstockError):
+            hint = yield from explain_delay(queue, offset)
+    if keep:
+        return hint
+
+    yield from _give_up(job_args)
+    cause_prefix = "" if hint == _WAIT_LONGER else f"{hint}; "
+    return f"{cause_prefix}the job will not continue: use a longer timeout, or keep=True"
 
 
 def _give_up(job_args: Mapping[str, Any]) -> Steps[None]:

@@ -146,31 +146,46 @@ def pack_rows(spec: JobSpec, rows: Iterable[Any], task: Any = None) -> tuple[Job
 
     If `task` is given, it checks and converts the arguments. Raises InvalidArgument.
     """
-    packed = PackedJobs()
-    headers = CallHeaders()
-    inputs = dict[int, Inputs]()
-    names = ("arguments", "dictionaries") if task else ("many_args", "values")
+    packer = _RowPacker(spec, task)
+    if task is None and type(rows) is list and not spec.uses_mpi:
+        rows = packer.pack_simple_rows(rows)
+    packed = packer.packed
+    packed.extend(packer.pack_bodies(rows))
 
-    def pack_fully(row: Any) -> bytes:
-        try:
-            if has_inputs := contains(row, Handle):
-                row, inputs[len(packed)] = with_references(row)
-            if task is not None:
-                if not isinstance(row, Mapping):
-                    raise InvalidArgument(f"the arguments of {spec} are {shown(row)}", "give a dictionary")
-                row, call_headers = task._prepare((), row, False, has_inputs)
-                headers.add(call_headers)
-            return values.pack(row)
-        except InvalidArgument as error:
-            if task is None:
-                raise
-            raise InvalidArgument(f"job {len(packed)}: {error.message}", error.hint) from error
+    spec = spec.with_call_headers(packer.headers)
+    if packer.inputs:
+        spec = spec.with_inputs([*map(packer.inputs.get, range(len(packed)))])
+    return spec, packed
 
-    def pack_bodies() -> Iterator[bytes]:
+
+class _RowPacker:
+    """Packs the rows of one submission, and collects the headers and inputs of their jobs."""
+
+    def __init__(self, spec: JobSpec, task: Any) -> None:
+        self.packed = PackedJobs()
+        self.headers = CallHeaders()
+        self.inputs: dict[int, Inputs] = {}  # by the job's index, for the jobs that refer to other jobs
+        self._spec = spec
+        self._task = task
+
+    def pack_simple_rows(self, rows: list[Any]) -> list[Any]:
+        """Add rows to `packed` until the quick packer fails, and return the remaining rows."""
+        zone_count = lost_zones.count
+        with suppress(Exception):  # `pack_bodies` goes on with the row that has failed.
+            self.packed.extend(map(values.small_packer(), rows))
+        self._spec.warn_of_zones(zone_count)
+        return rows[len(self.packed) :]
+
+    def pack_bodies(self, rows: Iterable[Any]) -> Iterator[bytes]:
+        """Yield the body of each row, which the caller must add to `packed` before it asks for the next."""
+        spec = self._spec
+        task = self._task
         pack = values.small_packer()
         uses_mpi = spec.uses_mpi
+        name, row_kind = ("arguments", "dictionaries") if task else ("many_args", "values")
+
         check = None
-        for row in check_iterable(rows, names[0], f"{names[1]}, one for each job"):
+        for row in check_iterable(rows, name, f"{row_kind}, one for each job"):
             body = None
             zone_count = lost_zones.count  # The generator may have packed other values.
             try:
@@ -181,25 +196,37 @@ def pack_rows(spec: JobSpec, rows: Iterable[Any], task: Any = None) -> tuple[Job
                     body = pack(row)
                 elif not getattr(task, "validate", None):  # The first row is always prepared fully.
                     check = getattr(task, "_plain_check", None)
-            except Exception:  # `pack_fully` handles parents and large arrays, and raises for a wrong row.
+            except Exception:  # `_pack_fully` handles parents and large arrays, and raises for a wrong row.
                 pass
-            body = body or pack_fully(row)
+            body = body or self._pack_fully(row)
+
             if lost_zones.count != zone_count:
                 spec.warn_of_zones(zone_count)
             if uses_mpi and values.ARRAY in body:
-                warn_of_fortran_order(str(spec) if spec.source else spec.task or spec.queue, [row])
+                self._warn_of_fortran_order(row)
             yield body
 
-    if task is None and type(rows) is list and not spec.uses_mpi:
-        zone_count = lost_zones.count
-        with suppress(Exception):  # The slower way below goes on with the row that has failed.
-            packed.extend(map(values.small_packer(), rows))
-        spec.warn_of_zones(zone_count)
-        rows = rows[len(packed) :]
+    def _pack_fully(self, row: Any) -> bytes:
+        """Pack a row that may refer to other jobs or need the task's conversions. Raises InvalidArgument."""
+        task = self._task
+        try:
+            if has_inputs := contains(row, Handle):
+                row, self.inputs[len(self.packed)] = with_references(row)
+            if task is not None:
+                if not isinstance(row, Mapping):
+                    raise InvalidArgument(f"the arguments of {self._spec} are {shown(row)}", "give a dictionary")
+                row, call_headers = task._prepare((), row, False, has_inputs)
+                self.headers.add(call_headers)
+            return values.pack(row)
+        except InvalidArgument as error:
+            if task is None:
+                raise
+            raise InvalidArgument(f"job {len(self.packed)}: {error.message}", error.hint) from error
 
-    packed.extend(pack_bodies())
-    spec = spec.with_call_headers(headers)
-    return spec.with_inputs([*map(inputs.get, range(len(packed)))]) if inputs else spec, packed
+    def _warn_of_fortran_order(self, row: Any) -> None:
+        spec = self._spec
+        subject = str(spec) if spec.source else spec.task or spec.queue
+        warn_of_fortran_order(subject, [row])
 
 
 def pack_task_calls(spec: JobSpec, iterables: Sequence[Iterable[Any]]) -> tuple[JobSpec, list[bytes]]:

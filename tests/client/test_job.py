@@ -141,6 +141,14 @@ def test_a_call_without_an_answer_times_out_and_is_cancelled_unless_it_is_kept(c
         client.call("nowhere", 1)
 
 
+def test_a_call_that_times_out_names_the_cause_before_the_advice(timed: Client) -> None:
+    with pytest.raises(Timeout) as timeout:
+        timed.call("q", 1, timeout=1, ttl="1h")
+    cause, _, advice = timeout.value.hint.rpartition("; ")
+    assert cause
+    assert advice.startswith("the job will not continue")
+
+
 def test_a_job_for_a_queue_that_does_not_exist_yet_is_told_who_creates_it(client: Client) -> None:
     with pytest.raises(NotFound, match="start its pool, which creates the queue"):
         client.submit("no-pool-yet", {"x": 1})

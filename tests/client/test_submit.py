@@ -226,6 +226,19 @@ def test_of_many_ids_those_that_are_taken_give_the_other_jobs(client: penstock.C
     assert [job.id for job in jobs] == ["work/2", "work/0", "work/3"]
 
 
+@pytest.mark.parametrize(("in_flight_max", "stored"), [(0, 0), (8, 1)])
+def test_the_first_refusal_stops_further_batches_and_is_raised(
+    client: penstock.Client, book: Queue, monkeypatch: pytest.MonkeyPatch, in_flight_max: int, stored: int
+) -> None:
+    monkeypatch.setattr("penstock.client.jobs.submit.SUBMIT_MAX", 1)
+    monkeypatch.setattr("penstock.client.jobs.submit.IN_FLIGHT_MAX", in_flight_max)
+    monkeypatch.setattr("penstock.client.jobs.submit._may_have_size_limit", lambda queue: iter(()))
+    book.ids = {"a": 100, "b": 101}
+    with pytest.raises(AlreadyExists) as refusal:
+        client.submit_many("work", [1, 2, 3], ids=["a", "b", "c"])
+    assert (refusal.value.job, refusal.value.stored) == ("work/100", stored)
+
+
 def test_an_id_of_somebody_else_is_an_error_also_if_others_give_their_jobs(
     client: penstock.Client, book: Queue
 ) -> None:
