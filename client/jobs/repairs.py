@@ -99,31 +99,48 @@ class Repair:
             requests = [Request("job_info", {"queue": queue, "offset": offset}) for queue, offset in chunk]
             yield AllOf(requests)
             for job, request in zip(chunk, requests, strict=True):
-                self._check_retriable(job, info := request.body)
-                if info["status"] == JobStatus.DEAD:
-                    self.dead.add(job)
-                    if info["properties"].get("on_failure") == "release":
-                        yield from self._put_after_parents(job, info["parents"])
-                        if info["headers"].get(FROM_PARENTS):  # All parents are arguments, so the job needs them.
-                            failed = (parent for key in self.needs[job] for parent in self.needs[key])
-                            waiting.update(parent for parent in failed if parent not in self.needs)
-                        continue
-                # The parents of a dead job have succeeded, but their retries may have failed.
-                parent_ranges = info.get("latest_parents", () if job in self.dead else info["parents"])
-                self.needs[job] = [(*parents,) for parents in parent_ranges]
-                for parents in self.needs[job]:
-                    ref = QueueRef.of_parent(parents[0], info.get(INCARNATIONS))
-                    if (ref.name, ref.incarnation) not in self._queues:
-                        self._queues.add((ref.name, ref.incarnation))
-                        with suppress(PermissionDenied):  # `_find_failed` explains that error.
-                            yield from ref.ask()
-                    if parents not in self.needs:
-                        self.needs[parents], missing = yield from _find_failed(parents, self.chosen)
-                        self._missing |= {parents: missing} if missing else {}
-                        waiting.update(parent for parent in self.needs[parents] if parent not in self.needs)
-                    _check_missing(info, self._missing.get(parents, ()))
-
+                yield from self._add_job(job, request.body, waiting)
             waiting.difference_update(chunk)
+
+    def _add_job(self, job: Job, info: Mapping[str, Any], waiting: set[Job]) -> Steps[None]:
+        """Record what a job needs, and put the failed jobs among that into `waiting`."""
+        self._check_retriable(job, info)
+        if info["status"] == JobStatus.DEAD:
+            self.dead.add(job)
+            if info["properties"].get("on_failure") == "release":
+                yield from self._put_after_parents(job, info["parents"])
+                if info["headers"].get(FROM_PARENTS):  # All parents are arguments, so the job needs them.
+                    for key in self.needs[job]:
+                        waiting.update(self._list_unplanned(key))
+                return
+
+        # The parents of a dead job have succeeded, but their retries may have failed.
+        parent_ranges = info.get("latest_parents", () if job in self.dead else info["parents"])
+        self.needs[job] = [(*parents,) for parents in parent_ranges]
+        for parents in self.needs[job]:
+            ref = QueueRef.of_parent(parents[0], info.get(INCARNATIONS))
+            if (ref.name, ref.incarnation) not in self._queues:
+                yield from self._check_queue(ref)
+            if parents not in self.needs:
+                yield from self._add_range(parents)
+                waiting.update(self._list_unplanned(parents))
+            _check_missing(info, self._missing.get(parents, ()))
+
+    def _check_queue(self, ref: QueueRef) -> Steps[None]:
+        """Raise NotFound if the queue of some parents no longer exists."""
+        self._queues.add((ref.name, ref.incarnation))
+        with suppress(PermissionDenied):  # `_find_failed` explains that error.
+            yield from ref.ask()
+
+    def _add_range(self, parents: Range) -> Steps[None]:
+        """Record which jobs in a range of parents have failed, and which are no longer stored."""
+        self.needs[parents], missing = yield from _find_failed(parents, self.chosen)
+        if missing:
+            self._missing[parents] = missing
+
+    def _list_unplanned(self, key: Any) -> list[Job]:
+        """Return the failed jobs of the range `key` that have not been added yet."""
+        return [parent for parent in self.needs[key] if parent not in self.needs]
 
     def _put_after_parents(self, job: Job, parents: Iterable[Range]) -> Steps[None]:
         """Let the failed parents of a job that runs without them come first, if they are retried."""

@@ -161,6 +161,15 @@ def test_a_parent_that_has_expired_since_its_success_only_causes_a_warning(lab, 
     assert f"does not wait for job {setup.id}" in caplog.text
 
 
+def test_a_repair_checks_an_expired_parent_for_each_job_that_has_it(lab):
+    setup = lab.client.submit("first", 0)
+    middle = lab.client.submit("second", 0, after=setup)
+    lab.client.purge("first")
+    last = lab.client.submit("second", 1, after=[middle, setup])
+    with pytest.raises(penstock.InvalidArgument, match=f"{setup.id}, which has expired or was purged"):
+        last.retry()
+
+
 @pytest.mark.parametrize("way", ["submit", "transaction"])
 def test_a_repair_keeps_a_delay(lab, way):
     parent = lab.client.submit("first", 0)
