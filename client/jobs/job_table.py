@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from enum import Enum
 from functools import partial
 from typing import Any, Final
@@ -34,6 +34,8 @@ _RESERVED_COLUMNS: Final = frozenset({
     *FIRST_COLUMNS, "retried_as", "result", "function", "arguments", "namespace", "final", "pickled_results", "state",
     "block", "call", "args", "kwargs",
 })  # fmt: skip
+# A label or an argument with one of these names gets the prefix "labels." or "arguments.".
+_FIXED_COLUMNS: Final = frozenset({*FIRST_COLUMNS, "retried_as", "result"})
 
 
 class JobTable:
@@ -60,7 +62,7 @@ class JobTable:
         self._missing: Counter[str] = Counter()  # the number of rows so far without a result, by status
         self._incomplete_count = 0  # the number of rows so far that lack some or all of their arguments
         self._gaps = ParameterGaps()
-        self._ended: set[int] | None = None  # the offsets of the jobs that have a stored outcome
+        self._ended: set[int] = set()  # the offsets of the jobs that have a stored outcome
         self._reading: InOrder | None = None
         self._outcomes: deque[JobOutcome] = deque()
         self._cells = ResultCells()
@@ -88,14 +90,7 @@ class JobTable:
     def more(self) -> Steps[list[dict[str, Any]]]:
         """Return the next page of rows as dictionaries. Raises NotFound if a job never existed."""
         if self._reading is None:
-            stored_spans = [
-                (first, count)
-                for first, count, _, is_kept in (yield from fetch_ranges(self._queue, self._spans))
-                if is_kept
-            ]
-            self._ended = {offset for first, count in stored_spans for offset in range(first, first + count)}
-            offsets = (offset for first, count in stored_spans for offset in range(first, first + count))
-            self._reading = InOrder(ArrayReading(self._queue, stored_spans, Deadline(None)), offsets, self._is_repeated)
+            self._reading = yield from self._start_reading()
 
         first, count = next(self._parts)
         self._remaining -= count
@@ -109,28 +104,43 @@ class JobTable:
         rows = []
         for offset in range(first, first + count):
             outcome = None
-            if self._ended is not None and offset in self._ended:
+            if offset in self._ended:
                 while not self._outcomes:
                     self._outcomes += yield from self._reading.more()
                 outcome = self._outcomes.popleft()
                 outcome._unpack = partial(decoders.result, offset) if decoders else None
 
-            rows.append(_build_row(f"{self._queue}/{offset}", job_by_offset.get(offset), outcome))
-            if job := job_by_offset.get(offset):
-                rows[-1][APPENDED] = _columns_of_call(job, self._cells.read(job, rows[-1]["result"]))
-                self._gaps.add(job, "job.call" in rows[-1][APPENDED])
-            if decoders and offset in job_by_offset:
-                rows[-1]["arguments"] = decoders.arguments(offset, job_by_offset[offset].arguments)
+            job = job_by_offset.get(offset)
+            row = _build_row(f"{self._queue}/{offset}", job, outcome)
+            if job is not None:
+                row[APPENDED] = _columns_of_call(job, self._cells.read(job, row["result"]))
+                self._gaps.add(job, "job.call" in row[APPENDED])
+                if decoders:
+                    row["arguments"] = decoders.arguments(offset, job.arguments)
 
-            if outcome is None or not outcome._has_result or offset not in job_by_offset:
-                status = rows[-1]["status"]
-                if status == JobStatus.DONE:
-                    status = "not read"
-                    rows[-1]["error"] = "it was acked, or it changed while the table was read"
-                elif status == JobStatus.EXPIRED and not rows[-1].get("error"):
-                    rows[-1]["error"] = f"no result is kept: {NOT_KEPT}"
-                self._missing[status] += 1
+            if job is None or outcome is None or not outcome._has_result:
+                self._record_missing_result(row)
+            rows.append(row)
         return rows
+
+    def _start_reading(self) -> Steps[InOrder]:
+        """Find out which jobs have a stored outcome, and return a reader of these outcomes."""
+        ranges = yield from fetch_ranges(self._queue, self._spans)
+        stored_spans = [(first, count) for first, count, _, is_kept in ranges if is_kept]
+        self._ended = {offset for first, count in stored_spans for offset in range(first, first + count)}
+
+        offsets = (offset for first, count in stored_spans for offset in range(first, first + count))
+        return InOrder(ArrayReading(self._queue, stored_spans, Deadline(None)), offsets, self._is_repeated)
+
+    def _record_missing_result(self, row: dict[str, Any]) -> None:
+        """Count a row without a result for the warnings, and give it an error if its status does not explain that."""
+        status = row["status"]
+        if status == JobStatus.DONE:
+            status = "not read"
+            row["error"] = "it was acked, or it changed while the table was read"
+        elif status == JobStatus.EXPIRED and not row.get("error"):
+            row["error"] = f"no result is kept: {NOT_KEPT}"
+        self._missing[status] += 1
 
 
 def _build_row(id: str, job: JobRow | None, outcome: JobOutcome | None) -> dict[str, Any]:
@@ -180,25 +190,37 @@ def _columns_of_run(run: JobRun) -> dict[str, Any]:
 
 def columns_of(row: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
     """Flatten a row into (column, value) pairs, with a column for each label, argument and key of the result."""
-    yield from ((name, row.get(name)) for name in FIRST_COLUMNS)
+    for name in FIRST_COLUMNS:
+        yield name, row.get(name)
     if row.get("retried_as"):
         yield "retried_as", row["retried_as"]
 
-    arguments = row.get("arguments")
     for name in ("labels", "arguments", "result"):
         value = row.get(name)
-        if not isinstance(value, Mapping):
-            yield from () if value is None else ((name, value),)
-            continue
-        for column, cell in with_string_keys(
-            value, lambda key: str(key.value if isinstance(key, Enum) else key)
-        ).items():
-            is_taken = column in (*FIRST_COLUMNS, "retried_as", "result") or column.startswith(("result.", "job."))
-            if name == "labels":
-                is_taken |= column in arguments if isinstance(arguments, Mapping) else column == "arguments"
-            yield (f"{name}.{column}" if name == "result" or is_taken else column), cell
+        if isinstance(value, Mapping):
+            yield from _columns_of_mapping(name, value, row.get("arguments"))
+        elif value is not None:
+            yield name, value
 
     # The remaining columns have names that are not valid argument names, so they cannot clash with another column.
     if row.get("code"):
         yield "job.code", row["code"]
     yield from (row.get("run") or {}).items()
+
+
+def _columns_of_mapping(name: str, mapping: Mapping[Any, Any], arguments: Any) -> list[tuple[str, Any]]:
+    """Return a column for each key of a row's labels, arguments or result, with `name` as a prefix where needed."""
+    taken_by_arguments: Container[str] = ()
+    if name == "labels":
+        taken_by_arguments = arguments if isinstance(arguments, Mapping) else ("arguments",)
+
+    columns = []
+    for key, cell in with_string_keys(mapping, _format_key).items():
+        is_taken = key in _FIXED_COLUMNS or key.startswith(("result.", "job.")) or key in taken_by_arguments
+        column = f"{name}.{key}" if name == "result" or is_taken else key
+        columns.append((column, cell))
+    return columns
+
+
+def _format_key(key: Any) -> str:
+    return str(key.value if isinstance(key, Enum) else key)

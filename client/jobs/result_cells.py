@@ -41,24 +41,35 @@ def flatten_result(job: JobRow | JobDetails, result: Any, is_saved: bool = False
     if type(literal) not in (dict, tuple) or len(literal) > COLUMNS_MAX:
         literal = {"value": literal}
 
-    parts: dict[Any, Any] = {}
+    cells = _collect_cells(literal, is_saved)
+    return with_string_keys(cells, lambda key: ".".join(map(str, key)) if type(key) is tuple else str(key))
+
+
+def _collect_cells(literal: Any, expands_dataclasses: bool) -> dict[Any, Any]:
+    """Return the values in a dictionary or tuple by their key, or by their path of keys if they are nested."""
+    cells: dict[Any, Any] = {}
     expanded_count = 0  # Objects can refer to each other, so the number of their fields needs a limit too.
 
     def add(path: tuple[Any, ...], value: Any) -> None:
         nonlocal expanded_count
-        fields = fields_of(value) if is_saved and len(path) < LEVELS_MAX else None
+        depth = len(path)
+        fields = fields_of(value) if expands_dataclasses and depth < LEVELS_MAX else None
+        is_small_container = type(value) in (dict, tuple) and len(value) <= NESTED_MAX
+
         if fields and expanded_count + len(fields) <= COLUMNS_MAX:
             expanded_count += len(fields)
             value = fields
-        elif len(path) > 1 or type(value) not in (dict, tuple) or len(value) > NESTED_MAX:
-            parts[path if len(path) > 1 else path[0]] = value if type(value) in SCALARS else ...
+        elif depth > 1 or not is_small_container:
+            cell_key = path if depth > 1 else path[0]
+            cells[cell_key] = value if type(value) in SCALARS else ...
             return
+
         for inner_key, item in _list_items(value):
             add((*path, inner_key), item)
 
     for key, value in _list_items(literal):
         add((key,), value)
-    return with_string_keys(parts, lambda key: ".".join(map(str, key)) if type(key) is tuple else str(key))
+    return cells
 
 
 def _list_items(container: Any) -> Iterable[tuple[Any, Any]]:

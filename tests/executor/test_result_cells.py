@@ -55,6 +55,23 @@ def test_only_saved_tables_have_the_fields_of_a_dataclass(frozen, slots, monkeyp
     assert flatten_result(JOB, pickle.dumps({"fit": result})) == {"fit": ...}
 
 
+@pytest.mark.parametrize(
+    ("flags", "cells"),
+    [({}, {}), ({"pickled_results": True}, {"a": 1}), ({"pickled_results": True, "block": True}, {"value": ...})],
+)
+def test_only_the_pickled_result_of_a_single_call_is_read(flags, cells):
+    assert flatten_result(SimpleNamespace(task=CALL, arguments=flags), pickle.dumps({"a": 1})) == cells
+
+
+def test_the_fields_of_all_dataclasses_in_a_result_share_a_limit(monkeypatch):
+    kind = make_dataclass("Fit", ["peak", "rest"])
+    kind.__module__ = __name__
+    monkeypatch.setitem(globals(), "Fit", kind)
+    monkeypatch.setattr("penstock.client.jobs.result_cells.COLUMNS_MAX", 3)
+    (row,), _ = read_table({"a": kind(1, 2), "b": kind(3, 4)})
+    assert row == {"result.a.peak": 1, "result.a.rest": 2}
+
+
 def test_keys_with_the_same_name_get_separate_cells():
     (row,), _ = read_table({1: 1, "1": 2, "a": {"b": 3}, "a.b": 4})
     assert row == {"result.1 (2)": 1, "result.1": 2, "result.a.b (2)": 3, "result.a.b": 4}
