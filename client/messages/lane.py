@@ -56,6 +56,26 @@ class Inputs(Protocol):
     def reads(self, queue: str) -> bool: ...
 
 
+class _Rejection:
+    """What the broker's `error` says about a request with `count` messages."""
+
+    def __init__(self, error: PenstockError, count: int) -> None:
+        self.error = error
+        self.count = count
+        self.never_fits = never_fits(error)  # It is useless to repeat the same request. This includes a taken id.
+        self.is_id_taken = isinstance(error, errors.AlreadyExists)
+
+        fullness = parse_fullness(error.message) if isinstance(error, errors.QueueFull) else None
+        self.is_queue_full = fullness is not None
+        self.smaller_may_pass = self.never_fits or self.is_queue_full
+        self.free_messages: int | None = None  # The queue's free capacity, if its limit on messages was reached.
+        if fullness is not None and fullness.unit == MESSAGES:
+            self.free_messages = fullness.limit - fullness.used
+
+        # The number of messages to try next. It is 0 or less if none would fit.
+        self.next_size = count // 2 if self.free_messages is None else self.free_messages
+
+
 class Lane:
     """Owns the tracked batches of all producers of a queue. From a refusal on, it is repeating until it is empty."""
 
@@ -233,45 +253,76 @@ class Lane:
     # -- refusals --------------------------------------------------------------------------------------------------
 
     def _refuse(self, group: list[TrackedBatch], count: int, error: PenstockError) -> None:
+        """Split, repeat or give up the batches of a request that the broker has refused."""
         head = group[0]
-        is_hopeless = never_fits(error)
-        fullness = parse_fullness(error.message) if isinstance(error, errors.QueueFull) else None
-        free_messages = fullness.limit - fullness.used if fullness is not None and fullness.unit == MESSAGES else None
-        next_size = count // 2 if free_messages is None else free_messages
-        self._may_grow = free_messages is not None
-        is_id_taken = isinstance(error, errors.AlreadyExists)
-        self._is_refused |= not isinstance(error, errors.SessionExpired)
-        if self._is_unlimited and not is_id_taken:
-            self._is_unlimited = None  # The queue may have got a limit.
-        if oversize := find_oversize(self.queue, head.batch, error):
-            self._body_limit = oversize.limit
+        rejection = _Rejection(error, count)
+        oversize = find_oversize(self.queue, head.batch, error)
+        self._learn_from(rejection, oversize)
 
-        if len(group) > 1 and (is_hopeless or fullness):
-            self._request_size = max(1, next_size)
+        if len(group) > 1 and rejection.smaller_may_pass:
+            # Batches must not fail merely because the lane has joined them.
+            self._request_size = max(1, rejection.next_size)
             self._put_back(group)
         elif count > 1 and oversize and not self._may_be_owed(head):
+            # The neighbours of a large message go again, unless a request in flight overtakes them.
             self._oversizes[head] = oversize
-            self._request_size = next_size
+            self._request_size = rejection.next_size
             self.is_full = False
             self._repeat(group)
-        elif not (self.is_repeating or isinstance(error, OUTAGES) or any(map(self._may_be_owed, group))):
-            for tracked in group if is_hopeless or is_id_taken else [*group, *self._take_sequels(group)]:
-                self._give_up(tracked, error)
-        elif is_id_taken and head.is_atomic and count > 1:
+        elif self._is_refusal_final(group, error):
+            self._give_up_group(group, rejection)
+        elif rejection.is_id_taken and head.is_atomic and count > 1:
             self._handle_taken_id(head, error)
-        elif is_hopeless and (count == 1 or head.is_atomic):
+        elif rejection.never_fits and (count == 1 or head.is_atomic):
+            # The part cannot be split further, so it fails, and the rest of its batch goes on.
             self.is_full = False
             head.add_part(count, -1, error, blames_input=True)
             self._finish_part(head)
         else:
-            # A program that waits for a batch before its ack gets all or nothing, as it does without a consumer.
-            is_whole = head.is_atomic or (fullness and head.is_asked and not (head.is_owed or self.is_repeating))
-            self.is_full = fullness is not None
-            self._repeat(group)
-            if (is_hopeless or fullness) and count > 1 and next_size > 0 and not is_whole:
-                self._request_size = next_size
-            elif self._in_flight == 1:  # Otherwise further refusals are on their way.
-                self._pause(error)
+            self._retry(group, rejection)
+
+    def _learn_from(self, rejection: _Rejection, oversize: Oversize | None) -> None:
+        """Update what the lane assumes about its queue."""
+        self._may_grow = rejection.free_messages is not None
+        if not isinstance(rejection.error, errors.SessionExpired):
+            self._is_refused = True
+        if self._is_unlimited and not rejection.is_id_taken:
+            self._is_unlimited = None  # The queue may have got a limit.
+        if oversize:
+            self._body_limit = oversize.limit
+
+    def _is_refusal_final(self, group: list[TrackedBatch], error: PenstockError) -> bool:
+        """Return whether to report a refusal at once, because no ack can depend on these batches."""
+        if self.is_repeating or isinstance(error, OUTAGES):
+            return False
+        return not any(map(self._may_be_owed, group))
+
+    def _give_up_group(self, group: list[TrackedBatch], rejection: _Rejection) -> None:
+        """Fail the refused batches. Unless their content is to blame, fail their sequels too, to leave no gap."""
+        if not rejection.never_fits:
+            group = group + self._take_sequels(group)
+        for tracked in group:
+            self._give_up(tracked, rejection.error)
+
+    def _retry(self, group: list[TrackedBatch], rejection: _Rejection) -> None:
+        """Send refused batches again: at once if a smaller request may pass, and otherwise after a pause."""
+        may_split = self._may_split(group[0], rejection)  # Ask first, because `_repeat` sets `is_repeating`.
+        self.is_full = rejection.is_queue_full
+        self._repeat(group)
+
+        if may_split:
+            self._request_size = rejection.next_size
+        elif self._in_flight == 1:  # Otherwise further refusals are on their way.
+            self._pause(rejection.error)
+
+    def _may_split(self, head: TrackedBatch, rejection: _Rejection) -> bool:
+        """Return whether it is allowed and useful to send a part of a refused batch."""
+        if head.is_atomic:
+            return False
+        # A program that waits for a batch before its ack gets all or nothing, as it does without a consumer.
+        if rejection.is_queue_full and head.is_asked and not (head.is_owed or self.is_repeating):
+            return False
+        return rejection.smaller_may_pass and rejection.count > 1 and rejection.next_size > 0
 
     def _give_up_overtaken(self) -> None:
         """Refuse the neighbours of large messages if a later batch is stored, since no ack needs them."""

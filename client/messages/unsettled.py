@@ -60,24 +60,42 @@ class UnsettledMessages:
         now_ms = self._connection.now_ms()
         for message_ref, (completion, refused_ms) in [*self._refused.items()]:
             delivery, index = message_ref
-            if completion.error is not None and not (completion.error_seen or delivery.settled[index]):
-                is_watched = message_ref in self.receipts or completion not in self._sender.refused
-                pause_ms = UNWATCHED_MS if never_fits(completion.error) else REFUSAL_GRACE_MS
-                remaining_ms = refused_ms + (self._lease_ms if is_watched else pause_ms) - now_ms
-                if remaining_ms > 0 and not is_closing:
-                    self._alarm.set(min(max(remaining_ms, UNWATCHED_MS), REFUSAL_GRACE_MS))
-                    continue
+            error = completion.error
+            if error is None or completion.error_seen or delivery.settled[index]:
+                del self._refused[message_ref]
+                continue
 
-                if self._is_permanent(completion.error, now_ms):
-                    self._sender.settle("nack", (delivery, index, index + 1), nack_args(None, completion.error), None)
-                elif self._connection.stands or not is_closing:
-                    self._sender.settle("release", (delivery, index, index + 1), {}, None)
-                    if not is_closing:  # The message will be tried again, so `flush` has no loss to report.
-                        self._sender.refused.pop(completion, None)
-                if not delivery.unsettled_count:
-                    self._prefetcher.drop(delivery)
+            remaining_ms = refused_ms + self._choose_grace_ms(message_ref, completion, error) - now_ms
+            if remaining_ms > 0 and not is_closing:
+                self._alarm.set(min(max(remaining_ms, UNWATCHED_MS), REFUSAL_GRACE_MS))
+                continue
+
+            if self._is_permanent(error, now_ms):
+                self._sender.settle("nack", (delivery, index, index + 1), nack_args(None, error), None)
+            else:
+                self._release(message_ref, completion, is_closing)
+            if not delivery.unsettled_count:
+                self._prefetcher.drop(delivery)
             del self._refused[message_ref]
+
         self._sender.push_if_due()
+
+    def _choose_grace_ms(self, message_ref: MessageRef, completion: Settlement, error: PenstockError) -> int:
+        """Return how long after a refusal the program may still settle the message itself."""
+        is_watched = message_ref in self.receipts or completion not in self._sender.refused
+        if is_watched:
+            return self._lease_ms
+        return UNWATCHED_MS if never_fits(error) else REFUSAL_GRACE_MS
+
+    def _release(self, message_ref: MessageRef, completion: Settlement, is_closing: bool) -> None:
+        """Give a message back to its queue, unless the consumer is closing during an outage."""
+        if is_closing and not self._connection.stands:
+            return
+
+        delivery, index = message_ref
+        self._sender.settle("release", (delivery, index, index + 1), {}, None)
+        if not is_closing:  # The message will be tried again, so `flush` has no loss to report.
+            self._sender.refused.pop(completion, None)
 
     def _is_permanent(self, error: PenstockError, now_ms: int) -> bool:
         if never_fits(error) or not may_be_fault_of_message(error, ()):

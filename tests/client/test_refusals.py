@@ -112,6 +112,19 @@ def test_only_a_queue_without_limits_gets_several_requests_at_once(client, daemo
     assert asyncio.run(count_in_flight()) == in_flight
 
 
+def test_a_batch_that_is_awaited_before_the_ack_is_stored_whole_or_not_at_all(timed):
+    timed.producer("q").send(b"input").wait()
+    timed.create_queue("out", max_messages=3)
+    timed.producer("out").send(b"a").wait()
+    with timed.consumer("q") as consumer, timed.producer("out", linger="1h") as producer:
+        consumer.receive(60)
+        for body in b"b", b"c", b"d":
+            producer.send(body)
+        with pytest.raises(penstock.QueueFull):
+            producer.flush()
+    assert read(timed, "out") == b"a"
+
+
 def test_a_waiting_ack_ends_linger(client, service, queue, out):
     message = service.consumer(queue).receive(60)
     service.producer(out, linger="1h").send(b"x")
