@@ -146,11 +146,8 @@ def resolve(
 
     Raises InvalidArgument, and the errors of `log_in`.
     """
-    raw_endpoint = os.environ.get("PENSTOCK_ENDPOINT", "") if endpoint is None else endpoint
-    if isinstance(raw_endpoint, list | tuple) and len(raw_endpoint) == 1:
-        raw_endpoint = raw_endpoint[0]
-    if isinstance(raw_endpoint, str) and raw_endpoint.startswith(KEY_FILE):
-        return _read_key_file(raw_endpoint.removeprefix(KEY_FILE))
+    if (key_file := _find_key_file(endpoint)) is not None:
+        return _read_key_file(key_file)
 
     endpoints, address = _parse_endpoints(endpoint, "endpoint")
     if endpoint is None and (text := os.environ.get("PENSTOCK_ENDPOINT", "").strip()):
@@ -162,44 +159,67 @@ def resolve(
         login = log_in(address or _find_address(endpoints), user, password, retry_for_ms)
         return [*login.address.nodes], replace(Credentials.of(login, "this login", LOG_IN_HINT), is_own=True)
 
-    if token is not None:
-        if user is not None:
-            raise InvalidArgument("user and token are both given", "a token belongs to a user: give one of them")
-        credentials: Credentials | None = Credentials.of(Token.parse(token))
-    elif user is not None:
-        credentials = _find_user_login(user, endpoints, address)
-    else:
-        credentials = _find_credentials(endpoints, address)
-
+    credentials = _choose_credentials(user, token, endpoints, address)
     if address is not None and (credentials is None or credentials.token.address.realm != address.realm):
         raise InvalidArgument("this address needs a user", f"{NO_KEY_HINT}; or log in first: penstock login ADDRESS")
     if credentials is None:
-        refuse_unstarted_broker(endpoints or [DEFAULT_ENDPOINT])
-        return endpoints or [DEFAULT_ENDPOINT], None
+        endpoints = endpoints or [DEFAULT_ENDPOINT]
+        refuse_unstarted_broker(endpoints)
+        return endpoints, None
 
-    token_address = credentials.token.address
-    if address is None:
-        address = (
-            token_address
-            if endpoints or not credentials.context
-            else find_current_address(contexts.load(), credentials.context)
-        )
-    if endpoints and token is None:
-        # connect only to the nodes that the caller named
-        listed_nodes = {
-            node_endpoint: token_address.nodes[node_endpoint]
-            for node_endpoint in endpoints
-            if node_endpoint in token_address.nodes
-        }
-        address = token_address._replace(nodes=listed_nodes or find_nodes_at(endpoints, credentials))
-        if not address.nodes:
+    if endpoints:
+        address = _restrict_address(credentials, endpoints, is_token_explicit=token is not None)
+        if not address.nodes:  # the key is not meant for these endpoints
             return endpoints, None
-    elif endpoints:
-        address = token_address._replace(nodes=_find_node_keys(endpoints, credentials))
+    elif address is None:
+        address = _find_default_address(credentials)
 
-    if not address.nodes.keys() <= token_address.nodes.keys():
+    has_unlisted_nodes = not address.nodes.keys() <= credentials.token.address.nodes.keys()
+    if has_unlisted_nodes:
         address = address._replace(members_index=-1)  # -1 marks the stored list of nodes as out of date
     return [*address.nodes], credentials.at(address)
+
+
+def _choose_credentials(
+    user: str | None, token: str | None, endpoints: list[str], address: Address | None
+) -> Credentials | None:
+    """Return the credentials of the token, else of the user's stored login, else the default ones, if any."""
+    if token is not None:
+        if user is not None:
+            raise InvalidArgument("user and token are both given", "a token belongs to a user: give one of them")
+        return Credentials.of(Token.parse(token))
+    if user is not None:
+        return _find_user_login(user, endpoints, address)
+    return _find_credentials(endpoints, address)
+
+
+def _restrict_address(credentials: Credentials, endpoints: list[str], is_token_explicit: bool) -> Address:
+    """Return the address of the credentials' broker with only the nodes that the caller named."""
+    token_address = credentials.token.address
+    if is_token_explicit:
+        return token_address._replace(nodes=_find_node_keys(endpoints, credentials))
+
+    keys = token_address.nodes
+    listed_nodes = {endpoint: keys[endpoint] for endpoint in endpoints if endpoint in keys}
+    return token_address._replace(nodes=listed_nodes or find_nodes_at(endpoints, credentials))
+
+
+def _find_default_address(credentials: Credentials) -> Address:
+    """Return the address to connect to if the caller has named no broker."""
+    if credentials.context:
+        return find_current_address(contexts.load(), credentials.context)
+    return credentials.token.address
+
+
+def _find_key_file(endpoint: str | Sequence[str] | None) -> str | None:
+    """Return the path of the key file that stands for the endpoint, or None for any other endpoint."""
+    if endpoint is None:
+        endpoint = os.environ.get("PENSTOCK_ENDPOINT", "")
+    if isinstance(endpoint, list | tuple) and len(endpoint) == 1:
+        endpoint = endpoint[0]
+    if isinstance(endpoint, str) and endpoint.startswith(KEY_FILE):
+        return endpoint.removeprefix(KEY_FILE)
+    return None
 
 
 def _read_key_file(path: str) -> tuple[list[str], Credentials]:

@@ -1,14 +1,17 @@
 """Which nodes a client of a cluster with users knows."""
 
+from pathlib import Path
 from random import Random
 from typing import Any
 
+from penstock.client.login.keys import resolve
 from penstock.client.session.known_nodes import KnownNodes
 from penstock.client.session.request import Request
 from penstock.client.session.session import Session
 from penstock.common.errors import NoQuorum, NotPrimary
+from penstock.common.sockets.curve import new_keys
 from penstock.protocol import wire
-from penstock.protocol.users.addresses import Address
+from penstock.protocol.users.addresses import Address, Token
 
 
 def hello(index: int, **nodes: str) -> dict[str, Any]:
@@ -31,6 +34,15 @@ def test_a_client_keeps_its_own_way_to_a_node() -> None:
     assert known.primary_of(NotPrimary("", "", "c", "C")) == "c"
     assert known.keys["c"] == "C"
     assert known.primary_of(NotPrimary("", "", "d")) is None  # nobody could tell whether it is that node
+
+
+def test_an_endpoint_beside_a_token_with_one_node_gets_the_key_of_that_node(tmp_path: Path) -> None:
+    node_key, tunnel = new_keys().public, f"ipc://{tmp_path}/tunnel"
+    token = Token(Address("0f" * 8, {f"ipc://{tmp_path}/node": node_key}, 3), new_keys().secret)
+    endpoints, credentials = resolve(tunnel, None, None, str(token), 0)
+    assert endpoints == [tunnel]
+    assert credentials is not None
+    assert credentials.token.address == Address(token.address.realm, {tunnel: node_key}, -1)
 
 
 def test_without_users_a_client_goes_where_it_is_sent() -> None:
