@@ -215,33 +215,47 @@ def difference(sent: Any, arrived: Any, label: str, is_same: Callable[[Any, Any]
         return ""
 
     cls = type(sent)
-    type_message = f"{label} is of type {cls.__name__}, and would arrive as {type(arrived).__name__}"
     if isinstance(sent, PurePath) and isinstance(arrived, PurePath | str):
-        return "" if str(sent) == str(arrived) else type_message
-    if is_converted(cls) and cls is not type(arrived) and not isinstance(sent, str | int | float):
-        return type_message
+        return "" if str(sent) == str(arrived) else _describe_type_change(sent, arrived, label)
+    has_lost_class = is_converted(cls) and cls is not type(arrived) and not isinstance(sent, str | int | float)
+    if has_lost_class:
+        return _describe_type_change(sent, arrived, label)
 
+    # Each part is what was sent, what has arrived, and their label.
     if is_model(cls) or dataclasses.is_dataclass(cls):
         sent_fields = fields_of(sent)
         arrived_fields = fields_of(arrived)
-        if not is_model(cls) and not getattr(sent, "__dict__", {}).keys() <= sent_fields.keys():
+        has_other_attributes = not is_model(cls) and not getattr(sent, "__dict__", {}).keys() <= sent_fields.keys()
+        if has_other_attributes:
             from .lost_attributes import warn_of_lost_attributes  # Most dataclasses have only fields.
 
             warn_of_lost_attributes(sent, arrived)
         parts = [(item, arrived_fields.get(name), f"{label}.{name}") for name, item in sent_fields.items()]
     elif isinstance(sent, dict) and isinstance(arrived, dict) and len(sent) == len(arrived):
-        parts = [(key, arrived_item, f"a key of {label}") for key, arrived_item in zip(sent, arrived, strict=True)]
+        parts = [(key, arrived_key, f"a key of {label}") for key, arrived_key in zip(sent, arrived, strict=True)]
         parts += [
             (sent[key], arrived_item, f"{label}[{key!r}]")
             for key, arrived_item in zip(sent, arrived.values(), strict=True)
         ]
     elif isinstance(sent, list | tuple) and isinstance(arrived, list | tuple) and len(sent) == len(arrived):
         parts = [(item, arrived[index], f"{label}[{index}]") for index, item in enumerate(sent)]
-    # Compare the strings too, because NaN is not equal to itself.
-    elif sent == arrived or (isinstance(sent, float | Decimal) and str(sent) == str(arrived)):
-        return ""
-    elif isinstance(sent, set | frozenset) and sent:
-        return f"the items of {label} would arrive as other values"
     else:
-        return type_message if cls is not type(arrived) else f"{label} would arrive with another value"
-    return next(filter(None, (difference(*part, is_same) for part in parts)), "")
+        # Compare the strings too, because NaN is not equal to itself.
+        is_equal = sent == arrived or (isinstance(sent, float | Decimal) and str(sent) == str(arrived))
+        return "" if is_equal else _describe_change(sent, arrived, label)
+
+    differences = (difference(*part, is_same) for part in parts)
+    return next(filter(None, differences), "")
+
+
+def _describe_change(sent: Any, arrived: Any, label: str) -> str:
+    """Describe how two unequal values differ that cannot be compared part by part."""
+    if isinstance(sent, set | frozenset) and sent:
+        return f"the items of {label} would arrive as other values"
+    if type(sent) is not type(arrived):
+        return _describe_type_change(sent, arrived, label)
+    return f"{label} would arrive with another value"
+
+
+def _describe_type_change(sent: Any, arrived: Any, label: str) -> str:
+    return f"{label} is of type {type(sent).__name__}, and would arrive as {type(arrived).__name__}"

@@ -16,6 +16,7 @@ import pydantic
 import pytest
 
 import penstock
+from penstock.client.values.plain_values import difference
 from penstock.compute.tasks.task import Task
 
 T = TypeVar("T")
@@ -228,3 +229,17 @@ def test_a_result_without_its_annotation_is_explained(broker, client):
     job = task.submit(client)
     broker.run_tasks("q", task)
     assert "annotate the task with `-> Order`" in job.describe().error["message"]
+
+
+@pytest.mark.parametrize(
+    ("sent", "arrived", "expected"),
+    [
+        (float("nan"), float("nan"), ""),
+        ([1], [2], "x[0] would arrive with another value"),
+        ({1: 1}, {"1": 2}, "a key of x is of type int, and would arrive as str"),
+        ({1}, {2}, "the items of x would arrive as other values"),
+        (set(), [], "x is of type set, and would arrive as list"),
+    ],
+)
+def test_the_first_difference_is_described(sent, arrived, expected):
+    assert difference(sent, arrived, "x") == expected
