@@ -5,7 +5,7 @@ To add an option:
 1. Add a field to `Options`, with its stored type and default, the object types that have it, its validator and its help
    text. The name of a duration ends in `_ms`; users see the name without that suffix.
 2. Add it to `client/types/queues.py` for type checkers, both as an argument and as an attribute of the info class.
-3. Use it where it takes effect, as `queue.options.PARAMETER_NAME`.
+3. Use it where it takes effect, as `queue.options.NAME`.
 
 Everything else is derived: validation, packing, command-line flags, the tests' invalid requests, and the table in
 docs/reference/protocol.md (a test prints the new table).
