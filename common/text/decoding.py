@@ -43,8 +43,9 @@ def text_of(data: bytes, name: str) -> str:
     except UnicodeDecodeError as error:
         if error.encoding != "utf-8":  # The error came from the UTF-16 decoder.
             raise _make_utf16_error(name) from error
-        line = data.count(b"\n", 0, error.start) + 1
-        raise _make_utf8_error(name, line, data[error.start]) from error
+        # The error's position refers to its own copy of the data, which lacks the byte order mark.
+        line = error.object.count(b"\n", 0, error.start) + 1
+        raise _make_utf8_error(name, line, error.object[error.start]) from error
     if "\0" in text:
         raise _make_null_byte_error(name, text.count("\n", 0, text.index("\0")) + 1)
     return text

@@ -45,6 +45,7 @@ def test_many_lines_in_utf_16_are_read_in_parts() -> None:
     ("data", "said"),
     [
         ("ja\nKöln\n".encode("latin-1"), "line 2: the byte 0xf6 is no UTF-8"),
+        (b"\xef\xbb\xbf" + "ja\nKöln\n".encode("latin-1"), "line 2: the byte 0xf6 is no UTF-8"),
         ("ja\nnein\n".encode("utf-16-le"), "line 1: there are null bytes"),
         ("ja\nnein\n".encode("utf-16")[:-1], "damaged, perhaps cut off"),
     ],
