@@ -107,7 +107,7 @@ def test_only_a_queue_without_limits_gets_several_requests_at_once(client, daemo
                 await producer.flush()
                 for _ in range(8):
                     penstock.Producer.send_many(producer, [b"x"])  # The event loop reads no reply in between.
-            return producer._lane._flying
+            return producer._lane._in_flight
 
     assert asyncio.run(count_in_flight()) == in_flight
 
