@@ -613,3 +613,21 @@ def test_the_files_that_an_initializer_leaves_open_are_complete_after_the_shutdo
         print(open("rows").read(), gzip.open("rows.gz", "rt").read(), h5py.File("rows.h5")["x"][0])
     """)
     assert (done.stdout, done.stderr) == ("a b 1\n", "")
+
+
+@pytest.mark.long
+def test_a_value_follows_the_replacement_of_an_object_that_it_refers_to(same):
+    files = {"config.py": "SIZES = [1]\nALL = {'sizes': SIZES}"}
+    script = """
+        import config
+
+        def work():
+            return config.ALL, config.ALL["sizes"] is config.SIZES
+
+        if __name__ == "__main__":
+            with Pool() as pool:
+                print(pool.submit(work).result())
+                config.SIZES = config.ALL["sizes"] = [2, 3]
+                print(pool.submit(work).result())
+    """
+    assert same.run("local", script, files).stdout == "({'sizes': [1]}, True)\n({'sizes': [2, 3]}, True)\n"

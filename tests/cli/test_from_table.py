@@ -133,6 +133,14 @@ def test_annotations_decide_the_types(read):
         read("day\n01/02/2026\n", f)
 
 
+@pytest.mark.parametrize("text", ["n\ninf\n", "cost\nnan\n", "x\n1e-400\n", "x\n1e400\n"])
+def test_a_number_that_its_type_cannot_hold_is_refused(read, text):
+    def f(n: int = 0, cost: Decimal = Decimal(0), x: float = 0.0): ...
+
+    with pytest.raises(InvalidArgument, match=f"the value is '{text.split()[1]}'"):
+        read(text, f)
+
+
 def test_a_column_that_the_task_does_not_take_can_be_a_label(read):
     def f(sigma: float): ...
 

@@ -450,3 +450,11 @@ def test_what_waits_is_moved_to_another_queue(shell: Any, queue: str, name: str)
     assert shell.json("queue", "move", queue, f"{name}.b", "--limit", "2")[0]["moved"] == 2
     assert shell.ok("pull", f"{name}.b", "-n", "2", "--ack") == "a\nb\n"
     assert shell("queue", "move", queue, "nowhere").returncode == 3
+
+
+def test_the_results_of_a_range_exit_1_if_one_job_has_failed(here: Any, worked: str) -> None:
+    here.ok("job", "submit", worked, "-", stdin='{"y": 1}\n{"x": 3}\n')
+    done = here("job", "result", f"{worked}/0-1", "--wait", "60s")
+    assert (done.returncode, done.stdout) == (1, "null\n9\n")
+    assert "no x" in done.stderr
+    assert here("job", "result", f"{worked}/0-1", "--csv", "-", "--output").returncode == 2

@@ -349,3 +349,13 @@ def test_an_older_broker_gets_what_it_knows_with_a_warning(exported, tmp_path):
         importer.run(exported.splitlines())
         assert (client.job("work/7").result(60), client.job("work/7").describe().arguments) == ({"sum": 3}, None)
         assert "before 0.5.0" in said[-1]
+
+
+def test_an_imported_queue_keeps_its_incarnation(exported: str, target: PrivateDaemon) -> None:
+    def find_incarnation(export: str) -> str:
+        records = map(json.loads, export.splitlines())
+        return str(next(record["incarnation"] for record in records if record.get("name") == "work"))
+
+    with penstock.connect(target.endpoint) as client:
+        Importer(client, users=False).run(exported.splitlines())
+    assert find_incarnation(Shell("").ok("export", str(target.data))) == find_incarnation(exported)

@@ -610,3 +610,10 @@ def test_a_token_works_beside_a_node_that_it_does_not_know(
     assert resolve(None, None, None, text, 0)[0] == [known]
     with penstock.connect(token=text) as connected:
         assert connected.whoami().user == "admin"
+
+
+def test_a_second_user_can_log_in_beside_a_valid_login(admin: Person, ana: Person, address: str) -> None:
+    admin.ok("user", "add", "ben", "--password-stdin", stdin=PASSWORD)
+    (row,) = ana.json("login", address, "--user", "ben", "--password-stdin", stdin=PASSWORD)
+    admin.ok("user", "remove", "ben", "--yes")
+    assert (row["user"], row["current"]) == ("ben", True)
