@@ -17,6 +17,8 @@ from . import record as inputs
 from .record import LIBRARY, TESTED, VARIABLE, WRITTEN, Record, State
 
 _REPEATED: Final = "this applies to reused results: "
+# A VARIABLE whose name starts like this stands for something that the user may have to be told on reuse.
+_NOTICE_PREFIXES: Final = (inputs.UNWATCHED, inputs.APPENDED, inputs.JOB_SIZE, inputs.WARNED, inputs.DRAWN)
 _LABELS: Final = {VARIABLE: "the environment variable ", LIBRARY: "the library "}
 
 
@@ -102,6 +104,7 @@ class InputCheck:
         )
 
     def _find_changed_read(self, record: Record) -> str:
+        """Return the label of the first changed input, or else "" after giving the warnings that apply to reuse."""
         if record.setup and self._view.setup not in ("", record.setup):
             return self._label(VARIABLE, SETUP)
         if self._view.setup and record.of_setup and (changed := self._check_setup(record.of_setup, record.directory)):
@@ -116,19 +119,24 @@ class InputCheck:
             self._view.unwatched(f"{inputs.HIDING}its libraries")
 
         for kind, name, _ in record.inputs:
-            if kind == VARIABLE and name.startswith((inputs.UNWATCHED, inputs.APPENDED)):
-                self._view.unwatched(name)
-            elif (kind, name) == (VARIABLE, inputs.JOB_SIZE) and inputs.is_in_batch_job():
-                self._warn(_REPEATED + inputs.JOB_SIZE_WARNING)
-            elif kind == VARIABLE and name.startswith(inputs.WARNED):
-                self._warn(_REPEATED + name.removeprefix(inputs.WARNED))
-            elif kind == VARIABLE and name.startswith(inputs.DRAWN):
-                package, when = name.removeprefix(inputs.DRAWN).split()
-                if seeds_of_program().get(package, NEVER) > int(when):
-                    self._warn(seed_warning(self._view.name, package))
+            if kind == VARIABLE and name.startswith(_NOTICE_PREFIXES):
+                self._give_notice(name)
         if record.of_setup and self._view.setup:
             self._view.unwatched(f"{inputs.UNWATCHED}`setup`")
         return ""
+
+    def _give_notice(self, name: str) -> None:
+        """Report the unwatched input or the warning that the name of a recorded VARIABLE stands for."""
+        if name.startswith((inputs.UNWATCHED, inputs.APPENDED)):
+            self._view.unwatched(name)
+        elif name == inputs.JOB_SIZE and inputs.is_in_batch_job():
+            self._warn(_REPEATED + inputs.JOB_SIZE_WARNING)
+        elif name.startswith(inputs.WARNED):
+            self._warn(_REPEATED + name.removeprefix(inputs.WARNED))
+        elif name.startswith(inputs.DRAWN):
+            package, when = name.removeprefix(inputs.DRAWN).split()
+            if seeds_of_program().get(package, NEVER) > int(when):
+                self._warn(seed_warning(self._view.name, package))
 
     def _find_changed_setup_file(self, packed: bytes, directory: str) -> str:
         """Check the files that a `setup` has used. Unlike the files of calls, they may exist only on the nodes."""

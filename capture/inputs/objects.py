@@ -46,6 +46,7 @@ class Findings:
                 pending += [child for child in self._visit(value, follows_code) if type(child) not in NUMBERS]
 
     def _visit(self, value: Any, follows_code: bool) -> Iterable[Any]:
+        """Record what a value says about modules, code and files, and return the values to search next."""
         cls = type(value)
         if cls is dict:
             return [*value, *value.values()]
@@ -58,28 +59,31 @@ class Findings:
 
         if cls is FunctionType or cls is BuiltinFunctionType or issubclass(cls, type):
             self.modules.add(str(value.__module__))
-            if not _is_users_code(value):
-                return _attached_values(value) if cls is FunctionType else ()
-            if not follows_code:
+            is_users_code = _is_users_code(value)
+            if is_users_code and follows_code:
+                return self._visit_function(value) if cls is FunctionType else [*value.__bases__, *vars(value).values()]
+            if is_users_code:
                 self.code.append(value)
-                return _attached_values(value) if cls is FunctionType else ()
-            return self._visit_function(value) if cls is FunctionType else [*value.__bases__, *vars(value).values()]
+            return _attached_values(value) if cls is FunctionType else ()
 
         if _is_opaque(cls):
             return [value.function] if cls.__name__ == "Task" else ()
         if cls.__module__.startswith("pathlib"):
             return [os.fspath(value)] if issubclass(cls, os.PathLike) else ()
-
         if cls.__module__ == "numpy" and cls.__name__ in ("ndarray", "memmap"):
-            array = value
-            while value.flags.writeable and type(array).__module__ == "numpy":
-                if getattr(array, "mode", "") in ("r+", "w+") and array.filename:
-                    self.mapped.add(os.fspath(array.filename))
-                array = array.base
-            has_strings = value.dtype.kind in "OU" and value.size <= OBJECTS_MAX
-            return [cls, getattr(value, "filename", None), value.tolist() if has_strings else None]
-
+            return self._visit_array(value)
         return [cls, *_referents(value)]
+
+    def _visit_array(self, array: Any) -> list[Any]:
+        """Record the file that a NumPy array can write to, and return the array's class, file name and strings."""
+        base = array
+        while array.flags.writeable and type(base).__module__ == "numpy":
+            if getattr(base, "mode", "") in ("r+", "w+") and base.filename:
+                self.mapped.add(os.fspath(base.filename))
+            base = base.base
+
+        has_strings = array.dtype.kind in "OU" and array.size <= OBJECTS_MAX
+        return [type(array), getattr(array, "filename", None), array.tolist() if has_strings else None]
 
     def _visit_function(self, function: FunctionType) -> Iterator[Any]:
         codes = [*codes_in(function.__code__)]

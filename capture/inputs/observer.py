@@ -138,22 +138,44 @@ class Observer:
         elif event == "os.fork":
             self._record_variables(frame, [IN_SUBPROCESS])
         elif event == "ctypes.dlopen":
-            if event_args[0] is not None and origin_of(frame) is not Origin.NOBODY:
-                self.compiled.add(os.path.abspath(library := os.fsdecode(event_args[0])))
-                self.searched.update([library] if "/" not in library else [])
+            self._on_library_loaded(frame, event_args[0])
         elif event in ("os.putenv", "os.unsetenv"):
-            if origin_of(frame) is not Origin.NOBODY:
-                name, value = [*map(os.fsdecode, event_args), None][:2]
-                self._assignments[str(name)] = value, self._get_original_value(str(name))
-        elif event.startswith("tempfile.") or event in ("os.remove", "os.rmdir", "shutil.rmtree"):
-            if event.startswith("tempfile.") or event == "shutil.rmtree" or event_args[1] in (None, -1):
-                for footprint in self._get_footprints(False):
-                    footprint.ignored.add(resolve_path(footprint, event_args[0]))
+            self._on_variable_set(frame, *event_args)
+        elif event.startswith("tempfile.") or event == "shutil.rmtree":
+            self._ignore_path(event_args[0])
+        elif event in ("os.remove", "os.rmdir"):
+            has_dir_fd = event_args[1] not in (None, -1)
+            if not has_dir_fd:
+                self._ignore_path(event_args[0])
         elif "glob" in event or event in ("os.listdir", "os.scandir"):
             # The wrapper of `os.scandir` acts for its caller.
             self._on_listing((frame.f_globals is globals() and frame.f_back) or frame, event, event_args)
         else:
             self._on_action(frame, event, event_args)
+
+    def _on_library_loaded(self, frame: FrameType, name: Any) -> None:
+        """Record a library that `ctypes` loads."""
+        if name is None or origin_of(frame) is Origin.NOBODY:
+            return
+
+        library = os.fsdecode(name)
+        self.compiled.add(os.path.abspath(library))
+        if "/" not in library:
+            self.searched.add(library)
+
+    def _on_variable_set(self, frame: FrameType, raw_name: bytes, raw_value: bytes | None = None) -> None:
+        """Record the new and the original value of a variable. Without `raw_value`, the variable is removed."""
+        if origin_of(frame) is Origin.NOBODY:
+            return
+
+        name = os.fsdecode(raw_name)
+        value = None if raw_value is None else os.fsdecode(raw_value)
+        self._assignments[name] = value, self._get_original_value(name)
+
+    def _ignore_path(self, name: Any) -> None:
+        """Record that a file or directory is temporary or deleted."""
+        for footprint in self._get_footprints(False):
+            footprint.ignored.add(resolve_path(footprint, name))
 
     def _on_open(self, frame: FrameType, name: Any, flags: int) -> None:
         access = flags & os.O_ACCMODE
@@ -192,33 +214,36 @@ class Observer:
             footprint.add(LISTED, _make_listing_name(footprint, directory or ".", pattern), is_inheritable)
 
     def _on_action(self, frame: FrameType, event: str, event_args: tuple[Any, ...]) -> None:
+        """Record a change to a directory, the use of a database, or the start of a command."""
         for footprint, is_inheritable in self._find_footprints(frame):
             if event == "os.rename":
                 footprint.move(resolve_path(footprint, event_args[0]), resolve_path(footprint, event_args[1]))
-            elif event in ("os.mkdir", "os.link", "os.symlink"):
-                footprint.write(link := resolve_path(footprint, event_args[event != "os.mkdir"]))
-                if event != "os.mkdir":
-                    start = os.path.dirname(link) if event == "os.symlink" else ""
-                    target = resolve_path(footprint, os.path.join(start, os.fsdecode(event_args[0])))
-                    footprint.add_named(target, is_inheritable)  # A subprocess may read it through the link.
-                    footprint.links[link] = target
+            elif event == "os.mkdir":
+                footprint.write(resolve_path(footprint, event_args[0]))
+            elif event in ("os.link", "os.symlink"):
+                _record_link(footprint, event, event_args, is_inheritable)
             elif event == "sqlite3.connect":
-                name = os.fsdecode(event_args[0])
-                name = unquote(re.sub(r"^file:(//(?=/))?|\?.*", "", name)) if name.startswith("file:") else name
-                if name not in ("", ":memory:"):
-                    for file_name in (name, f"{name}-wal"):
-                        footprint.add_named(resolve_path(footprint, file_name), is_inheritable)
-                footprint.has_database |= name not in ("", ":memory:")
+                _record_database(footprint, os.fsdecode(event_args[0]), is_inheritable)
             else:
-                footprint.hides_reads = footprint.may_write = True
-                names, tested_paths, variables = find_command_inputs(event, event_args)
-                self._record_variables(frame, [IN_SUBPROCESS, *variables])
-                for name in tested_paths:
-                    footprint.add(TESTED, resolve_path(footprint, name), is_inheritable)
-                for name in names:
-                    footprint.add_named(path := resolve_path(footprint, name), is_inheritable)
-                    footprint.guessed.add(path)
-                    footprint.named_by_command.update({path} - footprint.opened)
+                self._record_command(frame, footprint, event, event_args, is_inheritable)
+
+    def _record_command(
+        self, frame: FrameType, footprint: Footprint, event: str, event_args: tuple[Any, ...], is_inheritable: bool
+    ) -> None:
+        """Record the variables and files that a subprocess may use."""
+        footprint.hides_reads = footprint.may_write = True
+        names, tested_paths, variables = find_command_inputs(event, event_args)
+        self._record_variables(frame, [IN_SUBPROCESS, *variables])
+
+        for name in tested_paths:
+            footprint.add(TESTED, resolve_path(footprint, name), is_inheritable)
+
+        for name in names:
+            path = resolve_path(footprint, name)
+            footprint.add_named(path, is_inheritable)
+            footprint.guessed.add(path)
+            if path not in footprint.opened:
+                footprint.named_by_command.add(path)
 
     def _on_stat(self, frame: FrameType, name: Any, kind: int = MEASURED) -> None:
         if _is_globbing(frame):
@@ -367,6 +392,29 @@ def resolve_path(footprint: Footprint, name: Any) -> str:
     if os.path.isabs(name):
         footprint.absolute.add(path)
     return path
+
+
+def _record_link(footprint: Footprint, event: str, event_args: tuple[Any, ...], is_inheritable: bool) -> None:
+    """Record a new hard or symbolic link as an output, and its target as an input."""
+    link = resolve_path(footprint, event_args[1])
+    footprint.write(link)
+
+    start = os.path.dirname(link) if event == "os.symlink" else ""
+    target = resolve_path(footprint, os.path.join(start, os.fsdecode(event_args[0])))
+    footprint.add_named(target, is_inheritable)  # A subprocess may read it through the link.
+    footprint.links[link] = target
+
+
+def _record_database(footprint: Footprint, name: str, is_inheritable: bool) -> None:
+    """Record the files of an SQLite database, if it has any. `name` is a path or a URI."""
+    if name.startswith("file:"):
+        name = unquote(re.sub(r"^file:(//(?=/))?|\?.*", "", name))
+    if name in ("", ":memory:"):
+        return
+
+    for file_name in (name, f"{name}-wal"):
+        footprint.add_named(resolve_path(footprint, file_name), is_inheritable)
+    footprint.has_database = True
 
 
 def _find_hdf5_links(name: str) -> list[str]:
