@@ -395,53 +395,76 @@ class _Pickler(reducers.Pickler):
     def reducer_override(self, obj: Any) -> Any:
         kind = type(obj)
         findings = self._findings
-        if kind is FunctionType or kind is CACHE:
-            findings.roots[id(obj.__code__ if kind is FunctionType else obj)] = obj
-            if reduced := _imported_task(obj, findings):
-                return reduced
-        elif findings.is_of_globals and kind is not Reduced:
+        if kind is FunctionType:
+            findings.roots[id(obj.__code__)] = obj
+            return _imported_task(obj, findings) or self._function(obj)
+        if kind is CACHE:
+            return self._reduce_cached_function(obj)
+
+        # What a function refers to may travel by its name.
+        if findings.is_of_globals and kind is not Reduced:
             if name := global_generator(obj):
                 return pkgutil.resolve_name, (name,)
             if findings.sends_state and (imported := findings.imported(obj)) is not obj:
                 return imported.__reduce__()
 
-        if issubclass(kind, type | ModuleType):
+        if issubclass(kind, type):
             findings.roots[id(obj)] = obj
-        elif issubclass(kind, BaseHandle):
-            raise pickle.PicklingError(MISPLACED)
-        elif kind is Future:
-            raise pickle.PicklingError("a future of another kind of executor cannot be sent: pass its result")
-        elif is_generator(obj) and not (findings.is_of_globals and id(obj) in findings.reseeded):
-            findings.copies_generator |= not (findings.is_of_arguments and has_chosen_seed(obj))
-        elif kind.__name__ == "CPUDispatcher":  # Numba pickles the function itself.
-            findings.roots[id(obj.py_func.__code__)] = obj.py_func
-
-        if kind is FunctionType:
-            return self._function(obj)
+            return self._class(obj)
+        if issubclass(kind, ModuleType):
+            return self._reduce_module(obj)
         if kind is CodeType:
             findings.has_code = True
             findings.modules |= imports_of(obj)
             return marshal.loads, (_marshalled(obj, obj.co_filename),)
-        if issubclass(kind, type):
-            return self._class(obj)
-        if kind is CACHE and (
-            obj.__module__ == "__main__" or getattr(obj.__wrapped__, "__globals__", None) is findings.main
-        ):
-            findings.has_cache = True
-            return _reduce_cache(obj)
-        if type(obj) is functools.cached_property:  # Before Python 3.12, it has a lock, which cannot be pickled.
-            return type(obj), (obj.func,), {"attrname": obj.attrname}
+
+        if issubclass(kind, BaseHandle):
+            raise pickle.PicklingError(MISPLACED)
+        if kind is Future:
+            raise pickle.PicklingError("a future of another kind of executor cannot be sent: pass its result")
+
+        if is_generator(obj):
+            self._record_generator(obj)
+        elif kind.__name__ == "CPUDispatcher":  # Numba pickles the function itself.
+            findings.roots[id(obj.py_func.__code__)] = obj.py_func
+
+        if kind is functools.cached_property:  # Before Python 3.12, it has a lock, which cannot be pickled.
+            return kind, (obj.func,), {"attrname": obj.attrname}
         if kind is object:
             return unpickling.sentinel, (id(obj),)
-        if issubclass(kind, ModuleType):
-            findings.modules.add(name := obj.__name__)
-            if kind is not ModuleType and sys.modules.get(name) is obj:  # cloudpickle refuses subclasses.
-                return import_module, (name,)
-        elif _is_mapped(obj):
+        if _is_mapped(obj):
             return _mapped(obj, findings)
-        elif findings.is_of_arguments and (writable := _as_writable(obj)):
+        if findings.is_of_arguments and (writable := _as_writable(obj)):
             return writable
         return super().reducer_override(obj)
+
+    def _reduce_cached_function(self, cache: Any) -> Any:
+        """Reduce a `functools.cache`. That of a function of the script travels by value."""
+        findings = self._findings
+        findings.roots[id(cache)] = cache
+        if reduced := _imported_task(cache, findings):
+            return reduced
+
+        if cache.__module__ == "__main__" or getattr(cache.__wrapped__, "__globals__", None) is findings.main:
+            findings.has_cache = True
+            return _reduce_cache(cache)
+        return super().reducer_override(cache)
+
+    def _reduce_module(self, module: ModuleType) -> Any:
+        """Record that the call refers to a module, and reduce it."""
+        self._findings.roots[id(module)] = module
+        name = module.__name__
+        self._findings.modules.add(name)
+        if type(module) is not ModuleType and sys.modules.get(name) is module:  # cloudpickle refuses subclasses.
+            return import_module, (name,)
+        return super().reducer_override(module)
+
+    def _record_generator(self, generator: Any) -> None:
+        """Record that the call copies a random generator, unless it is seeded again or is an argument with a seed."""
+        findings = self._findings
+        is_reseeded = findings.is_of_globals and id(generator) in findings.reseeded
+        if not is_reseeded:
+            findings.copies_generator |= not (findings.is_of_arguments and has_chosen_seed(generator))
 
     def _function(self, function: FunctionType) -> Any:
         reduced = super().reducer_override(function)
