@@ -118,28 +118,11 @@ class _RankAnalysis:
                 self.variables.update(_SETS_VARIABLE.findall(ast.unparse(node)))
             match node:
                 case ast.FunctionDef() | ast.ClassDef() if self._depends_on_rank(node):
-                    self.functions.add(node.name)
-                    earlier_values = {*self.values}
-                    self.read(node.body, False, (*owner, node.name) if isinstance(node, ast.ClassDef) else ())
-                    if isinstance(node, ast.FunctionDef):
-                        shared = (child.names for child in ast.walk(node) if isinstance(child, ast.Global))
-                        self.values &= earlier_values | {(name,) for names in shared for name in names}
-                case ast.ImportFrom(name, aliases, level):
-                    parents = str(value_at((self._module, "__package__"))).rsplit(".", level - 1)[:1] if level else []
-                    source = _analyze_module(".".join([*parents, *filter(None, [name])]))
-                    all_names = {
-                        exported: exported for exported in (*source.functions, *(key[0] for key in source.values))
-                    }
-                    names = (
-                        all_names
-                        if aliases[0].name == "*"
-                        else {alias.name: alias.asname or alias.name for alias in aliases}
-                    )
-                    self.values |= {(names[key[0]], *key[1:]) for key in source.values if key[0] in names}
-                    self.functions |= {names[function] for function in source.functions & names.keys()}
+                    self._read_definition(node, owner)
+                case ast.ImportFrom():
+                    self._read_import(node)
                 case ast.Assign(targets, value):
-                    for target, assigned in (pair for full_target in targets for pair in pairs_in(full_target, value)):
-                        self._store(target, owner, is_derived or self._depends_on_rank(assigned))
+                    self._read_assignment(targets, value, is_derived, owner)
                 case ast.AugAssign(target, _, value) | ast.AnnAssign(target, _, ast.expr() as value):
                     self._store(target, owner, is_derived or self._depends_on_rank(value))
                 case ast.Expr(ast.Call(ast.Attribute(target, method), arguments)):
@@ -157,6 +140,37 @@ class _RankAnalysis:
                     self.read(ast.iter_child_nodes(node), is_derived or self._depends_on_rank(test), owner)
                 case ast.Try() | ast.ExceptHandler() | ast.match_case():
                     self.read(ast.iter_child_nodes(node), is_derived, owner)
+
+    def _read_definition(self, node: ast.FunctionDef | ast.ClassDef, owner: Key) -> None:
+        """Follow a function or class that depends on the rank. Of a function's variables, only the globals count."""
+        self.functions.add(node.name)
+        if isinstance(node, ast.ClassDef):
+            self.read(node.body, False, (*owner, node.name))
+            return
+
+        earlier_values = {*self.values}
+        self.read(node.body)
+        global_keys = {(name,) for child in ast.walk(node) if isinstance(child, ast.Global) for name in child.names}
+        self.values &= earlier_values | global_keys
+
+    def _read_import(self, node: ast.ImportFrom) -> None:
+        """Adopt the imported values and functions that depend on the rank, under their names in this module."""
+        parents = str(value_at((self._module, "__package__"))).rsplit(".", node.level - 1)[:1] if node.level else []
+        source = _analyze_module(".".join([*parents, *filter(None, [node.module])]))
+
+        if node.names[0].name == "*":
+            local_names = {name: name for name in (*source.functions, *(key[0] for key in source.values))}
+        else:
+            local_names = {alias.name: alias.asname or alias.name for alias in node.names}
+
+        self.values |= {(local_names[key[0]], *key[1:]) for key in source.values if key[0] in local_names}
+        self.functions |= {local_names[function] for function in source.functions & local_names.keys()}
+
+    def _read_assignment(self, targets: list[ast.expr], value: ast.expr, is_derived: bool, owner: Key) -> None:
+        """Follow an assignment, in which each target depends only on its own part of the value."""
+        for full_target in targets:
+            for target, assigned in pairs_in(full_target, value):
+                self._store(target, owner, is_derived or self._depends_on_rank(assigned))
 
     def _store(self, target: ast.expr, owner: Key, is_derived: bool) -> None:
         match target:
@@ -285,6 +299,21 @@ def check_mpi_call(roots: Collection[Any], are_draws_watched: bool) -> None:
             "depends on the rank or on the number of ranks, move it into the call"
         )
 
+    _warn_of_script_changes()
+
+    if any("atexit" in imports_in(source.text) for source in collect_reachable({}, reach.modules).values()):
+        warn_once(
+            "exit handlers get only a few seconds on MPI ranks, and those from an import run again in the script as "
+            "rank 0 of 1: write the output at the end of the call instead"
+        )
+
+    _warn_of_rank_variables_in_script(roots)
+    _warn_of_rank_variables_in_modules(reach)
+    _check_generators(reach, are_draws_watched)
+
+
+def _warn_of_script_changes() -> None:
+    """Warn if the script changes values that the ranks keep for themselves or use on import."""
     suspects = _find_suspects()
     changed = {key for key in _find_changed_objects() if not _is_communicator(value_at(key))}
     for key in changed | {key[:2] for key in list_assigned_keys()}:
@@ -297,31 +326,33 @@ def check_mpi_call(roots: Collection[Any], are_draws_watched: bool) -> None:
                 "other values than under mpiexec: change it and import that module inside the call"
             )
 
-    if any("atexit" in imports_in(source.text) for source in collect_reachable({}, reach.modules).values()):
-        warn_once(
-            "exit handlers get only a few seconds on MPI ranks, and those from an import run again in the script as "
-            "rank 0 of 1: write the output at the end of the call instead"
-        )
 
+def _warn_of_rank_variables_in_script(roots: Collection[Any]) -> None:
+    """Warn if the script reads the rank from the environment, outside the definitions that the call uses."""
     used = {str(root.__qualname__).partition(".")[0] for root in roots if isinstance(root, type | FunctionType)}
     for name in _READS_RANK.findall("\n".join(_list_other_statements(used))):
         warn_once(f"the script reads {name}, but the ranks of a call do not run the script: read it inside the call")
 
-    for module, source in sources_of(
-        {module_name: sys.modules[module_name] for module_name in filter(is_importable, find_user_modules())}
-    ).items():
-        if match := _READS_RANK.search(os.fsdecode(source.text)):
-            warn_once(
-                f"{module} reads {match[1]}, which the script does not have: whatever the script derives from it is "
-                "the same on all ranks, so compute that inside the call"
-            )
-            for name in sorted(
-                global_name for global_name in reach.script_globals if not callable(value_at(("__main__", global_name)))
-            ):
-                if (value := value_at((module, name))) is not MISSING and not isinstance(value, ModuleType):
-                    warn_once(f"all ranks get the script's {name}: if it depends on {match[1]}, write {module}.{name}")
 
-    _check_generators(reach, are_draws_watched)
+def _warn_of_rank_variables_in_modules(reach: Reach) -> None:
+    """Warn if a module reads the rank from the environment, and name the call's globals that may come from it."""
+    user_modules = {name: sys.modules[name] for name in filter(is_importable, find_user_modules())}
+    for module, source in sources_of(user_modules).items():
+        match = _READS_RANK.search(os.fsdecode(source.text))
+        if match is None:
+            continue
+
+        variable = match[1]
+        warn_once(
+            f"{module} reads {variable}, which the script does not have: whatever the script derives from it is "
+            "the same on all ranks, so compute that inside the call"
+        )
+
+        data_names = sorted(name for name in reach.script_globals if not callable(value_at(("__main__", name))))
+        for name in data_names:
+            value = value_at((module, name))
+            if value is not MISSING and not isinstance(value, ModuleType):
+                warn_once(f"all ranks get the script's {name}: if it depends on {variable}, write {module}.{name}")
 
 
 def _list_other_statements(used: set[str]) -> Iterator[str]:

@@ -152,6 +152,7 @@ class Receiver:
         self._initialized: set[object] = set()
 
     def take(self, description: Mapping[str, Any]) -> None:
+        """Bring this process into the state that the program has described."""
         if rank_surroundings := is_on_ranks() and description.get("around_ranks"):
             variables = {**description.get("variables", {}), **dict.fromkeys(rank_surroundings["variables"])}
             description = {**description, "variables": variables}
@@ -162,14 +163,7 @@ class Receiver:
         rank_values = [(value, is_certain) for key, is_certain in rank_keys if (value := values.pop(key, None))]
         new_values = {key: value for key, value in values.items() if self._versions.get(key) != value.digest}
 
-        self._take_changes(
-            [change for change in description["changes"] if change[0] == "call" and change[2][0].startswith("django")]
-        )
-        for name in (*description["modules"], *description["plugins"]):
-            if name not in sys.modules:
-                self._import(
-                    name, [value for value in new_values.values() if value.is_replaced and value.key[0] == name]
-                )
+        self._import_modules(description, new_values)
         if rank_surroundings:
             self._warn_of_settings(description["changes"], rank_surroundings["configured"])
             if rank_surroundings["has_logging"]:
@@ -190,24 +184,43 @@ class Receiver:
                 [key for key in self._pending if key not in self._values and not new_values[key].is_replaced]
             )
 
-        for _ in range(3):  # A value that refers to a replaced object is taken again.
-            self._replaced = {}
-            while self._pending:
-                self._take_value(next(iter(self._pending)))
-            aliases = unpickling.replacements_for((old, value_at(key)) for key, old in self._replaced.items())
-            unpickling.replace_inside([vars(self._namespace.module)] if aliases else [], aliases)
-            self._pending = {key: value for key, value in values.items() if self._replaced.keys() & value.references}
+        self._take_pending_values(values)
         self._values |= values
 
         if self._is_new("subclasses", location := description["subclasses"]):
             self._try_action("the subclasses", lambda: self._versions.update(classes=self._load(location)))
         self._take_changes(description["changes"])
 
-        for module, restore, state in description.get("seeds", ()):
-            if self._is_new((module, restore), True) and self._may_seed():
-                getattr(import_module(module), restore)(pickle.loads(state))
+        self._take_seeds(description.get("seeds", ()))
         if description.get("reuses") or is_on_ranks():
             self._warn_of_generators(state for state in description.get("generators", ()) if state[0] in values)
+
+    def _import_modules(self, description: Mapping[str, Any], new_values: Mapping[Key, _Value]) -> None:
+        """Repeat the program's calls of Django, and then import the modules and plugins that this process lacks."""
+        self._take_changes(
+            [change for change in description["changes"] if change[0] == "call" and change[2][0].startswith("django")]
+        )
+        for name in (*description["modules"], *description["plugins"]):
+            if name not in sys.modules:
+                early_values = [value for value in new_values.values() if value.is_replaced and value.key[0] == name]
+                self._import(name, early_values)
+
+    def _take_pending_values(self, values: Mapping[Key, _Value]) -> None:
+        """Take the pending values, and then take again those of `values` that refer to a replaced object."""
+        for _ in range(3):
+            self._replaced = {}
+            while self._pending:
+                self._take_value(next(iter(self._pending)))
+
+            aliases = unpickling.replacements_for((old, value_at(key)) for key, old in self._replaced.items())
+            unpickling.replace_inside([vars(self._namespace.module)] if aliases else [], aliases)
+            self._pending = {key: value for key, value in values.items() if self._replaced.keys() & value.references}
+
+    def _take_seeds(self, seeds: Iterable[tuple[str, str, bytes]]) -> None:
+        """Restore each global random generator once, if this worker continues the program's random numbers."""
+        for module, restore, state in seeds:
+            if self._is_new((module, restore), True) and self._may_seed():
+                getattr(import_module(module), restore)(pickle.loads(state))
 
     def _warn_of_generators(self, states: Iterable[tuple[Key, bytes]]) -> None:
         for key, digest in (state for state in states if self._is_new(("generators", state[0]), state[1])):
