@@ -50,50 +50,66 @@ def login(options: Options, target: str | None, context: str | None, from_stdin:
       penstock login penstock1:k9k... --user ana
       penstock login - < pool.token
     """
-    from ...client import connect  # Imported late to keep startup fast.
-    from ...client.login import contexts
+    from ...client.login import contexts  # Imported late to keep startup fast.
     from ...client.login.discovery import is_published
     from ...client.login.far_address import address_of
-    from ...client.login.keys import find_current_address, log_in
-    from ...protocol.users.addresses import TOKEN_PREFIX, Token
+    from ...client.login.keys import find_current_address
+    from ...protocol.users.addresses import TOKEN_PREFIX
 
     text = _read_target() if target == "-" else target
     published_url = ""
-    if text is not None and text.startswith(TOKEN_PREFIX):
-        if options.user is not None:
-            raise InvalidArgument(
-                "--user cannot be used with a token, which already names its user", "leave out --user"
-            )
-        token = Token.parse(text)
-        nodes = [*token.address.nodes]
-        with (
-            options.explain_connect_errors(nodes),
-            connect(nodes, token=text, retry_for=options.connect_timeout_s) as client,
-        ):
-            token = token._replace(user=client.whoami().user or "")
+    if text is None:
+        renewed_context = _find_login_to_renew(contexts.load(), options.user)
+        address = find_current_address(contexts.load(), renewed_context)
+        token = _log_in_with_password(options, address, renewed_context, from_stdin)
+    elif text.startswith(TOKEN_PREFIX):
+        token = _log_in_with_token(options, text)
     else:
-        if text is not None:
-            address = address_of(text)
-            published_url = text.strip() if is_published(text) else ""
-            previous_context = _update_addresses(address, published_url) if options.user is None else None
-            if previous_context is not None and _is_valid(options, contexts.load().token(previous_context)):
-                output.print_item(_make_row(contexts.load(), previous_context), options.json)
-                return
-        else:
-            previous_context = _find_login_to_renew(contexts.load(), options.user)
-            address = find_current_address(contexts.load(), previous_context)
-
-        user = options.user or (None if previous_context is None else contexts.load().token(previous_context).user)
-        if not user:
-            raise InvalidArgument("the user is missing", "add --user NAME")
-        password = ask_password(f"Password of {user}", from_stdin)
-        with options.explain_connect_errors([*address.nodes]):
-            token = log_in(address, user, password, round(options.connect_timeout_s * 1000))
+        address = address_of(text)
+        published_url = text.strip() if is_published(text) else ""
+        previous_context = _update_addresses(address, published_url) if options.user is None else None
+        if previous_context is not None and _is_valid(options, contexts.load().token(previous_context)):
+            output.print_item(_make_row(contexts.load(), previous_context), options.json)
+            return
+        token = _log_in_with_password(options, address, previous_context, from_stdin)
 
     stored = contexts.load()
     name = context or _choose_context_name(stored, token)
     contexts.save(name, token, published=published_url or stored.published.get(name, ""))
     output.print_item(_make_row(contexts.load(), name), options.json)
+
+
+def _log_in_with_token(options: Options, text: str) -> Token:
+    """Connect with the token in `text`, and return it with the user name that the broker reports."""
+    from ...client import connect
+    from ...protocol.users.addresses import Token
+
+    if options.user is not None:
+        raise InvalidArgument("--user cannot be used with a token, which already names its user", "leave out --user")
+
+    token = Token.parse(text)
+    nodes = [*token.address.nodes]
+    with (
+        options.explain_connect_errors(nodes),
+        connect(nodes, token=text, retry_for=options.connect_timeout_s) as client,
+    ):
+        return token._replace(user=client.whoami().user or "")
+
+
+def _log_in_with_password(options: Options, address: Address, previous_context: str | None, from_stdin: bool) -> Token:
+    """Ask for the password of --user, or else of the user of `previous_context`, and return the new login."""
+    from ...client.login import contexts
+    from ...client.login.keys import log_in
+
+    user = options.user
+    if not user and previous_context is not None:
+        user = contexts.load().token(previous_context).user
+    if not user:
+        raise InvalidArgument("the user is missing", "add --user NAME")
+
+    password = ask_password(f"Password of {user}", from_stdin)
+    with options.explain_connect_errors([*address.nodes]):
+        return log_in(address, user, password, round(options.connect_timeout_s * 1000))
 
 
 def _update_addresses(address: Address, published_url: str) -> str | None:

@@ -111,14 +111,13 @@ class Importer:
             yield line
 
     def _import(self, lines: Iterator[Line]) -> None:
+        """Import each run of lines that have the same record type."""
         for kind, run in groupby(lines, _get_record_type):
             match kind:
                 case "create":
                     self._create([line.record for line in run])
                 case "table":
-                    for table, rows in groupby(run, lambda line: line.record["table"]):
-                        for part in split_into_batches(rows, lambda line: line.length, RESTORED_MAX):
-                            self._write_rows(table, [line.record for line in part])
+                    self._fill_tables(run)
                 case "part":
                     for line in run:
                         self._add_part(line.record)
@@ -132,11 +131,15 @@ class Importer:
                     for line in run:
                         self._add_other(line.record)
                 case _:
-                    for args, payload, counts in build_restore_requests(run):
-                        if not args["first"] and INCARNATION in self._queues.get(args["queue"], ()):
-                            args[INCARNATION] = self._queues[args["queue"]][INCARNATION]
-                        self._send_once("restore", args, payload)
-                        self._counts.update({COUNT_NAMES[kind]: counts[kind] for kind in counts.keys() & COUNT_NAMES})
+                    self._restore_contents(run)
+
+    def _restore_contents(self, lines: Iterator[Line]) -> None:
+        """Restore and count the messages, jobs and groups of queues and topics."""
+        for args, payload, counts in build_restore_requests(lines):
+            if not args["first"] and INCARNATION in self._queues.get(args["queue"], ()):
+                args[INCARNATION] = self._queues[args["queue"]][INCARNATION]
+            self._send_once("restore", args, payload)
+            self._counts.update({COUNT_NAMES[kind]: counts[kind] for kind in counts.keys() & COUNT_NAMES})
 
     def _send_once(self, op: str, args: Record, payload: bytes | None = None, id: str = "") -> Record:
         """Send a request that the broker applies only once, however often this file is imported.
@@ -197,6 +200,7 @@ class Importer:
     # -- names ---------------------------------------------------------------------------------------------------------
 
     def _create(self, records: list[Record]) -> None:
+        """Check all names and options, and then create the objects. Schedules are only added by later lines."""
         records_by_id = {
             f"create/{index}": record
             for index, record in enumerate(records)
@@ -220,18 +224,30 @@ class Importer:
                 except AlreadyExists:
                     continue  # Keep an existing user, such as the admin who runs the import.
             else:
-                args = {"name": name, "kind": kind, "options": record["options"]}
-                if self._client._connection.session.revision >= PROTOCOLS[LONG_LIFE_PROTOCOL].revision:
-                    args |= {"explicit": True} if record.get("explicit") else {}
-                elif any(record["options"].get(option, ()) == OPTIONS[option].default for option in RETRY_OPTIONS):
-                    self._warn("a broker before 0.6.0 lets tasks override a queue's option that is set to its default")
-                self._send_once("create", args, id=id)
-                if kind != TABLE:
-                    self._queues[name] = record
-                    self._send_once("pause", {"name": name})
-                    self._to_resume += [] if record.get("paused") else [name]
-                    self._declare_arrays(name, record.get("arrays", []), id)
+                self._create_container(record, id)
             self._counts[f"{kind}s"] += 1
+
+    def _create_container(self, record: Record, id: str) -> None:
+        """Create a table, or a queue or topic that is paused until the import is complete."""
+        kind = record["create"]
+        name = record["name"]
+        options = record["options"]
+
+        args = {"name": name, "kind": kind, "options": options}
+        if self._client._connection.session.revision >= PROTOCOLS[LONG_LIFE_PROTOCOL].revision:
+            if record.get("explicit"):
+                args["explicit"] = True
+        elif any(options.get(option, ()) == OPTIONS[option].default for option in RETRY_OPTIONS):
+            self._warn("a broker before 0.6.0 lets tasks override a queue's option that is set to its default")
+        self._send_once("create", args, id=id)
+        if kind == TABLE:
+            return
+
+        self._queues[name] = record
+        self._send_once("pause", {"name": name})
+        if not record.get("paused"):
+            self._to_resume.append(name)
+        self._declare_arrays(name, record.get("arrays", []), id)
 
     def _declare_arrays(self, queue: str, arrays: list[Record], id: str) -> None:
         """Declare the job arrays of a new queue, unless the broker is too old to have arrays."""
@@ -309,6 +325,12 @@ class Importer:
             )
 
     # -- table rows, values, answers and schedules ---------------------------------------------------------------------
+
+    def _fill_tables(self, lines: Iterator[Line]) -> None:
+        """Write the rows in `lines` to their tables, in batches."""
+        for table, rows in groupby(lines, lambda line: line.record["table"]):
+            for batch in split_into_batches(rows, lambda line: line.length, RESTORED_MAX):
+                self._write_rows(table, [line.record for line in batch])
 
     def _write_rows(self, table: str, records: list[Record]) -> None:
         with self._client.transaction(self._make_once_id(self._next_id())) as transaction:

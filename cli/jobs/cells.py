@@ -297,6 +297,7 @@ class Cells:
         return normalize_number(text, self.mark) or str(text)
 
     def _convert(self, kind: str, text: str) -> Any:
+        """Return the value of a filled cell. Raise ValueError, KeyError or ArithmeticError for a wrong one."""
         if kind == "bool":
             return DECLARED_BOOLEAN_WORDS[text.lower()]
         if kind in ("date", "datetime"):
@@ -308,22 +309,36 @@ class Cells:
         if kind == ANY and (number is None or _is_code(text)):
             return BOOLEAN_WORDS.get(text.lower(), str(text))
         if number is None:
-            if kind not in ("int", "decimal") and NOT_FINITE.fullmatch(text):
-                return float(text)
-            raise ValueError(text)
+            return _parse_not_finite(kind, text)
         if kind == "decimal":
             return number
+
         if kind != "float" and number.lstrip("+-").isdecimal():
             integer = int(number)
             return float(integer) if kind == REAL and float(integer) == integer else integer
-        if kind != "int":
-            if not math.isfinite(real := float(number)) or (not real and Decimal(number)):
-                raise OverflowError(text)
-            return real
-        exact = Decimal(number)
-        if exact != exact.to_integral_value() or ROUNDED.fullmatch(number):
-            raise ValueError(text)
-        return int(exact)
+        if kind == "int":
+            return _parse_whole_number(number)
+
+        real = float(number)
+        has_underflowed = not real and Decimal(number) != 0
+        if has_underflowed or not math.isfinite(real):
+            raise OverflowError(text)
+        return real
+
+
+def _parse_not_finite(kind: str, text: str) -> float:
+    """Return the infinity or NaN in a cell. Raise ValueError for other text, or if the kind has no such values."""
+    if kind in ("int", "decimal") or not NOT_FINITE.fullmatch(text):
+        raise ValueError(text)
+    return float(text)
+
+
+def _parse_whole_number(number: str) -> int:
+    """Return the integer for a number such as 3.0 or 1e6. Raise ValueError if it has a fraction or has lost digits."""
+    exact = Decimal(number)
+    if exact != exact.to_integral_value() or ROUNDED.fullmatch(number):
+        raise ValueError(number)
+    return int(exact)
 
 
 def _quote_word(text: str) -> str:

@@ -192,23 +192,17 @@ def result(
       penstock job result render/17
       penstock job result study --csv study.csv
     """
-    if (
-        len(
-            formats := [
-                name
-                for name, option_value in (("--csv", csv), ("--parquet", parquet), ("--output", is_raw))
-                if option_value
-            ]
-        )
-        > 1
-    ):
+    formats = [name for name, value in (("--csv", csv), ("--parquet", parquet), ("--output", is_raw)) if value]
+    if len(formats) > 1:
         raise InvalidArgument(f"{formats[0]} and {formats[1]} are both given", "give one of them")
-    if csv is None and parquet is None:
+
+    saves_table = csv is not None or parquet is not None
+    if not saves_table:
         check_id(id)
 
     with options.connect() as client:
         jobs = select_jobs(client, id, latest)
-        if csv is not None or parquet is not None:
+        if saves_table:
             jobs._run(jobs._check_exist())
             if wait:
                 options.outlast_elections(client)
@@ -235,19 +229,27 @@ def result(
         warn_of_mixed_code(jobs, options)
         if is_raw:
             return Outputs(client, jobs, options.json).print_all() and FAILED
+        return _print_results(jobs, options)
 
-        code = OK
-        reported_ids = set[str]()
-        has_pickles = False
-        for outcome in outcomes_of(jobs):
-            output.print_json(outcome.value)
-            has_pickles = has_pickles or warn_if_pickle(outcome.value, options)
-            error = outcome.error
-            if error is not None:
-                code = code or exit_code(error)
-                print_error(error, as_json=True) if options.json else output.print_note(f"error: {error.message}")
-                if not options.json:
-                    print_first_error(outcome, reported_ids)
+
+def _print_results(jobs: JobArray, options: Options) -> int:
+    """Print the result of each finished job, and its error on stderr. Return the exit code for the first error."""
+    code = OK
+    reported_ids = set[str]()
+    has_pickles = False
+    for outcome in outcomes_of(jobs):
+        output.print_json(outcome.value)
+        has_pickles = has_pickles or warn_if_pickle(outcome.value, options)
+
+        error = outcome.error
+        if error is None:
+            continue
+        code = code or exit_code(error)
+        if options.json:
+            print_error(error, as_json=True)
+        else:
+            output.print_note(f"error: {error.message}")
+            print_first_error(outcome, reported_ids)
     return code
 
 

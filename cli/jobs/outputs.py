@@ -9,7 +9,7 @@ import sys
 import time
 from collections.abc import Callable, Iterable
 from itertools import takewhile
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import msgpack
 
@@ -107,47 +107,61 @@ class Outputs:
         return type(jobs)(jobs._connection, jobs.queue, spans, jobs._cursor)
 
     def _print_outcome(self, outcome: JobOutcome) -> None:
+        """Print the output and the error of the next command, and count it."""
         error = outcome.error
         result = outcome.value
-        is_complete = True
+        is_cancelled = outcome.status == JobStatus.CANCELLED
         if isinstance(error, CommandFailed):
             result = {"exit_code": error.exit_code, "stdout": error.stdout, "stderr": error.stderr}
-            self._has_confined_failure |= outcome.status != JobStatus.CANCELLED and _has_exited_confined(error)
-        if error is None and not (isinstance(result, dict) and result.keys() >= {"exit_code", "stdout", "stderr"}):
+            self._has_confined_failure |= not is_cancelled and _has_exited_confined(error)
+        elif error is None and not (isinstance(result, dict) and result.keys() >= {"exit_code", "stdout", "stderr"}):
             raise InvalidArgument(f"job {outcome.id} is not a command", "leave out --output")
 
         is_long = result is not None and any(is_excerpt(result[stream]) for stream in ("stdout", "stderr"))
-        is_cancelled = outcome.status == JobStatus.CANCELLED
+        is_complete = True
         if self._as_json:
-            error_fields = {} if error is None else {"error": error.message}
-            output.print_json({"id": outcome.id, "status": outcome.status, "result": result, **error_fields})
-            if is_long:
-                output.warn(f"JSON has only an excerpt of the output of job {outcome.id}, decoded as UTF-8", True)
+            _print_as_json(outcome, result, error, is_long)
         elif result is not None:
             for stream in ("stdout", "stderr"):
                 is_complete &= _print_stream(self._client, outcome.id, stream, result[stream])
-            # The command was killed by a signal, perhaps at its time limit, which its own output does not show.
-            if error is not None and result["exit_code"] < 0:
-                output.print_note(f"error: {error.message}")
-            elif error is not None and len(self._jobs) > 1:
-                host_text = f" on {host}" if (host := other_host_in(outcome.data)) else ""
-                output.print_note(f"error: job {outcome.id} exited with code {result['exit_code']}{host_text}")
-        elif error is not None and not (
-            is_cancelled and self._cancelled_count
-        ):  # Further cancelled jobs are only counted.
-            print_error(error, as_json=False)
+        if error is not None and not self._as_json:
+            self._print_failure(outcome, result, error)
 
-        if error is not None and not is_cancelled:
+        has_failed = error is not None and not is_cancelled
+        if has_failed:
             self._failed_indexes.add(self._printed_count)
         if self._forgets_long_outputs and is_long:
             self._client.job(outcome.id).forget()
-        self._printed_count = self._printed_count + 1
-        self._cancelled_count = self._cancelled_count + is_cancelled
-        self._first_exit_code = (
-            self._first_exit_code
-            or (OK if is_cancelled else _shell_exit_code(error))
-            or (OK if is_complete else FAILED)
-        )
+
+        self._printed_count += 1
+        self._cancelled_count += is_cancelled
+        if has_failed and self._first_exit_code == OK:
+            self._first_exit_code = _shell_exit_code(error)
+        if not is_complete and self._first_exit_code == OK:
+            self._first_exit_code = FAILED
+
+    def _print_failure(self, outcome: JobOutcome, result: dict[str, Any] | None, error: PenstockError) -> None:
+        """Say why a job has not succeeded, unless it is the only job and its exit code tells that."""
+        if result is None:
+            is_further_cancellation = outcome.status == JobStatus.CANCELLED and self._cancelled_count > 0
+            if not is_further_cancellation:  # Those are only counted.
+                print_error(error, as_json=False)
+        elif result["exit_code"] < 0:
+            # The command was killed by a signal, perhaps at its time limit, which its own output does not show.
+            output.print_note(f"error: {error.message}")
+        elif len(self._jobs) > 1:
+            host_text = f" on {host}" if (host := other_host_in(outcome.data)) else ""
+            output.print_note(f"error: job {outcome.id} exited with code {result['exit_code']}{host_text}")
+
+
+def _print_as_json(
+    outcome: JobOutcome, result: dict[str, Any] | None, error: PenstockError | None, is_long: bool
+) -> None:
+    """Print the outcome of a command as one line of JSON, with a warning if that lacks a part of the output."""
+    error_fields = {} if error is None else {"error": error.message}
+    output.print_json({"id": outcome.id, "status": outcome.status, "result": result, **error_fields})
+    if is_long:
+        output.warn(f"JSON has only an excerpt of the output of job {outcome.id}, decoded as UTF-8", True)
 
 
 def _has_exited_confined(error: CommandFailed) -> bool:
