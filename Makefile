@@ -77,9 +77,10 @@ test-celery: $(SOURCES)/.celery ## Run Celery's own integration tests for tasks 
 test-windows: $(EXTRAS) ## Run the clients and commands with a Windows Python. This needs wine and micromamba.
 	NO_SKIPS=1 $(BIN)/pytest -q tests/systems/test_windows.py
 
-lint: $(READY) ## Check the style of all code with ruff.
+lint: $(READY) ## Check the style of all code with ruff, and the complexity of the source's functions with complexipy.
 	$(BIN)/ruff check
 	$(BIN)/ruff format --check
+	$(BIN)/complexipy
 
 types: $(READY) ## Check the types of the source with mypy.
 	$(BIN)/mypy --platform linux
