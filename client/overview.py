@@ -115,6 +115,7 @@ class BaseOverview:
         return f"<{type(self).__name__} of {len(self._queues)} queues and topics>"
 
     def _refresh(self) -> Steps[None]:
+        """Fetch all pages of the changes since the last refresh, and then update the statistics."""
         args: dict[str, Any] = {"after": self._after}
         changed: list[Any] = []
         at_ms = 0
@@ -122,11 +123,11 @@ class BaseOverview:
         has_more = True
         while has_more:
             body = (yield Request("overview", args)).body
-            if body["reset"]:
+            if body["reset"]:  # The broker starts again, and sends all rows instead of the changes.
                 changed = []
                 is_whole = True
             changed += body["items"]
-            at_ms = at_ms or body["now_ms"]
+            at_ms = at_ms or body["now_ms"]  # The time of the first reply counts.
             has_more = body["more"]
             args = {"after": body["next"], "until": body["until"]}
 
@@ -139,6 +140,8 @@ class BaseOverview:
         self._rows = {} if is_whole else {**self._rows}
         rows = self._rows
         queues = {} if is_whole else {**self._queues}
+
+        # Each row starts with the queue's name. A row that has only the name means that the queue was deleted.
         for row in changed:
             if len(row) > 1:
                 rows[row[0]] = _Row._make(row)
@@ -146,6 +149,7 @@ class BaseOverview:
                 rows.pop(row[0], None)
                 queues.pop(row[0], None)
 
+        # Find the queues to recount. A dead-letter queue counts towards its *origin*, the queue whose letters it has.
         origins: set[str] = set()
         for name in [row[0] for row in changed]:
             if name in rows:
@@ -155,11 +159,13 @@ class BaseOverview:
                     [self._origin_of(related) for related in (_parent(name), name + DEAD_SUFFIX) if related in rows]
                 )
 
+        # An unchanged queue has no activity, but its oldest message gets older.
         time_dependent = self._time_dependent
         self._time_dependent = set()
         for name in time_dependent - origins:
             if (counts := queues.get(name)) is not None:
                 age_s = _age_s(rows[name], at_ms)
+                # The last three fields are the two rates and the age.
                 queues[name] = QueueCounts._make((*counts[:-3], 0.0, 0.0, age_s))
                 if age_s is not None:
                     self._time_dependent.add(name)
@@ -182,10 +188,11 @@ class BaseOverview:
         self, name: str, previous_rows: Mapping[str, _Row], at_ms: int, elapsed_s: float, queues: dict[str, QueueCounts]
     ) -> None:
         """Recompute the statistics of the queue or topic `name` in `queues`, including its dead letters."""
+        # Follow the chain `name`, `name.dead`, `name.dead.dead`, and so on.
         counts: QueueCounts | None = None
         while (row := self._rows.get(name)) is not None:
             unfinished = row.ready, row.delayed, row.waiting, row.leased
-            if counts is not None and row.kind == QUEUE:
+            if counts is not None and row.kind == QUEUE:  # A dead-letter queue is added to the previous queue's counts.
                 queues.pop(name, None)
                 counts = counts._replace(dead=counts.dead + sum(unfinished), bytes=counts.bytes + row.bytes)
             else:
@@ -197,6 +204,7 @@ class BaseOverview:
                     published_rate = max(0, row.next - previous.next) / elapsed_s
                     settled_rate = max(0, settled - previous.done - previous.dead) / elapsed_s
                 age_s = _age_s(row, at_ms)
+                # The 0 is the number of dead letters, which the next iteration adds.
                 counts = QueueCounts(
                     name, row.kind, row.paused, *unfinished, 0, row.bytes, row.next, settled, published_rate,
                     settled_rate, age_s,

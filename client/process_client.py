@@ -81,13 +81,15 @@ class Defaults:
             return settings
 
         with self._lock:
-            old = self._client
+            old = self._client  # (the settings, a future for the client), or None
+            # Connect again if the settings have changed, or if the client has failed or was closed.
             is_new = old is None or old[0] != key or _is_broken(old[1])
             if old is None or is_new:
                 self._client = key, Future()
             assert self._client is not None
             connecting = self._client[1]
 
+        # Connect outside the lock. Other threads wait for the future.
         if is_new:
             try:
                 client = connect(**{"retry_for": RETRY_FOR, **settings})
@@ -106,13 +108,15 @@ class Defaults:
         notice_fork()
         loop = asyncio.get_running_loop()
         key = self._settings_key()
-        entry = self._clients_by_loop.get(loop)
+        entry = self._clients_by_loop.get(loop)  # (the settings, a future for the client, the generator that owns it)
         if entry is None or entry[0] != key or _is_broken(entry[1]):
+            # Forget the clients of closed loops, and connect again.
             for other_loop in [*self._clients_by_loop]:
                 if other_loop.is_closed():
                     self._clients_by_loop.pop(other_loop, None)
             generator = _keep_client_open(self.settings)
             entry = self._clients_by_loop[loop] = key, asyncio.ensure_future(anext(generator)), generator
+        # Other tasks wait for the same future, so cancelling this task must not cancel it.
         return await asyncio.shield(entry[1])
 
     def change(self, settings: Mapping[str, Any] | Client, client: Connecting | None = None) -> Callable[[], None]:
@@ -170,6 +174,7 @@ async def _keep_client_open(settings: Mapping[str, Any] | Client) -> AsyncGenera
     from .connection.async_connection import AsyncConnection
 
     if isinstance(settings, Client):
+        # A synchronous client cannot serve an event loop, so open a new connection with the same settings.
         connection = settings._connection
         client = AsyncClient(
             AsyncConnection(connection._endpoints, connection._hello, connection.retry_for_ms, connection.credentials)

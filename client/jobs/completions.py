@@ -74,10 +74,10 @@ class OutcomeStream:
     def read_own(
         self, wait_ms: int, get_own_offsets: Callable[[], Container[int]], may_filter: bool
     ) -> Steps[list[JobOutcome]]:
-        """Like `read`, but avoid the results of other programs. `get_own_offsets` lists the caller's jobs.
+        """Like `read`, but avoid downloading the results of other programs. `get_own_offsets` lists the caller's jobs.
 
-        The outcomes of other jobs are returned too, but may lack their results. After a reply that had nothing, or that
-        had large results of other jobs, the outcomes are first read without results. `may_filter` is false for a broker
+        The outcomes of other jobs are returned too, but may lack their results. If the previous reply was empty or had
+        large results of other jobs, the outcomes are first read without results. `may_filter` is false for a broker
         that cannot do that.
         """
         start_cursor = self.cursor
@@ -85,6 +85,7 @@ class OutcomeStream:
         outcomes = yield from self._read(wait_ms, {"bodies": False} if skipped_results else {})
         own_offsets = get_own_offsets()
 
+        # The reply has all results. Decide whether the next request should leave them out.
         if not skipped_results:
             wasted_bytes = sum(
                 [len(outcome.data) for outcome in outcomes if outcome.data and outcome.offset not in own_offsets]
@@ -92,24 +93,28 @@ class OutcomeStream:
             self._skips_results = may_filter and (not outcomes or wasted_bytes > OTHERS_BYTES)
             return outcomes
 
+        # The reply has no results, so read the caller's own jobs again, this time with their results.
         needed_offsets = sorted([outcome.offset for outcome in outcomes if outcome.offset in own_offsets])
         self._skips_results = len(needed_offsets) < len(outcomes) or not outcomes
         foreign_outcomes = [outcome for outcome in outcomes if outcome.offset not in own_offsets]
-        return foreign_outcomes + (
-            yield from self._read_with_results(start_cursor, self.cursor, spans_of(needed_offsets))
-        )
+        own_outcomes = yield from self._read_with_results(start_cursor, self.cursor, spans_of(needed_offsets))
+        return foreign_outcomes + own_outcomes
 
     def _read_with_results(self, cursor: int, end: int, spans: Sequence[Span]) -> Steps[list[JobOutcome]]:
-        """Read the outcomes of some jobs again, with their results. They lie between the two log positions."""
+        """Read the outcomes of the jobs in `spans` again, this time with their results.
+
+        Each span is (first offset, count). The outcomes are between the log positions `cursor` and `end`.
+        """
         outcomes: list[JobOutcome] = []
         for first in range(0, len(spans), RANGES_MAX):
             jobs = spans[first : first + RANGES_MAX]
             after = cursor
-            count = len(outcomes) + sum([count for _, count in jobs])
-            while after < end and len(outcomes) < count:
+            expected_count = len(outcomes) + sum([count for _, count in jobs])
+            while after < end and len(outcomes) < expected_count:
                 args = {"queue": self._queue, "after": after, "limit": OUTCOMES_MAX, "wait_ms": 0, "jobs": jobs}
                 reply = yield Request("outcomes", args)
                 outcomes += yield from decode_outcomes(self._queue, reply)
+                # An empty reply without `more` means that there is nothing left to read.
                 after = int(reply.body["next"]) if reply.body["outcomes"] or reply.body.get("more") else end
         return outcomes
 
@@ -121,18 +126,22 @@ class Completions(Generic[J]):
     """
 
     def __init__(self, jobs: Iterable[J], timeout: Duration | None) -> None:
+        """Start waiting for `jobs`. `timeout` applies to all jobs together."""
         self._deadline = Deadline(timeout)
         self._added_jobs = deque(check_list(jobs, "jobs", "jobs"))  # jobs that were added since the last call of `more`
         # by queue: newly added jobs, which may have finished before the queue's outcome stream starts
         self._new: dict[QueueRef, list[J]] = {}
+        # the unfinished jobs, by queue and offset; several handles may refer to the same job
         self._waiting: dict[QueueRef, dict[int, list[J]]] = {}
+        # the reader of each queue's outcomes
         self._streams: dict[QueueRef, OutcomeStream] = {}
         self._refs: dict[tuple[str, str | None], QueueRef] = {}  # one key for the dictionaries above per queue
         # the queues that the current pass over all queues has yet to read; None before the first pass
         self._round: deque[QueueRef] | None = None
-        self._idle_check = IdleCheck()
-        self._connection: Any = None  # These two attributes make this object a `Holder`.
-        self._terms = 0
+        self._idle_check = IdleCheck()  # warns if no pool takes the jobs
+        # `QueueRef.tie` uses the next two attributes to notice that a restore from a backup may have lost jobs.
+        self._connection: Any = None
+        self._terms = 0  # the number of term changes that the client had seen when the jobs were last checked
         self._rewound: set[QueueRef] = set()  # the queues whose streams are beyond the log, since a restore or import
 
     @property
@@ -147,14 +156,19 @@ class Completions(Generic[J]):
 
         Raises Timeout, or NotFound for an unknown job.
         """
+        # Move the added jobs into the dictionaries of their queues.
         while self._added_jobs:
             job = self._added_jobs.popleft()
+            # Keep the oldest check of any job, so that no restore from a backup is overlooked.
             self._terms = job._terms if self._connection is None else min(self._terms, job._terms)
             self._connection = self._connection or job._connection
+            # All jobs of a queue share one `QueueRef`. The incarnation tells a queue from an earlier one of the same
+            # name.
             queue = job._ref = self._refs.setdefault((job.queue, job._ref.incarnation), job._ref)
             self._waiting.setdefault(queue, {}).setdefault(job.offset, []).append(job)
             self._new.setdefault(queue, []).append(job)
 
+        # If the wait times out, the error explains why the first waiting job has not finished.
         queue, waiting = next(iter(self._waiting.items()))
         return explain_on_timeout(
             self._deadline, queue.name, next(iter(waiting)), within(self._deadline, self._poll_next_queue(wait_ms))
@@ -166,6 +180,11 @@ class Completions(Generic[J]):
             yield from self.more()
 
     def _poll_next_queue(self, wait_ms: int) -> Steps[list[J]]:
+        """Poll the queue whose turn it is, and return its jobs that have finished.
+
+        Raises Timeout if the deadline has passed and each queue has been polled at least once.
+        """
+        # Start a new pass over all queues that have unfinished jobs.
         if not self._round:
             if self._deadline.over and self._round is not None:
                 example_id = next(
@@ -176,11 +195,13 @@ class Completions(Generic[J]):
 
         queue = self._round[0]
         waiting = self._waiting[queue]
+        # After a restore from a backup, the stream's cursor is invalid. Start again, as if all jobs were new.
         if queue in self._rewound:
             self._rewound.remove(queue)
             del self._streams[queue]
             self._new[queue] = [job for jobs in waiting.values() for job in jobs]
 
+        # `tie` makes the requests raise NotFound if the queue was deleted or a restore has lost the jobs.
         if queue in self._new:
             ended = yield from queue.tie(self._check_new_jobs(queue, waiting), self)
         else:
@@ -192,9 +213,14 @@ class Completions(Generic[J]):
         return ended
 
     def _check_kept(self) -> Steps[None]:
+        """Raise NotFound if a restore from a backup has lost one of the waiting jobs.
+
+        Also record the queues whose streams must start again, because the restore has removed their log position.
+        """
         from .restores import check_handles  # imported here because few programs need it
 
-        count = (terms := self._connection.session.terms).count
+        terms = self._connection.session.terms  # A restore shows as a change of the broker's Raft term.
+        count = terms.count
         for queue, stream in self._streams.items():
             if terms.rewind(self._terms, stream.cursor) < stream.cursor:
                 self._rewound.add(queue)
@@ -204,7 +230,10 @@ class Completions(Generic[J]):
         self._terms = count
 
     def _check_new_jobs(self, ref: QueueRef, waiting: dict[int, list[J]]) -> Steps[list[J]]:
-        """Return the newly added jobs of a queue that finished too early to appear in the queue's outcome stream."""
+        """Return the newly added jobs of a queue that finished too early to appear in the queue's outcome stream.
+
+        These jobs are removed from `waiting`. The queue's stream is created if it does not exist yet.
+        """
         queue = ref.name
         new_jobs = self._new[ref]
         stream = self._streams.get(ref)
@@ -214,9 +243,9 @@ class Completions(Generic[J]):
             stream = OutcomeStream(queue, cursor)
 
         ended: list[J] = []
-        for info in (
-            yield from fetch_statuses(queue, {job.offset: None for job in new_jobs if job.cursor < stream.cursor})
-        ):
+        # The dictionary removes duplicate offsets and keeps their order.
+        early_offsets = {job.offset: None for job in new_jobs if job.cursor < stream.cursor}
+        for info in (yield from fetch_statuses(queue, early_offsets)):
             check_exists(queue, info)
             if info.status not in UNFINISHED:
                 for job in waiting.pop(info.offset, ()):
@@ -228,14 +257,21 @@ class Completions(Generic[J]):
         return ended
 
     def _read(self, queue: QueueRef, waiting: dict[int, list[J]], wait_ms: int) -> Steps[list[J]]:
+        """Read the next outcomes of a queue, and return the jobs that have finished. They are removed from `waiting`.
+
+        A warning is logged from time to time if no pool takes the jobs.
+        """
         if self._idle_check.over:
             yield from self._idle_check.check_jobs(
                 {ref.name: spans_of(sorted(jobs_by_offset)) for ref, jobs_by_offset in self._waiting.items()}
             )
 
+        # All queues share the waiting time.
         outcomes = yield from self._streams[queue].read(self._deadline.wait_ms(wait_ms // len(self._waiting)))
         ended: list[J] = []
+        # Download large results, and find the causes of cancellations.
         yield from complete_outcomes([outcome for outcome in outcomes if outcome.offset in waiting])
+        # If the stream had nothing, look for jobs that were acked or have expired, since they never appear in it.
         for outcome in outcomes or (yield from find_ended_without_outcome(queue.name, waiting)):
             for job in waiting.pop(outcome.offset, ()):
                 job.ended(outcome)
@@ -297,6 +333,10 @@ def drain(queue: str, timeout: Duration | None) -> Steps[list[JobOutcome]]:
 
 
 def _drain(queue: str, deadline: Deadline) -> Steps[list[JobOutcome]]:
+    """Collect outcomes until the queue has no unfinished jobs, and return them sorted by offset.
+
+    Logs a warning if no pool takes the jobs, and raises Timeout at the deadline.
+    """
     stream = OutcomeStream(queue)
     idle_check = IdleCheck()
     outcome_by_offset: dict[int, JobOutcome] = {}

@@ -82,7 +82,11 @@ def on_enqueue(function: F) -> F:
 
 
 def run_hooks(queue: str, task: str | None, options: Mapping[str, Any]) -> tuple[Mapping[str, Any], dict[str, Any]]:
-    """Return the options of some jobs, and the headers to add. Raises InvalidArgument, or what a hook raises."""
+    """Run the `on_enqueue` hooks for some jobs, and return the jobs' options and the headers to add.
+
+    A header or tenant in `options` takes precedence over what a hook sets. Raises InvalidArgument, or what a hook
+    raises.
+    """
     explicit_headers = build_header(options.get("headers"), None) or {}
     tenant = options.get("tenant")
     job = NewJob(queue, task, {**explicit_headers}, tenant)
@@ -92,9 +96,12 @@ def run_hooks(queue: str, task: str | None, options: Mapping[str, Any]) -> tuple
     added_headers = {
         name: value for name, value in (build_header(job.headers, None) or {}).items() if name not in explicit_headers
     }
-    if (tenant := job.tenant if tenant is None else tenant) is not None:
+    tenant = job.tenant if tenant is None else tenant
+    if tenant is not None:
         added_headers[OWN_TENANT] = tenant = PROPERTIES["tenant"].item_kind.pack(tenant, "tenant")
         options = {**options, "tenant": tenant}
+
+        # Warn about an id or idempotency key that another tenant might use, too. Of `ids`, only the first is checked.
         ids = options["ids"][:1] if isinstance(options.get("ids"), list | tuple) else ()
         for unique_key in map(str, filter(None, [options.get("id"), options.get("once"), *ids])):
             if str(tenant) not in unique_key and not RANDOM.search(unique_key):

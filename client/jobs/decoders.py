@@ -1,4 +1,8 @@
-"""Finds the decoders of jobs that are known only by their ids, among the tasks that this process has imported."""
+"""Finds the decoders of jobs that are known only by their ids, among the tasks that this process has imported.
+
+Values such as decimals and enums are converted to plain values when they are sent. A decoder uses a task's annotations
+to give them their types back. A converted result is *marked*: its MessagePack header is longer than it needs to be.
+"""
 
 from __future__ import annotations
 
@@ -52,43 +56,54 @@ class Decoders:
         self._common_decoder = decoder
         self._typed = typed
         self._has_warned = False
-        self._by_name = decoders.get(queue, dict)()
+        self._by_name = decoders.get(queue, dict)()  # the decoders of the imported tasks, by the tasks' names
         self._names: dict[int, str] = {}  # the names of the jobs' tasks, by offset
         self._is_converted: dict[str, bool] = {}  # whether the first job of each unknown task had converted arguments
 
     def learn(self, offsets: Sequence[int], rows: Mapping[int, JobRow]) -> Steps[None]:
-        """Find the tasks of these jobs. The broker is asked only about the jobs whose rows do not say enough."""
+        """Record the name of each job's task, which selects the job's decoder.
+
+        `rows` has the search results that the caller already has, by offset. The broker is asked only about the jobs
+        whose rows do not say enough. Nothing is needed if all jobs have a common decoder.
+        """
         for offset in () if self._common_decoder else offsets:
+            # A job without a row is treated like a job from a code bundle, whose real task is named only in a header.
             name = (rows[offset].task or "") if offset in rows else BUNDLED
             if without_suffix(name) == BUNDLED or not (name in self._by_name or name in self._is_converted):
                 info = (yield Request("job_info", {"queue": self._queue, "offset": offset})).body
+                # The header has the form "module:name".
                 module, _, short_name = str(info["headers"].get(TARGET, "")).partition(":")
-                name = (
-                    full_name
-                    if (full_name := f"{module}.{short_name}") in self._by_name
-                    else short_name or info["task"] or ""
-                )
+                full_name = f"{module}.{short_name}"
+                name = full_name if full_name in self._by_name else short_name or info["task"] or ""
                 self._is_converted[name] = TYPED in info["headers"]
             self._names[offset] = name
 
     def attach(self, outcomes: Sequence[JobOutcome]) -> Steps[None]:
-        """Make the outcomes of consecutive jobs decode their values. Plain results of plain tasks cost no request."""
+        """Make the outcomes of consecutive jobs decode their results with the decoders of their tasks.
+
+        No request is sent if no result may need decoding.
+        """
         has_types = any(decoder and decoder.returns is not None for decoder in self._by_name.values())
         candidates = [
             outcome for outcome in outcomes if outcome.data and (has_types or _may_need_decoding(outcome.data))
         ]
+
         rows: dict[int, JobRow] = {}
         with suppress(PermissionDenied):  # A worker may lack the right to search, and `learn` then asks for each job.
-            rows = (
-                (yield from fetch_rows(self._queue, candidates[0].offset, candidates[-1].offset + 1, False))
-                if candidates
-                else {}
-            )
+            if candidates:
+                rows = yield from fetch_rows(self._queue, candidates[0].offset, candidates[-1].offset + 1, False)
+            else:
+                rows = {}
+
         yield from self.learn([outcome.offset for outcome in candidates], rows)
         for outcome in candidates:
             outcome._unpack = partial(self.result, outcome.offset)
 
     def result(self, offset: int, data: bytes) -> Any:
+        """Decode a job's result with its task's return annotation, or else return it as a plain value.
+
+        If the result may have lost its type, a warning is logged, or with `typed`, InvalidArgument is raised.
+        """
         name = self._names.get(offset, "")
         if (decoder := self._common_decoder or self._by_name.get(name)) and decoder.returns is not None:
             try:
@@ -96,6 +111,7 @@ class Decoders:
             except InvalidArgument as error:
                 self._report_lost_type(offset, f"it does not fit this version of its task: {error.message}")
         elif is_marked(data) or (
+            # A very long list or dictionary may have been converted, unless its task is imported or built in.
             data[0] in _LONG_HEADERS and not (decoder or name in self._by_name or pool_option(name))
         ):
             self._report_lost_type(offset, _UNKNOWN_TASK_REASON)
@@ -104,6 +120,11 @@ class Decoders:
         return unpack(data)
 
     def arguments(self, offset: int, arguments: Any) -> Any:
+        """Return a job's arguments with the types that its task's annotations give them.
+
+        An argument that cannot get its type back stays as it is. A warning is then logged, or with `typed`,
+        InvalidArgument is raised.
+        """
         name = self._names.get(offset, "")
         if (decoder := self._common_decoder or self._by_name.get(name)) and isinstance(arguments, dict):
             arguments = dict(arguments)
@@ -126,7 +147,10 @@ class Decoders:
 
 
 def attach_parent_decoders(queue: str, outcomes: Sequence[JobOutcome], typed: bool) -> Steps[None]:
-    """Make outcomes decode their values for a child. Of a Django task's stored result, that is the return value."""
+    """Make the outcomes of a job's parents decode their results, so that the job can take them as arguments.
+
+    A Django task stores its return value together with a description of the call. Only the return value is passed on.
+    """
 
     def decode_return_value(decode: Callable[[bytes], Any], data: bytes) -> Any:
         match value := decode(data):

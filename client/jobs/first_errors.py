@@ -46,6 +46,7 @@ def fetch_details(id: str, child: Mapping[str, Any] | None = None) -> Steps[dict
     If the job is read as a parent, `child` has the details of its child.
     """
     queue, offset = parse_id(id)
+    # Ask for the queue that the parent was in when the child was submitted, not for a newer queue of the same name.
     incarnation_args = QueueRef.of_parent(queue, child.get(INCARNATIONS)).args if child and child["parents"] else {}
     try:
         info: dict[str, Any] = (yield Request("job_info", {"queue": queue, "offset": offset, **incarnation_args})).body
@@ -55,19 +56,22 @@ def fetch_details(id: str, child: Mapping[str, Any] | None = None) -> Steps[dict
 
 
 def find_first_error(info: dict[str, Any] | None, parent: str, cache: dict[str, FirstError]) -> Steps[FirstError]:
-    """Follow the cancellations from a failed parent to the first error.
+    """Follow the chain of cancelled jobs upwards from `parent`, and return the job that failed first.
 
-    `info` has the details of the cancelled child. `cache` caches the answers by job id.
+    `info` has the details of the cancelled child. `cache` has earlier answers by job id, and gets the answer for each
+    job that is visited.
     """
     if len(cache) > CACHED_MAX:
         cache.clear()
 
-    path: dict[str, None] = {}
+    path: dict[str, None] = {}  # the ids of the visited jobs
     while parent not in cache:
         path[parent], info = None, (yield from fetch_details(parent, info))
         if info is None or not (info["reason"] or info["status"] == JobStatus.DEAD):
+            # The job cannot be read, or the cause of its failure is no longer kept.
             cache[parent] = FirstError(parent)
         elif (next_parent := find_failed_parent(info["status"], info["reason"])) is None or next_parent in path:
+            # No parent has cancelled this job, or the chain runs in a circle. So the failure started here.
             cache[parent] = FirstError(parent, info["status"], info["error"], info["reason"], _stage_of(info))
         else:
             parent = next_parent

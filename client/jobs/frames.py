@@ -32,7 +32,7 @@ def rows_of(frame: Any, labels: Any = None) -> list[dict[str, Any]]:
     A named index of pandas counts as a column. Raises InvalidArgument unless the columns have distinct string names,
     or if `labels` is a data frame whose rows are in another order.
     """
-    if hasattr(frame, "iloc"):
+    if hasattr(frame, "iloc"):  # pandas
         if hasattr(labels, "iloc") and not labels.index.equals(frame.index):
             raise InvalidArgument(
                 "the labels have another index than the arguments", "select both from the same data frame"
@@ -40,9 +40,9 @@ def rows_of(frame: Any, labels: Any = None) -> list[dict[str, Any]]:
         if levels := [name for name in frame.index.names if name is not None and name not in frame.columns]:
             frame = frame.reset_index(levels)
         columns = [(name, _values_of_pandas(column)) for name, column in frame.items()]
-    elif hasattr(frame, "column_names"):
+    elif hasattr(frame, "column_names"):  # Arrow
         columns = [(name, column.to_pylist()) for name, column in zip(frame.column_names, frame.columns, strict=True)]
-    else:
+    else:  # polars
         columns = [(column.name, column.to_list()) for column in frame.get_columns()]
 
     names = [name for name, _ in columns]
@@ -53,6 +53,7 @@ def rows_of(frame: Any, labels: Any = None) -> list[dict[str, Any]]:
                 f"the data frame has {columns_text} called {name!r}", "name each column after an argument"
             )
 
+    # Turn the columns into rows.
     rows = zip(*(values for _, values in columns), strict=True) if columns else [()] * len(frame)
     return [{name: value for name, value in zip(names, row, strict=True) if value is not None} for row in rows]
 
@@ -98,12 +99,14 @@ def to_pandas(rows: Iterable[Mapping[str, Any]]) -> Any:
     for name, values in _to_columns(rows).items():
         kinds = _column_types(values)
         has_gaps = any(value is None for value in values)
+        # With None, pandas infers the dtype.
         dtype: Any = object if len(kinds) > 1 or any(issubclass(kind, Enum) for kind in kinds) else None
-        if any(hasattr(kind, "shape") and hasattr(kind, "__len__") for kind in kinds):
+        if any(hasattr(kind, "shape") and hasattr(kind, "__len__") for kind in kinds):  # The values are arrays.
             dtype = object
         elif kinds == {float} or (not kinds and name == "seconds"):
             dtype = "float64"
         elif kinds == {bool} and has_gaps:
+            # "boolean" and "Int64" are the dtypes that allow missing values.
             dtype = "boolean"
         elif kinds == {int} and has_gaps:
             dtype = "Int64" if all(value is None or -(2**63) <= value < 2**63 for value in values) else object
@@ -112,8 +115,12 @@ def to_pandas(rows: Iterable[Mapping[str, Any]]) -> Any:
 
 
 def _is_kept(value: Any, stored: Any, warnings: set[str] | None) -> bool:
-    """Return whether Arrow has stored all of a value. It silently drops masks, and times that stand beside dates."""
-    if type(value).__name__ == "ndarray":
+    """Return whether `stored`, which was read back from Arrow, still has everything that `value` has.
+
+    Arrow silently drops the masks of arrays, and the times in a column that also has dates. `warnings` collects the
+    warnings about conversions.
+    """
+    if type(value).__name__ == "ndarray":  # A plain NumPy array has no mask to lose.
         return True
     value = to_python_values(value, warnings)
     if isinstance(value, dict):
@@ -121,7 +128,7 @@ def _is_kept(value: Any, stored: Any, warnings: set[str] | None) -> bool:
         return _is_kept([*value.values()], [stored[name] for name in names], warnings)
     if isinstance(value, list | tuple | set | frozenset):
         return all(_is_kept(item, stored_item, warnings) for item, stored_item in zip(value, stored, strict=True))
-    return bool(value == stored or value != value)
+    return bool(value == stored or value != value)  # Only NaN differs from itself.
 
 
 def to_arrow(rows: Iterable[Mapping[str, Any]], warnings: set[str] | None = None) -> tuple[Any, list[str]]:
@@ -131,12 +138,14 @@ def to_arrow(rows: Iterable[Mapping[str, Any]], warnings: set[str] | None = None
     json_columns = []
     for name, values in _to_columns(rows).items():
         python_values = [to_python_values(value, warnings) for value in values]
+        # Each TypeError below leads to the fallback, which stores the column as JSON.
         try:
-            if len(_column_types(python_values)) > 1:
+            if len(_column_types(python_values)) > 1:  # The column mixes types.
                 raise TypeError(name)
             arrays[name] = arrow.array(python_values)
             if "struct<>" in str(arrays[name].type):  # Parquet cannot store an empty dictionary.
                 raise TypeError(name)
+            # Unless the values are strings or numbers, read them back to check that Arrow has lost nothing.
             if not _column_types(python_values) <= {str, int, float} and not _is_kept(
                 values, arrays[name].to_pylist(), warnings
             ):

@@ -53,6 +53,7 @@ def function_job(
         data = _pickle((function, tuple(args), dict(kwargs)))
         has_code = b"_make_function" in data  # cloudpickle emits this name for any bytecode
         if has_code or new_format_call is not None:
+            # The appendix is followed by its length and an end marker, so that `read_appendix` can find it.
             appendix = msgpack.packb({"python": PYTHON if has_code else None, "call": new_format_call})
             data += appendix + len(appendix).to_bytes(4, "big") + _APPENDIX_END
         return PICKLED, {"call": data, "final": final} | ({"pickled_results": True} if pickled_results else {})
@@ -77,6 +78,7 @@ def name_of(function: Callable[..., Any]) -> str:
             f"{path} is defined in the program itself, where no pool can import it", _UNIMPORTABLE_HINT
         )
 
+    # Look the name up as a pool would, and check that it leads to the same function.
     imported: Any = sys.modules.get(module)
     for part in path.split("."):
         imported = getattr(imported, part, None)

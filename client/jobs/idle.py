@@ -1,4 +1,8 @@
-"""Warnings that explain why no pool takes a job, and which command would help."""
+"""Warnings that explain why no pool takes a job, and which command would help.
+
+A task that waits for another job occupies a rank (a worker of its pool), which that job may need. The task then *lends*
+its rank to the job by calling `lending.lend_rank`. Outside a task, `lending.lend_rank` is None.
+"""
 
 from __future__ import annotations
 
@@ -53,13 +57,18 @@ def with_idle_warning(connection: BaseConnection, queue: str, offset: int, steps
 
 
 def warn_if_not_taken(queue: str, offset: int, after_s: float = 0) -> Steps[None]:
-    """Warn if no pool takes this job. In a task, check until the job ends, because it may need a rank only later."""
+    """Wait for `after_s` seconds, and log one warning if no pool takes this job.
+
+    Outside a task, the job is checked once. In a task, it is checked until it finishes, because it may need the task's
+    rank only later.
+    """
     reported_problem = ""
     with suppress(PenstockError):  # ignore errors here, because the caller that waits for the job gets them too
         if after_s:
-            yield Wait(lambda: False, after_s)
+            yield Wait(lambda: False, after_s)  # Sleep.
         while True:
-            if (problem := (yield from describe_problem(queue, offset))) and not reported_problem:
+            problem = yield from describe_problem(queue, offset)
+            if problem and not reported_problem:
                 log.warning("job %s/%d %s", queue, offset, reported_problem := problem)
             if lending.lend_rank is None or not (yield from _find_unfinished([(queue, offset, 1)])):
                 return
@@ -67,7 +76,10 @@ def warn_if_not_taken(queue: str, offset: int, after_s: float = 0) -> Steps[None
 
 
 def _find_unfinished(ranges: Sequence[tuple[str, int, int]]) -> Steps[tuple[str, int] | None]:
-    """Return the queue and the offset of the first of these jobs that has not finished, or None."""
+    """Return the queue and the offset of the first unfinished job in `ranges`, or None if all have finished.
+
+    Each range is (queue, first offset, count).
+    """
     for queue, offset, count in ranges:
         end = offset + count
         while offset < end:
@@ -87,6 +99,7 @@ class IdleCheck:
     """
 
     def __init__(self) -> None:
+        # `_next` is restarted whenever a job finishes. `_next_if_busy` expires even while jobs keep finishing.
         self._pause_s: float = WARN_AFTER_S
         self._busy_pause_s: float = WARN_AFTER_S
         self._next, self._next_if_busy = Deadline(self._pause_s), Deadline(self._pause_s)
@@ -107,6 +120,7 @@ class IdleCheck:
         `jobs` maps each queue to ranges of jobs. If a queue has no ranges, its newest queued job is checked.
         `waits_for` is the offset of an unfinished job, and defaults to the last job.
         """
+        # Restart the timers that have expired, with longer pauses. `is_idle` means that no job has finished lately.
         if is_idle := self._next.over:
             self._pause_s *= BACKOFF_FACTOR if lending.lend_rank is None else 1  # A task may have to lend its rank.
             self._next = Deadline(self._pause_s)
@@ -117,14 +131,16 @@ class IdleCheck:
         with suppress(PenstockError):  # ignore errors here, because the caller that waits for the jobs gets them too
             for queue, spans in jobs.items():
                 if not spans:
-                    queued_jobs = (
-                        yield from search_jobs(queue, True, 1, None, False, {"status": JobStatus.QUEUED})
-                    ).jobs
+                    page = yield from search_jobs(queue, True, 1, None, False, {"status": JobStatus.QUEUED})
+                    queued_jobs = page.jobs
                     spans = [(parse_id(job.id)[1], 1) for job in queued_jobs]
 
+                # Choose the job to explain: one that no pool accepts, or else the job that the caller is waiting for.
                 offset = yield from find_first_untaken(queue, spans)
                 if offset is None and is_idle and spans:
+                    # A span is (first offset, count), so its sum minus 1 is its last offset.
                     offset = sum(spans[-1]) - 1 if waits_for is None else waits_for
+
                 problem = "" if offset is None else (yield from describe_problem(queue, offset))
                 if problem and problem != self._warnings.get(queue):
                     log.warning("job %s/%d %s", queue, offset, problem)
@@ -154,9 +170,8 @@ def explain_on_timeout(deadline: Deadline, queue: str, offset: int, steps: Steps
     except Timeout as error:
         if deadline.over and deadline.timeout_s:
             with suppress(PenstockError):
-                error.hint = (
-                    yield from within(Deadline(EXPLAIN_TIMEOUT_S), explain_delay(queue, offset))
-                ) or error.hint
+                explanation = yield from within(Deadline(EXPLAIN_TIMEOUT_S), explain_delay(queue, offset))
+                error.hint = explanation or error.hint
         raise
 
 
@@ -175,7 +190,10 @@ def explain_not_taken(queue: str, offset: int) -> Steps[str]:
 
 
 def describe_problem(queue: str, offset: int) -> Steps[str]:
-    """Return the words that follow a job's id in a warning, such as "does not run: ...", or "" if nothing is wrong."""
+    """Return the words that follow a job's id in a warning, such as "does not run: ...", or "" if nothing is wrong.
+
+    In a task, this also lends the task's rank to the job, or to the unfinished ancestor for which the job waits.
+    """
     reasons = yield from explain(queue, offset)
     if lending.lend_rank is None:
         return (yield from _describe_obstacle(queue, offset, reasons))
@@ -189,10 +207,12 @@ def describe_problem(queue: str, offset: int) -> Steps[str]:
         prefix = f"waits for job {queue}/{offset}, which "
         reasons = yield from explain(queue, offset)
 
+    # If the job only lacks a free worker, try to lend this task's rank to it.
     codes = {reason.code for reason in reasons}
     if codes <= NEEDS_FREE_RANK or codes == {JobStatus.LEASED}:  # A pool holds a wide job while it gathers the ranks.
         job = yield from describe_job(queue, offset)
         awaited_job = lending.AwaitedJob(queue, job.task, job.needs, JobStatus.LEASED in codes)
+        # `lend_rank` returns "" if it has lent the rank, the reason if it cannot, and None if it is not concerned.
         if (problem := lending.lend_rank(awaited_job)) is not None:
             return problem and f"{prefix}has not started: {problem}"
 
@@ -207,6 +227,10 @@ def _describe_obstacle(queue: str, offset: int, reasons: Sequence[Reason]) -> St
 
 
 def _format_lasting_reasons(queue: str, offset: int, reasons: Sequence[Reason]) -> Steps[str]:
+    """Join the reasons that persist until someone acts into one string, which is empty if there are none.
+
+    If the queue has no pool, the string includes the command that starts one.
+    """
     texts = []
     for reason in reasons:
         if reason.code == NO_CONSUMER:

@@ -90,9 +90,11 @@ def contains(value: Any, kind: type) -> bool:
 
     Every call is searched, so this works on a whole level of nesting at a time, without a loop in Python.
     """
+    # The garbage collector tracks only objects that can contain others. `gc.get_referents` lists their items.
     if type(value) in _PLAIN and not gc.is_tracked(value):
         return False
 
+    # The fast path: look at a few small levels that have only built-in types.
     level = [value]
     for _ in range(4):  # The arguments of most calls are so small and flat that they need no guard against cycles.
         if len(level) > 16 or not _PLAIN.issuperset(map(type, level)):
@@ -100,6 +102,7 @@ def contains(value: Any, kind: type) -> bool:
         if not (level := gc.get_referents(*filter(gc.is_tracked, level))):
             return False
 
+    # The general case: visit each container once, until only simple values such as numbers and strings are left.
     seen = set[int]()
     while types := {*map(type, level)} - _LEAVES:
         if any(issubclass(item_type, kind) for item_type in types):
@@ -117,18 +120,20 @@ def contains(value: Any, kind: type) -> bool:
 def replace_instances(
     value: Any, kind: type, replace_item: Callable[[Any], Any], replace_list: Callable[[Any], Any] | None = None
 ) -> Any:
-    """Return `value` with `new(item)` in place of each instance of `kind`. Only containers that change are copied.
+    """Return `value` with `replace_item(item)` in place of each instance of `kind`.
 
-    `replace_list` may return a replacement for a list that consists of such instances, or None.
+    Only containers that change are copied. `replace_list` may return a replacement for a list that consists of such
+    instances, or None.
     """
-    replacements: dict[int, Any] = {}
+    replacements: dict[int, Any] = {}  # what each visited container becomes, by its id
 
     def walk(item: Any) -> Any:
+        """Return the replacement for `item`, or `item` itself if nothing in it changes."""
         if isinstance(item, kind):
             return replace_item(item)
         if not isinstance(item, _CONTAINERS) or id(item) in replacements:
             return replacements.get(id(item), item)
-        replacements[id(item)] = item
+        replacements[id(item)] = item  # This ends the recursion if the container contains itself.
 
         is_uniform_list = (
             replace_list is not None
@@ -140,12 +145,14 @@ def replace_instances(
             replacements[id(item)] = replacement
             return replacement
 
+        # Replace the elements one by one.
         pairs = item.items() if isinstance(item, dict) else enumerate(item)
-        if changes := {
+        changes = {
             key: new_value
             for key, old_value in pairs
             if type(old_value) not in _LEAVES and (new_value := walk(old_value)) is not old_value
-        }:
+        }
+        if changes:
             replacements[id(item)] = _copy_with_changes(item, changes)
         return replacements[id(item)]
 
@@ -185,6 +192,7 @@ def with_references(value: Any, is_pickled: bool = False) -> tuple[Any, Inputs]:
         uses[id(handle)] += 1
         return handles.setdefault(id(handle), handle)
 
+    # Collect the handles in `value`, without replacing them yet.
     replace_instances(value, Handle, record_use)
     sources = {key: handle._source() for key, handle in handles.items()}
     if not is_pickled and any(source.is_pickled for source in sources.values()):
@@ -193,6 +201,7 @@ def with_references(value: Any, is_pickled: bool = False) -> tuple[Any, Inputs]:
             "submit it to the future's own executor, or pass future.result()",
         )
 
+    # An incarnation tells a queue from an earlier one of the same name. The parents in a queue must agree on it.
     incarnations: dict[str, str] = {}
     for parent in sources.values():
         if (
@@ -201,6 +210,7 @@ def with_references(value: Any, is_pickled: bool = False) -> tuple[Any, Inputs]:
         ):
             raise make_deleted_error(parent.queue, is_replaced=True)
 
+    # The single jobs are at the end of the list of parents, sorted. So their indexes run up to -1.
     single_jobs = sorted({(source.queue, source.spans[0][0]) for source in sources.values() if not source.is_array})
     index_by_job = {job: index - len(single_jobs) for index, job in enumerate(single_jobs)}
     offsets_by_queue: dict[str, list[int]] = {}
@@ -208,6 +218,7 @@ def with_references(value: Any, is_pickled: bool = False) -> tuple[Any, Inputs]:
         offsets_by_queue.setdefault(queue, []).append(offset)
     parents = [(name, spans_of(offsets)) for name, offsets in offsets_by_queue.items()]
 
+    # Put each array in front of the parents so far, and create a reference for each handle.
     index = -len(single_jobs)
     references = {}
     for key, source in sources.items():
@@ -225,15 +236,22 @@ def with_references(value: Any, is_pickled: bool = False) -> tuple[Any, Inputs]:
         )
 
     def reference_for_list(items: list[Handle]) -> ParentValue | None:
-        """Return one reference for a list of consecutive jobs, which keeps the body of a wide call small."""
+        """Return one reference for a list of consecutive jobs, or None if each job needs its own reference.
+
+        One reference keeps the body of a call with many parents small.
+        """
         item_sources = [sources[id(item)] for item in items]
+        # All items must be single jobs of the same queue and format, and each may be used only once.
         kinds = {(source.queue, source.is_array, source.is_pickled) for source in item_sources}
         if kinds != {(item_sources[0].queue, False, item_sources[0].is_pickled)} or any(
             uses[id(item)] > 1 for item in items
         ):
             return None
+
+        # The offsets must be consecutive. `spans[0][0]` is the offset of a single job.
         if any(previous.spans[0][0] + 1 != following.spans[0][0] for previous, following in pairwise(item_sources)):
             return None
+
         queue = item_sources[0].queue
         first = item_sources[0].spans[0][0]
         jobs = array_id(queue, [(first, len(item_sources))])
@@ -253,6 +271,7 @@ def is_same_broker(first: BaseConnection, second: BaseConnection) -> bool:
 
 def check_broker(connection: BaseConnection, sources: Iterable[Source]) -> None:
     """Raise InvalidArgument if one of these parents belongs to another broker, where its id means another job."""
+    # One source of each connection is enough.
     for parent_connection, source in {source.connection: source for source in sources}.items():
         if parent_connection is None:
             raise InvalidArgument("an argument is a job that is still in the outbox", "use enqueue for this job, too")
@@ -264,9 +283,11 @@ def check_broker(connection: BaseConnection, sources: Iterable[Source]) -> None:
 
 
 def check_parents(connection: BaseConnection, sources: Sequence[Source]) -> Steps[None]:
-    """Do what `check_broker` does, and raise NotFound if a restore has lost one of these parents."""
+    """Raise InvalidArgument if a parent belongs to another broker, and NotFound if a restore has lost a parent."""
     check_broker(connection, sources)
     for source in sources:
+        # `holder` is the parent's handle. A restore from a backup changes the broker's Raft term, so check the handle
+        # if the term has changed since its last check.
         if (
             source.holder is not None
             and source.connection is connection
@@ -276,18 +297,24 @@ def check_parents(connection: BaseConnection, sources: Sequence[Source]) -> Step
 
 
 def identify_parents(queue: str, sources: Sequence[Source]) -> Steps[bytes]:
-    """Return what tells these parents from the jobs with the same ids in a queue that was deleted and created again.
+    """Return bytes that tell these parents from jobs with the same ids in a queue that was created again.
 
-    Parents in `queue` itself need nothing, because the results of their children are deleted with them. Raises
-    NotFound if a parent's queue is gone, because the lookup would find the child of another job.
+    The bytes go into the lookup of a stored result. They consist of the submission time of one parent from each other
+    queue. Parents in `queue` itself need nothing, because the results of their children are deleted with them.
+
+    Raises NotFound if a parent's queue is gone, because the lookup would find the child of another job.
     """
     source_by_queue = {source.queue: source for source in sources if source.queue != queue and source.spans}
     submitted_times = []
+
+    # For the parents in `queue`, check only that it is still the same queue. The incarnation identifies it.
     for incarnation in {source.incarnation for source in sources if source.queue == queue and source.is_shared} - {
         None
     }:
         yield from QueueRef(queue, incarnation).ask()
+
     for name, source in source_by_queue.items():
+        # `spans[0][0]` is the offset of the source's first job.
         args = {"queue": name, "offset": source.spans[0][0], **QueueRef(name, source.incarnation).args}
         submitted_times.append((yield Request("job_info", args)).body["submitted_ms"])
     return repr(submitted_times).encode() if submitted_times else b""

@@ -65,10 +65,10 @@ class BaseJob(Handle):
         self.queue = self._ref.name
         self.offset = offset
         self.cursor = cursor  # the log position from which `as_completed` reads outcomes; 0 if unknown
-        # See `restores.py`.
-        self._terms = connection.session.terms.count
-        self._index = cursor and cursor + 1
-        self.info: JobInfo | None = None
+        # These two attributes help to notice that a restore from a backup has lost the job. See `restores.py`.
+        self._terms = connection.session.terms.count  # the number of term changes when the job was last checked
+        self._index = cursor and cursor + 1  # the earliest log index at which the job was stored; 0 if unknown
+        self.info: JobInfo | None = None  # the reply to the latest status request
         self.has_ended = False  # set once the job's array knows that the job has finished
         self._outcome: JobOutcome | None = None
         self._unpack: Unpacker | None = None  # rebuilds a typed result; set if the job was submitted through a task
@@ -128,6 +128,7 @@ class BaseJob(Handle):
         return str((yield Request("job_cancel", self._job_args)).body["status"])
 
     def _retry(self, fresh: bool, once: str | None = None) -> Steps[Self]:
+        """Retry the job, and return the handle of the new job. `Job.retry` describes the arguments."""
         from .repairs import is_stalled, plan_repair  # imported here because few programs need it
         from .retries import check_key, finish_retry, retry_part
 
@@ -136,6 +137,8 @@ class BaseJob(Handle):
             retry_reply = yield from retry_part("job_retry", self._job_args, fresh, once)
             ((offset, _),) = yield from finish_retry(self.queue, retry_reply)
         except (InvalidArgument, NotFound):
+            # The broker retries only dead jobs. A *stalled* job, which a failed parent has cancelled, needs a repair of
+            # its pipeline instead. If it was retried already, only a call with `once` may return that retry.
             (info,) = (yield Request("job_status", {"queue": self.queue, "offsets": [self.offset]})).body["jobs"]
             if not is_stalled(info["status"], info.get("reason")) or (info.get("retried_as") and once is None):
                 raise
@@ -147,35 +150,49 @@ class BaseJob(Handle):
 
         new_job = type(self)(self._connection, self._ref, offset, self.cursor)
         new_job._unpack = self._unpack
-        new_job._index = 0
+        new_job._index = 0  # The log index of the new job is unknown.
         return new_job
 
     def _read_saved(self, name: str) -> Steps[Any]:
+        """Return the value that the job has saved under `name`, or None if there is none.
+
+        The types of all saved values are stored in a separate saved value, and are restored where possible.
+        """
         from ..values.saved_types import SavedTypes  # imported here because few programs need it
 
         data = yield from read_saved_inline(self.queue, self.offset, name)
         if data is None:
             return None
+
         types = SavedTypes((yield from read_saved_inline(self.queue, self.offset, SAVED_TYPES)))
+        # The two reads are not atomic. If the types do not match the value, check whether the value has changed.
         is_missing = name in types.shapes and not types.find_entry(name, data)
         if is_missing and data != (yield from read_saved_inline(self.queue, self.offset, name)):
             return (yield from self._read_saved(name))  # The job has replaced the value and its types in the meantime.
         return types.unpack(data, types.find_entry(name, data), is_needed=False)
 
     def _wait_for_outcome(self, timeout: Duration | None) -> Steps[JobOutcome]:
+        """Wait until the job has finished, and return its outcome. Raises Timeout or NotFound.
+
+        If the program reads results in order, the outcomes of the following jobs are fetched in advance.
+        """
         deadline = Deadline(timeout)
         if self._outcome is not None:
-            return (yield from self._poll_outcome(deadline))
+            return (yield from self._poll_outcome(deadline))  # This sends no request.
 
         connection = self._connection
         read_ahead = read_ahead_of(self._connection)
         started_s = monotonic()
+        # If the broker's term has changed, a restore from a backup may have lost the job. `stands` means connected.
         if self._terms != connection.session.terms.count and connection.stands:
             yield from self._check_kept()
+
+        # Use the outcome if an earlier call has fetched it in advance.
         if (outcome := read_ahead.take(connection, self._ref, self.offset)) is not None:
             self.ended(outcome)
             return (yield from self._poll_outcome(deadline))
 
+        # Ask the broker. Unless the caller only polls, explain why the job is late if no pool takes it.
         steps = within(deadline, self._poll_outcome(deadline))
         if deadline.timeout_s != 0:
             steps = with_idle_warning(
@@ -189,13 +206,19 @@ class BaseJob(Handle):
         return outcome
 
     def _poll_outcome(self, deadline: Deadline) -> Steps[JobOutcome]:
+        """Ask the broker until the job has finished, and then store and return its outcome.
+
+        Raises Timeout at the deadline, and NotFound if the job never existed.
+        """
         while self._outcome is None:
             wait_ms = deadline.wait_ms(LONG_POLL_MS)
             request = yield Request("job_result", {**self._job_args, "wait_ms": wait_ms}, wait_ms=wait_ms)
             status = str(request.body["status"])
             if status not in UNFINISHED:
                 outcome = JobOutcome.from_answer(self.queue, self.offset, request)
+                # Prepare the warning if another version of the code has computed the result.
                 yield from other_code.mark(self.queue, request.body, [outcome])
+                # Download a large result, or find the cause of a cancellation.
                 yield from complete_outcomes([outcome])
                 self.ended(outcome)
             elif deadline.over:

@@ -26,7 +26,11 @@ def keeps_arrays(connection: BaseConnection) -> bool:
 
 
 def keep_together(connection: BaseConnection, queue: str, spans: Iterable[Span]) -> Steps[None]:
-    """Declare stored jobs as one array. A failure is only logged, or the caller might submit the jobs again."""
+    """Tell the broker that these submitted jobs form one array, so that it keeps their results until all finish.
+
+    Nothing happens for a single job, or if the broker is too old. A failure is only logged, because an error might make
+    the caller submit the jobs again.
+    """
     jobs = merge_spans(spans)
     args = dict[str, object](queue=queue)
     if connection.session.revision < PROTOCOLS[RESULTS_PROTOCOL].revision or sum(count for _, count in jobs) < 2:
@@ -34,7 +38,7 @@ def keep_together(connection: BaseConnection, queue: str, spans: Iterable[Span])
     try:
         for start in range(0, len(jobs), ARRAY_RANGES_MAX):
             reply = yield Request("job_keep", {**args, "jobs": jobs[start : start + ARRAY_RANGES_MAX]})
-            args["array"] = reply.body["array"]
+            args["array"] = reply.body["array"]  # Further requests add their jobs to the same array.
     except PenstockError as error:
         log.warning("the jobs were submitted to %s, but results may expire before the last job ends: %s", queue, error)
 
@@ -53,6 +57,7 @@ def describe_missing_results(connection: BaseConnection, queue: str, missing: Ma
     """Return a warning about the jobs without a result, given their number by status, or "" if there are none."""
     if not (missing_count := sum(missing.values())):
         return ""
+    # A job that is done but has no result was acked by a plain consumer.
     statuses = ", ".join(
         f"{count:,} {'acked' if status == JobStatus.DONE else status}" for status, count in missing.items()
     )
@@ -65,7 +70,10 @@ def describe_missing_results(connection: BaseConnection, queue: str, missing: Ma
 
 
 def _find_study(connection: BaseConnection, queue: str) -> str | None:
-    """Return the directory of the study whose calls are in this queue, if `penstock look` is showing a study."""
+    """Return the directory of the study that `penstock look` is showing, if the study's calls are in this queue.
+
+    A study is a directory in which an executor keeps its calls and their results. Return None in any other case.
+    """
     directory = os.environ.get(LOOKED_AT)
     # In the shell of `penstock look`, a program may still connect to another broker.
     if not directory or connection.session.endpoint != os.environ.get("PENSTOCK_ENDPOINT"):
@@ -75,7 +83,7 @@ def _find_study(connection: BaseConnection, queue: str) -> str | None:
     from .commands import COMMANDS_QUEUE
     from .functions import FUNCTIONS_QUEUE
 
-    is_study = os.path.isdir(os.path.join(directory, OWN))
+    is_study = os.path.isdir(os.path.join(directory, OWN))  # Penstock keeps its own files in this subdirectory.
     return directory if is_study and queue in (FUNCTIONS_QUEUE, COMMANDS_QUEUE) else None
 
 

@@ -61,7 +61,11 @@ def mark(queue: str, body: Mapping[str, Any], outcomes: Sequence[Any]) -> Steps[
 
 
 def find(queue: str, body: Mapping[str, Any]) -> Steps[list[tuple[set[int], tuple[str, dict[str, str]]]]]:
-    """Return the jobs of a reply that need the warning, each set with its task's module and the changed modules."""
+    """Return the jobs of a reply that other code has computed, and about whose code no warning was logged yet.
+
+    Each item is (offsets of the jobs, (the task's module, the digests of the changed modules)). The list is empty if
+    this process has no task for the queue.
+    """
     if queue not in _watched:
         return []
 
@@ -69,6 +73,7 @@ def find(queue: str, body: Mapping[str, Any]) -> Steps[list[tuple[set[int], tupl
     compare, comparisons = _watched[queue]
     for task, version, ranges in body.get("codes", ()):
         comparison = comparisons.get((task, version))
+        # Compare this process's code with the pool's, unless that was done and no module has been reloaded since.
         if comparison is None or not comparison.is_current():
             from ..connection.operations import fetch_pool_code  # Workers import this module, but not the client.
 
@@ -78,6 +83,8 @@ def find(queue: str, body: Mapping[str, Any]) -> Steps[list[tuple[set[int], tupl
                 log.debug("the code %s of %s cannot be compared: %s", version, queue, error)
                 break
             comparison = comparisons[task, version] = compare(task or code["default"], code["modules"])
+
+        # `_warned` has the (module, digest) pairs for which the warning has been logged.
         if comparison.changed and not comparison.changed.items() <= _warned.keys():
             offsets = {offset for first, end in ranges for offset in range(first, end)} - _reused.get(queue, set())
             marks.append((offsets, (comparison.module, comparison.changed)))
@@ -85,9 +92,13 @@ def find(queue: str, body: Mapping[str, Any]) -> Steps[list[tuple[set[int], tupl
 
 
 def warn(job: str, module: str, changed: Mapping[str, str]) -> None:
-    """Log the warning, unless this process has already warned about all these versions of its modules."""
+    """Warn that other code has computed `job`, unless this process has already warned about all changed modules.
+
+    `module` is the module of the job's task, and `changed` has the digest of each module that differs.
+    """
     claim = object()  # `setdefault` is atomic, so only one thread warns.
-    if claim in [_warned.setdefault(module_version, claim) for module_version in changed.items()]:
+    owners = [_warned.setdefault(module_version, claim) for module_version in changed.items()]
+    if claim in owners:  # This call was the first to see at least one of the versions.
         log.warning(
             "job %s was computed by other code than this program has: its pool had a different version of %s%s. "
             "If the pool is out of date, restart it and submit the jobs again",

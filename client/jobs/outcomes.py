@@ -108,8 +108,12 @@ class JobOutcome:
                 return NotFound(f"job {self.id} has ended, and its outcome is no longer kept", NOT_KEPT)
 
     def _make_pipeline_error(self, first: FirstError, takes_results: bool) -> JobFailed | JobCancelled:
-        """Return the error of a job that was cancelled because of the `first` error in its pipeline."""
-        if not first.status:
+        """Return the error of a job that was cancelled because of the `first` error in its pipeline.
+
+        If the job takes its parents' results as arguments (`takes_results`) and the first job is dead, this is the
+        first job's own `JobFailed`. Otherwise it is a `JobCancelled` that names the first job.
+        """
+        if not first.status:  # Only the id of the first job is known.
             origin = "" if first.id == find_failed_parent(self.status, self.reason) else f"; it began in {first.name}"
             return JobCancelled(f"job {self.id} was cancelled", f"{self.reason}{origin}")
 
@@ -136,26 +140,29 @@ class JobOutcome:
 
 
 def explain_cancelled(outcomes: Iterable[JobOutcome], shared_cache: dict[str, FirstError] | None = None) -> Steps[None]:
-    """Find the first error for the jobs that a parent's failure has cancelled.
+    """Find the first error of each job that a parent's failure has cancelled, and store it in the job's outcome.
 
-    Without `shared_cache`, which is a cache, this is done for the first EXPLAINED_MAX parents.
+    `shared_cache` keeps the first errors by job id across calls. Without it, only the first EXPLAINED_MAX different
+    parents are looked up.
     """
+    # By (queue, failed parent): the first error, and whether the cancelled job takes results as arguments.
     first_errors: dict[tuple[str, str], tuple[FirstError, bool]] = {}
     cache = {} if shared_cache is None else shared_cache
     for outcome in outcomes:
         if outcome.status == _CANCELLED and (parent := find_failed_parent(outcome.status, outcome.reason)) is not None:
-            if (key := (outcome.queue, parent)) not in first_errors and (
-                shared_cache is not None or len(first_errors) < EXPLAINED_MAX
-            ):
-                info = (
-                    None
-                    if shared_cache is not None and parent in shared_cache
-                    else (yield from fetch_details(outcome.id))
-                )
+            key = (outcome.queue, parent)
+            if key not in first_errors and (shared_cache is not None or len(first_errors) < EXPLAINED_MAX):
+                if shared_cache is not None and parent in shared_cache:
+                    info = None
+                else:
+                    info = yield from fetch_details(outcome.id)
                 first = yield from find_first_error(info, parent, cache)
-                first_errors[key] = first, shared_cache is None and FROM_PARENTS in (info or {}).get("headers", ())
+                takes_results = shared_cache is None and FROM_PARENTS in (info or {}).get("headers", ())
+                first_errors[key] = first, takes_results
+
             outcome._first = first_errors.get(key)
             if shared_cache is not None:
+                # The job may be the parent of other cancelled jobs, which have the same first error.
                 shared_cache[outcome.id] = first_errors[key][0]
 
 
@@ -166,7 +173,11 @@ def complete_outcomes(outcomes: Collection[JobOutcome]) -> Steps[None]:
 
 
 def fetch_large(outcomes: Iterable[JobOutcome]) -> Steps[None]:
-    """Download the results that these outcomes have as stubs. An outcome whose result is gone by now has expired."""
+    """Download the large results of these outcomes, and store them in place of their stubs.
+
+    A stub is a short reference to a result that is stored separately, and is recognized by `MARK`. An outcome whose
+    result is gone by now becomes expired.
+    """
     for outcome in outcomes:
         if outcome.data and outcome.data.startswith(MARK, MARK_OFFSET) and outcome.status == _DONE:
             try:

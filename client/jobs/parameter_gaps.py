@@ -12,7 +12,7 @@ class ParameterGaps:
     """The gaps in the parameter columns of one table."""
 
     def __init__(self) -> None:
-        self._described_count = 0
+        self._described_count = 0  # The number of rows with a parameter that only the column `job.call` shows.
         # For each function, this counts the rows by the parameters for which they have a cell.
         self._rows: defaultdict[str, Counter[frozenset[str]]] = defaultdict(Counter)
 
@@ -29,6 +29,7 @@ class ParameterGaps:
         notes = []
         row_count = 0
         missing_names = set[str]()
+        # Find the rows that lack a parameter which another call of the same function has.
         for counts in self._rows.values():
             all_names = set[str]().union(*counts)
             row_count += sum(count for names, count in counts.items() if names != all_names)

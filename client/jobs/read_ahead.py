@@ -38,21 +38,28 @@ class ReadAhead:
     def __init__(self) -> None:
         self._next = "", -1  # The queue and offset of the job after the one that was read last.
         self._streak = 0  # How many results were read in order, without waiting and without a change in between.
-        self._count = JOBS_MIN
-        self._changes = 0
+        self._count = JOBS_MIN  # How many outcomes the next request asks for.
+        self._changes = 0  # The client's count of changing requests at the last read.
+        # The fetched outcomes as (key, expiry time, outcomes by offset). The key is (queue, count of changing requests,
+        # incarnation). The incarnation tells a queue from an earlier queue of the same name.
         self._fetched: tuple[tuple[str, int, str | None], float, dict[int, JobOutcome]] = NO_KEY, 0.0, {}
 
     def take(self, connection: BaseConnection, ref: QueueRef, offset: int) -> JobOutcome | None:
-        """Return the job's outcome if it was fetched recently."""
+        """Remove and return the job's outcome if it was fetched recently, and return None otherwise.
+
+        All fetched outcomes are discarded if they are too old, belong to another queue, or may have changed.
+        """
         key, until_s, outcomes = self._fetched
         if not outcomes:
             return None
+        # The key is (queue, count of changing requests, incarnation).
         is_stale = key[:2] != (ref.name, _count_changes(connection)) or ref.incarnation not in (None, key[2])
         if is_stale or monotonic() > until_s or connection.dead is not None:
             self._fetched = NO_KEY, 0.0, {}
             return None
 
         self._next = (ref.name, offset + 1)
+        # A handle that does not know its queue's incarnation yet learns it with the outcome.
         ref.incarnation = key[2] if offset in outcomes else ref.incarnation
         return outcomes.pop(offset, None)
 
@@ -67,6 +74,10 @@ class ReadAhead:
         return self._streak >= 2 and not self._fetched[2]
 
     def fetch(self, connection: BaseConnection, ref: QueueRef, first: int) -> Steps[None]:
+        """Fetch the outcomes of the jobs from the offset `first` on, and keep them for `take`.
+
+        Only the small results of successful jobs are kept. The request does not wait for unfinished jobs.
+        """
         queue = ref.name
         key = (queue, _count_changes(connection), ref.incarnation)
         until_s = monotonic() + FRESH_S
@@ -81,12 +92,13 @@ class ReadAhead:
                 for offset, body in zip(range(start, start + count), bodies, strict=False):
                     if status == JobStatus.DONE and body and not reason and not is_stub(body):
                         outcomes[offset] = JobOutcome(queue, offset, status, body, None)
+            # Prepare the warning for results that another version of the code has computed.
             yield from other_code.mark(queue, reply.body, [*outcomes.values()])
 
         self._fetched = key, until_s, outcomes
         self._count = min(JOBS_MAX, max(JOBS_MIN, 2 * len(outcomes)))
         if not outcomes:
-            self._streak = -JOBS_MIN
+            self._streak = -JOBS_MIN  # Reading ahead was useless, so require more reads in order before the next try.
 
 
 def _count_changes(connection: BaseConnection) -> int:

@@ -43,7 +43,7 @@ def pack_changes(cores: Any, memory: Any, time_limit: Any) -> dict[str, int]:
 
 
 def rerun_batch(args: dict[str, Any]) -> Steps[Mapping[str, Any]]:
-    """Send one `job_rerun`, and return the body of its reply."""
+    """Send one `job_rerun` request, log the warnings that the reply calls for, and return the reply's body."""
     body: Mapping[str, Any] = (yield Request("job_rerun", args)).body
     if "older" in body:
         log.warning(
@@ -79,6 +79,7 @@ def rerun(queue: str, offsets: Sequence[int], args: Mapping[str, Any]) -> Steps[
                 first = first + 1
                 continue
 
+            # Extend the last span of new jobs if these jobs follow it directly. A span is (first offset, count).
             is_adjacent = bool(new_spans) and sum(new_spans[-1]) == body["offset"]
             new_spans.append(
                 (new_spans[-1][0], new_spans.pop()[1] + body["count"])

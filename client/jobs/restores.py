@@ -1,7 +1,10 @@
 """Finds the jobs that a restore has lost, whose offsets may now belong to other jobs (decision 60).
 
+A restore from a backup starts a new Raft term, and `Terms.count` counts the term changes that the client has seen.
 A handle knows in which term it has got its job. The job at its offset is another job if it was submitted in a later
 term. An import keeps the times of submission, so its handles stay valid although the log begins again.
+
+An *incarnation* is a string that tells a queue from an earlier queue with the same name.
 """
 
 from __future__ import annotations
@@ -34,7 +37,10 @@ class KeptJobs:
         self._probe_count = PROBES_MAX
 
     def extend(self, queue: str, term: Term, offset: int) -> Steps[None]:
-        """Try to raise `last` to `offset` or beyond. A failed try halves the probes, to waste few requests."""
+        """Ask the broker which jobs from `offset` on are older than `term`, and raise `last` accordingly.
+
+        A try that is refused or does not reach `offset` halves the number of probes, to waste few requests.
+        """
         while self.last < offset and self._probe_count:
             offsets = [offset + 2**power - 1 for power in range(self._probe_count)]
             try:
@@ -54,11 +60,16 @@ _kept_by_client: Final = WeakKeyDictionary[Terms, tuple[int, dict[tuple[str, str
 
 
 def find_lost_in(terms: Terms, ref: QueueRef, term: Term, indexes: Mapping[int, int]) -> Steps[list[int]]:
-    """Do what `find_lost` does, but share the broker's replies among all handles of a client."""
+    """Return the lost offsets like `find_lost`, but share the broker's replies among all handles of a client.
+
+    `indexes` maps the offset of each job to its log index, or to 0 if that is unknown.
+    """
+    # A job is safe if it is known to have been stored before the term started.
     doubted = [offset for offset, index in indexes.items() if not 0 < index < term.start]
     if not doubted:
         return []
 
+    # Get the client's record of the kept jobs. It is discarded whenever the term changes.
     count, by_queue = _kept_by_client.get(terms, (-1, {}))
     if count != terms.count:  # The latest term may have begun on a backup.
         by_queue = {}
@@ -66,21 +77,26 @@ def find_lost_in(terms: Terms, ref: QueueRef, term: Term, indexes: Mapping[int, 
     kept_jobs = by_queue.setdefault((ref.name, ref.incarnation, term), KeptJobs())
 
     yield from kept_jobs.extend(ref.name, term, max(doubted))
-    return (
-        yield from find_lost(ref.name, term, {offset: indexes[offset] for offset in doubted if offset > kept_jobs.last})
-    )
+    remaining = {offset: indexes[offset] for offset in doubted if offset > kept_jobs.last}
+    return (yield from find_lost(ref.name, term, remaining))
 
 
 def find_lost(queue: str, term: Term, indexes: Mapping[int, int]) -> Steps[list[int]]:
-    """Return the lost offsets among jobs from before `term`. `indexes` has each job's log index, or else 0."""
+    """Return the offsets of the jobs that a restore has lost, among jobs that were submitted before `term`.
+
+    `indexes` maps the offset of each job to its log index, or to 0 if that is unknown.
+    """
+    # A job is safe if it is known to have been stored before the term started.
     doubted = [offset for offset, index in indexes.items() if not 0 < index < term.start]
-    is_later: dict[int, bool] = {}
+    is_later: dict[int, bool] = {}  # By offset: whether the job that is there now is a later one, or is missing.
     for start in range(0, len(doubted), STATUSES_MAX):
         args = {"queue": queue, "offsets": doubted[start : start + STATUSES_MAX], "term_ms": term.began_ms}
         with suppress(InvalidArgument, PermissionDenied):  # The node is older, or the job belongs to another user.
             jobs = (yield Request("job_status", args)).body["jobs"]
             is_later |= {job["offset"]: job["is_later"] for job in jobs if "is_later" in job}
             is_later |= {job["offset"]: True for job in jobs if job["status"] == JobStatus.UNKNOWN}
+
+    # If the broker has not answered for a job, its log index decides.
     return [offset for offset in doubted if is_later.get(offset, indexes[offset] >= term.start)]
 
 
@@ -92,15 +108,17 @@ def make_error(queue: str, offset: int) -> NotFound:
 
 
 def check_handles(handles: Iterable[Any]) -> Steps[None]:
-    """Raise NotFound if one of these jobs is lost, and otherwise note that they are known in the current term."""
+    """Raise NotFound if a restore has lost one of these jobs, and otherwise mark their handles as checked."""
+    # Group the handles that have not been checked in the current term, by client, last check and queue.
     groups: dict[tuple[Any, int, str, str | None], list[Any]] = {}
     for job in handles:
         if job._terms != (terms := job._connection.session.terms).count:
             groups.setdefault((terms, job._terms, job.queue, job._ref.incarnation), []).append(job)
+
     for (terms, checked_count, queue, incarnation), jobs in groups.items():
         count = terms.count
         term = terms.find_next(checked_count)
-        # An id that a person has typed means the job that answers the first request.
+        # Skip the handles that were created from an id and have not found a job yet. They have no job to lose.
         bound_jobs = (job for job in jobs if job._ref.incarnation is not None and not _was_unknown(job))
         indexes = {job.offset: job._index for job in bound_jobs}
         for offset in (yield from find_lost_in(terms, QueueRef(queue, incarnation), term, indexes)):

@@ -2,6 +2,7 @@
 
 The broker moves dead letters in bulk, but those jobs keep their old parents. So the client first asks for a plan, which
 names the jobs whose parents have run again. Each of them is retried with `job_rerun`, which takes the latest retries.
+A plan is a list of *runs*, which are consecutive dead jobs that are all retried in the same way.
 
 With an idempotency key, each step of a plan gets a key that is derived from the key and the request. An empty
 transaction then uses up the key itself. A repeated call reads the stored replies, because its own plan would differ.
@@ -42,11 +43,15 @@ def retry_jobs(queue: str, spans: Iterable[Span], fresh: bool = False, should_wa
     spans = [*spans]
     plans = []
     retried = list[Retried]()
+
     with suppress(ProtocolError):  # A broker before 0.9.0 has no plans.
         plans = yield from apply_to_spans("job_retry_plan", queue, spans)
+
+    # In the common case, no job needs special care, and all are moved in bulk.
     if not any(plan["runs"] or plan["forgotten"] is not None for plan in plans):  # These requests can share commits.
         return (yield from finish_retry(queue, (yield from _move_letters(queue, spans, fresh)), should_warn))
 
+    # Otherwise follow a fresh plan for each part. The steps get no idempotency keys.
     for first, count in cut_spans(spans, RETRY_MAX):
         args = {"queue": queue, "offset": first, "count": count}
         if runs := (yield from _fetch_plan("job_retry", args)):
@@ -66,9 +71,12 @@ def _move_letters(queue: str, spans: Iterable[Span], fresh: bool) -> Steps[list[
 
 
 def retry_dead(queue: str, limit: int | None, fresh: bool = False, once: str | None = None) -> Steps[list[Span]]:
-    """Retry the oldest dead jobs of a queue, and return the ranges of offsets of the new jobs."""
+    """Retry up to `limit` of a queue's oldest dead jobs, and return the ranges of offsets of the new jobs.
+
+    A `limit` of None means all dead jobs. `once` is an idempotency key, from which each further part derives its own.
+    """
     retried = list[Retried]()
-    number = 0
+    part_number = 0
     remaining = None if limit is None else check_count(limit, "limit")
     key = check_key(once)
 
@@ -76,11 +84,11 @@ def retry_dead(queue: str, limit: int | None, fresh: bool = False, once: str | N
         request_limit = RETRY_MAX if remaining is None else min(remaining, RETRY_MAX)
         part = yield from retry_part("job_retry_dead", {"queue": queue, "limit": request_limit}, fresh, key)
         retried += part
-        if sum(count for _, count, _ in part) < request_limit:
+        if sum(count for _, count, _ in part) < request_limit:  # No dead jobs are left.
             break
         remaining = remaining and remaining - request_limit
-        number = number + 1
-        key = once and f"{once}/{number}"
+        part_number = part_number + 1
+        key = once and f"{once}/{part_number}"
     return (yield from finish_retry(queue, retried))
 
 
@@ -89,15 +97,22 @@ def check_key(once: str | None) -> str | None:
 
 
 def retry_part(op: str, args: Mapping[str, Any], fresh: bool, once: str | None = None) -> Steps[list[Retried]]:
-    """Do what one `job_retry` or `job_retry_dead` does, but let each job wait for the latest retries of its parents."""
+    """Do what one `job_retry` or `job_retry_dead` does, but let each job wait for the latest retries of its parents.
+
+    Return the jobs that were retried. `once` is an idempotency key. A repeated call with that key continues after the
+    steps that the earlier call has carried out.
+    """
     request_args = {**args, **_fresh_args(fresh)}
+    # Look up what an earlier call with this key has done. `prefix` starts the key of each step. It is a hash of the key
+    # and the request, without the argument that identifies the instance of the queue.
     prefix = once and sha256(repr((once, op, {**request_args, INCARNATIONS: None})).encode()).hexdigest()
     stored_reply = (yield from fetch_stored_reply(once)) if once else None
     done_steps = (yield from _read_steps(prefix)) if prefix else []
     retried = [entry for body in done_steps for entry in _list_retried(body)]
-    if done_steps and stored_reply is not None:
+    if done_steps and stored_reply is not None:  # The earlier call has finished.
         return retried
 
+    # Plan the rest. Without a plan, a single request is enough.
     remaining_args = (
         {**args, "limit": args["limit"] - sum(count for _, count, _ in retried)} if "limit" in args else args
     )
@@ -112,6 +127,7 @@ def retry_part(op: str, args: Mapping[str, Any], fresh: bool, once: str | None =
     may_skip = not once and ("limit" in args or args.get("count", 1) > 1)
     retried += yield from _follow_plan(op, request_args, runs, keys, may_skip)
     if once:
+        # This empty transaction uses up the key, which shows a repeated call that all steps are done.
         yield Request("transact", {"once": once}, wire.pack_payload([]))
     return retried
 
@@ -119,16 +135,23 @@ def retry_part(op: str, args: Mapping[str, Any], fresh: bool, once: str | None =
 def _follow_plan(
     op: str, args: Mapping[str, Any], runs: Iterable[Run], keys: Iterator[str | None], may_skip: bool = True
 ) -> Steps[list[Retried]]:
-    """Retry the jobs of a plan in its order. If `may_skip`, ignore the jobs that another client has just retried."""
+    """Retry the jobs of a plan in its order, and return the jobs that were retried.
+
+    `keys` yields the idempotency key of each request, or None. If `may_skip`, ignore the jobs that another client has
+    just retried.
+    """
     common_args = {name: value for name, value in args.items() if name not in ("offset", "count", "limit")}
     retried = list[Retried]()
     reruns = list[int]()
-    for first, count, is_stale in runs:
-        if not is_stale:
+    for first, count, has_new_parents in runs:
+        if not has_new_parents:
+            # The jobs keep their parents, so one request retries the whole run.
             selection = {"limit": count} if "limit" in args else {"offset": first, "count": count}
             if body := (yield from _try_step(args["queue"], _send(op, common_args | selection, next(keys)), may_skip)):
                 retried += _list_retried(body)
             continue
+
+        # The parents have run again, so each job needs a `job_rerun` of its own.
         for offset in range(first, first + count):
             step = once_each(next(keys), rerun_batch({**common_args, "offset": offset}))
             if body := (yield from _try_step(args["queue"], step, may_skip)):
@@ -151,7 +174,10 @@ def _try_step(queue: str, step: Steps[Mapping[str, Any]], may_skip: bool) -> Ste
 
 
 def _check_queue(queue: str) -> Steps[None]:
-    """Raise NotFound if the queue was deleted. Any other error would hide the jobs that have been retried."""
+    """Raise NotFound if the queue was deleted.
+
+    No other error is raised, because it would hide from the caller that jobs have been retried.
+    """
     try:
         yield Request("job_status", {"queue": queue, "offsets": []})
     except NotFound:
@@ -167,7 +193,11 @@ def _warn_of_failed_read(queue: str, error: PenstockError) -> None:
 
 
 def _warn_of_reruns(queue: str, offsets: list[int]) -> Steps[None]:
-    """Warn if jobs with new parents are cancelled or have kept saved values, without which steps would run twice."""
+    """Log warnings about these new jobs, which were retried with the latest retries of their parents.
+
+    One warning is about jobs that are cancelled at once. The other is about jobs that keep saved values, which may
+    depend on the parents' old results.
+    """
     cancelled = dict[int, str]()
     saved = list[int]()
     for offset, info in (yield from _read_jobs(queue, offsets)).items():
@@ -176,19 +206,22 @@ def _warn_of_reruns(queue: str, offsets: list[int]) -> Steps[None]:
         if info["saved"]:
             saved.append(offset)
 
-    for reason in itertools.islice(cancelled.values(), 1):
+    for reason in itertools.islice(cancelled.values(), 1):  # Warn at most once, with the first reason.
         jobs_id = array_id(queue, spans_of([*cancelled]))
         log.warning("the retry %s is cancelled, since %s: retry it to repair the pipeline", jobs_id, reason)
     if saved:
         log.warning(
             "the retry %s takes new results of its parents, but keeps the steps and the state that it saved before: if "
             "those depend on the old results, run it again from scratch with `penstock job retry %s --status done`",
-            *[array_id(queue, spans_of(saved))] * 2,
+            *[array_id(queue, spans_of(saved))] * 2,  # The message has the id twice.
         )
 
 
 def _read_jobs(queue: str, offsets: Iterable[int]) -> Steps[dict[int, Mapping[str, Any]]]:
-    """Return the jobs that can be read. The retry has succeeded, and an error would hide that from the caller."""
+    """Return the WARNED_FIELDS of these jobs by offset, leaving out the jobs that cannot be read.
+
+    No error is raised, because the retry has succeeded, and an error would hide that from the caller.
+    """
     jobs: dict[int, Mapping[str, Any]] = {}
     unsent = (Request("job_info", {"queue": queue, "offset": offset}) for offset in offsets)
     has_failed = False
@@ -207,6 +240,10 @@ def _read_jobs(queue: str, offsets: Iterable[int]) -> Steps[dict[int, Mapping[st
 
 
 def _fetch_plan(op: str, args: Mapping[str, Any]) -> Steps[list[Run]]:
+    """Return the broker's plan for the retry request `op`, or [] if no plan is needed or available.
+
+    Logs a warning if a job was forgotten, and so cannot take the new results of its parents.
+    """
     try:
         plan = (yield Request(f"{op}_plan", {**args})).body
     # The broker is older than 0.9.0, or the retry itself will report what is wrong.
@@ -243,18 +280,24 @@ def _fresh_args(fresh: bool) -> dict[str, Any]:
 
 
 def finish_retry(queue: str, retried: Sequence[Retried], should_warn: bool = True) -> Steps[list[Span]]:
-    """Return the new jobs. If `should_warn`, warn that the jobs which the dead jobs have cancelled stay so."""
-    offsets = (
+    """Return the new jobs in `retried` as (first offset, count).
+
+    If `should_warn`, also warn that the children which the dead jobs have cancelled stay cancelled. Only the first
+    WARNED_MAX dead jobs are checked for children.
+    """
+    dead_offsets = (
         offset for old, count, _ in retried if should_warn and old is not None for offset in range(old, old + count)
     )
-    jobs = yield from _read_jobs(queue, itertools.islice(offsets, WARNED_MAX))
+    jobs = yield from _read_jobs(queue, itertools.islice(dead_offsets, WARNED_MAX))
     dependents = [(offset, child) for offset, info in jobs.items() for child in info["dependents"] or ()]
-    for offset, (name, first, count) in dependents[:1]:
-        jobs_id = array_id(name, [(first, count)])
+
+    for offset, (child_queue, first, count) in dependents[:1]:  # Warn at most once, naming the first range of children.
+        jobs_id = array_id(child_queue, [(first, count)])
         log.warning(
             "%s%s stay%s cancelled because of %s/%d. To revive the whole pipeline, retry its last job. To revive only "
             "the next stage, run: penstock job retry %s",
             jobs_id, " and others" * (len(dependents) > 1), "s" * (len(dependents) == count == 1),
             queue, offset, jobs_id,
         )  # fmt: skip
+
     return [(int(new), int(count)) for _, count, new in retried]

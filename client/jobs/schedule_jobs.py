@@ -88,7 +88,10 @@ def count_forgotten_jobs(state: ScheduleState, jobs: ScheduleJobs) -> Steps[int]
 
 
 def _may_have_lost_jobs(state: ScheduleState, jobs: ScheduleJobs, result_ttl_ms: int) -> bool:
-    """Return whether a schedule lacks jobs that it has created, or may be old enough for its results to expire."""
+    """Return whether the broker may have forgotten some of the schedule's jobs.
+
+    That is possible if fewer jobs were found than the schedule has created, or if results may have expired by now.
+    """
     schedule = state.info
     dated_count = sum(due_ms >= schedule.created_ms for due_ms in jobs.latest)
     lacks_fired_jobs = schedule.fired > dated_count + len(jobs.undated) + jobs.foreign_count
@@ -101,7 +104,10 @@ def _may_have_lost_jobs(state: ScheduleState, jobs: ScheduleJobs, result_ttl_ms:
 
 
 def describe_hidden_jobs(state: ScheduleState, jobs: ScheduleJobs) -> list[str]:
-    """Return a warning for each kind of job that neither has a row nor fills a gap, although it has not expired."""
+    """Return a warning for each kind of job that is missing from the schedule's results, although it has not expired.
+
+    Such a job has no row in the table, and `schedule run --since` treats its due time as a gap to fill.
+    """
     schedule = state.info
     warnings = []
     if jobs.foreign_count:

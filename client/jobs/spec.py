@@ -132,10 +132,15 @@ class JobSpec(NamedTuple):
         return spec.with_headers({CLASSES: headers.classes[0]}) if headers.classes and headers.classes[0] else spec
 
     def with_inputs(self, job_inputs: Sequence[Inputs | None]) -> JobSpec:
-        """Add the parents that the arguments of each job refer to, after those that the options name."""
+        """Return a spec in which each job also has the parents whose results are among its arguments.
+
+        `job_inputs` has these parents for each job, or None. They follow the parents that the options `after` and
+        `afters` name. Raises InvalidArgument.
+        """
         options = {**self.options}
         explicit_afters = options.pop("afters", None) or [options.get("after")] * len(job_inputs)
-        if len(explicit_afters := check_list(explicit_afters, "afters", "one for each job")) != len(job_inputs):
+        explicit_afters = check_list(explicit_afters, "afters", "one for each job")
+        if len(explicit_afters) != len(job_inputs):
             raise InvalidArgument(
                 f"{len(explicit_afters)} afters for {len(job_inputs)} jobs", "give one for each job, or None"
             )
@@ -145,6 +150,7 @@ class JobSpec(NamedTuple):
             for after, inputs in zip(explicit_afters, job_inputs, strict=True)
         ]
         options |= {"after": afters[0]} if len(job_inputs) == 1 else {"after": None, "afters": afters}
+        # The header says that results are arguments. Its value says whether all parents come from the arguments.
         headers = {**self.headers, FROM_PARENTS: all(after is None for after in explicit_afters)}
         return self._replace(
             options=options,
@@ -164,9 +170,12 @@ class JobSpec(NamedTuple):
         bodies: list[Any] = []
         headers = CallHeaders()
         inputs: list[Inputs | None] = [None] * len(calls)
+        # Look for futures and jobs among the arguments. For one call without positional arguments, its keyword
+        # arguments are enough.
         has_inputs = contains(calls[0][1] if len(calls) == 1 and not calls[0][0] else calls, Handle)
 
         for args, kwargs in calls:
+            # `len(bodies)` is the index of the current call.
             try:
                 if has_inputs and contains((args, kwargs), Handle):
                     (args, kwargs), inputs[len(bodies)] = with_references((args, kwargs))
@@ -185,23 +194,29 @@ class JobSpec(NamedTuple):
         if "ranks" in self.features:
             warn_of_fortran_order(str(self), bodies)
         spec = self.with_headers(call_headers) if len(calls) == 1 else self.with_call_headers(headers)
-        return spec.with_inputs(inputs) if has_inputs else spec, bodies
+        return (spec.with_inputs(inputs) if has_inputs else spec), bodies
 
     def for_rows(self, rows: Any) -> tuple[JobSpec, Iterable[Any]]:
-        """Like `for_calls`, but take a list with a dictionary for each job, or a data frame."""
+        """Check the arguments in `rows`, and return the spec and the bodies of their jobs.
+
+        `rows` is a list with a dictionary for each job, or a data frame. Raises InvalidArgument.
+        """
         signature = getattr(self.source, "_signature", None) if is_frame(rows) else None
         if is_frame(rows):
             from .frames import rows_of
 
+            # `rows_of` leaves out missing cells. The parameters in `signature.blanks` get None for a missing cell.
             blanks = {name: None for name in (signature.blanks if signature else ()) if name in rows.columns}
             rows = [blanks | row for row in rows_of(rows, self.options.get("labels"))]
 
+        # The fast path: plain dictionaries that pass the task's check are the bodies as they are.
         check = None if signature else getattr(self.source, "_plain_check", None)
         if check and {*map(type, rows)} == {dict} and not contains(rows, Handle):
             with suppress(InvalidArgument):  # The slower way below names the job that is wrong.
-                deque(map(check, rows[1:]), maxlen=0)
+                deque(map(check, rows[1:]), maxlen=0)  # This checks each row without a loop in Python.
                 if "ranks" in self.features:
                     warn_of_fortran_order(str(self), rows)
+                # `for_calls` checks the first row, and provides the spec.
                 return self.for_calls([((), rows[0])], is_written=False)[0], [*rows]
         return self.for_calls([((), row) for row in rows], signature is not None, is_written=False)
 
@@ -217,10 +232,10 @@ class JobSpec(NamedTuple):
         return IN_BATCHES if getattr(self.source, "batch", False) else ON_RANKS
 
     def header(self) -> Header:
-        """Return the headers of the jobs. Raises InvalidArgument."""
+        """Return the headers of the jobs, or None if they have none. Raises InvalidArgument."""
         options = self.options
         task = self.task
-        if self.task == "" and self.source is not None:
+        if self.task == "" and self.source is not None:  # An empty name means that the task's name is ambiguous.
             raise InvalidArgument(
                 f"one function has made several tasks called {str(self)!r} for the queue {self.queue!r}",
                 'give each of them a name="..." of its own, so that pools can tell them apart',
@@ -228,6 +243,7 @@ class JobSpec(NamedTuple):
 
         header = build_header(options.get("headers"), options.get("key")) or {}
         if task is not None:
+            # Only the name of a built-in task gets the suffix for MPI.
             header[TASK] = _task_header(task + self._suffix if pool_option(str(task)) else task)
         header |= self.headers
         if (limit := options.get("time_limit")) is not None:
@@ -309,8 +325,9 @@ def spec_for(
         with suppress(RecursionError):  # `JobSpec.header` refuses headers that contain themselves.
             options = {**options, "headers": copy_nested(options["headers"])}
 
+    # Build the spec from another spec, from names, or from a task object.
     if type(task) is JobSpec:
-        spec = JobSpec(queue, task.task, options, *task[3:])
+        spec = JobSpec(queue, task.task, options, *task[3:])  # The remaining fields are copied.
     elif isinstance(queue, str) and isinstance(task, str | None):
         spec = JobSpec(queue, task, options)
     elif is_task(target := queue if task is None else task):
@@ -323,6 +340,7 @@ def spec_for(
             message, 'give a task, as in (square, {"x": 3}), or names: ("work", {"x": 3}, task="square")'
         )
 
+    # A single job supports everything. Other destinations, such as a schedule, lack some options and features.
     if destination != JOB and (spec.options or spec.source):
         used_options = [name for name, value in spec.options.items() if value is not None]
         used_options += ["reuse"] if spec.reuse and not spec.reuse.is_forced else []
@@ -341,8 +359,12 @@ def with_context(spec: JobSpec) -> JobSpec:
 
 
 def job_for(destination: str, queue: Any, args: Any, task: Any, options: Mapping[str, Any]) -> tuple[JobSpec, bytes]:
-    """Return the spec and the packed body of one job, given the arguments of `Client.submit`."""
+    """Return the spec and the packed body of one job, given the arguments of `Client.submit`.
+
+    Jobs and futures among the arguments become the job's parents. Raises InvalidArgument.
+    """
     spec = spec_for(destination, queue, task, options)
+    # A task object checks the arguments. If `task` is a spec, `Task.submit` has done that already.
     if spec.source is not None and type(task) is not JobSpec:
         spec, (args,) = spec.for_calls([((), {} if args is None else args)], is_written=False)
     elif contains(args, Handle):

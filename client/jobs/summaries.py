@@ -44,7 +44,7 @@ def job_status_runs(queue: str, span: Span, times: bool) -> Steps[list[Neighbour
     """
     runs: list[Neighbours] = []
     first = span[0]
-    end = sum(span)
+    end = sum(span)  # A span is (first offset, count).
     while first < end:
         args = {"queue": queue, "offset": first, "count": end - first, "times": times}
         body = (yield Request("job_courses", args)).body
@@ -59,7 +59,7 @@ def job_parts(queue: str, span: Span, size: int) -> Steps[list[Part]]:
     The parts are aligned to multiples of `size`, which must be a multiple of BLOCK.
     """
     parts: list[Part] = []
-    first: int | None = span[0]
+    first: int | None = span[0]  # A span is (first offset, count), so its sum is its end.
     while first is not None:
         args = {"queue": queue, "offset": first, "count": sum(span) - first, "blocks": size // BLOCK}
         body = (yield Request("job_parts", args)).body

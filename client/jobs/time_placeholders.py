@@ -20,6 +20,7 @@ JOB_TEMPLATE: Final = re.compile(r"""(?<!\$)\{ ?\w+(?:[:!.][^{}]{0,30})? ?\}|(?<
 
 def find_time_placeholder(body: bytes) -> str | None:
     """Return the first placeholder for a time that nothing is likely to fill in, or None."""
+    # Most bodies have no placeholder at all, and need not be unpacked.
     whole_text = body.decode(errors="replace")
     if not TIME_PLACEHOLDER.search(whole_text):
         return None
@@ -30,12 +31,14 @@ def find_time_placeholder(body: bytes) -> str | None:
         arguments = whole_text
 
     for text in _iterate_texts(arguments):
+        # Ignore a string that looks like a template even without its time placeholders, since the job fills it in.
         if (match := TIME_PLACEHOLDER.search(text)) and not JOB_TEMPLATE.search(TIME_PLACEHOLDER.sub("", text)):
             return match[0]
     return None
 
 
 def _iterate_texts(arguments: Any) -> Iterator[str]:
+    """Yield all strings in `arguments` in order, including those in nested lists and dictionary values."""
     pending = [arguments]
     while pending:
         value = pending.pop()

@@ -1,6 +1,7 @@
 """The files in which a private executor keeps large values. Its broker deletes them when nothing needs them.
 
-In a study, a file is flushed before a job names it, and its name starts with its checksum.
+A private executor is one that runs a broker of its own. A study is a directory in which such a broker keeps its calls
+and results for later runs. In a study, a file is flushed before a job names it, and its name starts with its checksum.
 """
 
 from __future__ import annotations
@@ -80,7 +81,11 @@ class Files(NamedTuple):
     def claim_and_write(
         self, connection: BaseConnection, claim: Mapping[str, Any], buffers: Sequence[Buffer]
     ) -> Steps[None]:
-        """Write a value with a new name while the broker records `claim`, the arguments of `value_put`."""
+        """Write a new value to its file, while the broker records that this session needs the value.
+
+        `claim` has the arguments of that `value_put` request. If the broker refuses it, the file is deleted and the
+        error is raised.
+        """
         connection.tell(request := Request("value_put", claim))
         self.write(claim["id"], buffers)
         yield Wait(lambda: request.done)
@@ -103,8 +108,9 @@ class Files(NamedTuple):
         view = memoryview(data)
         try:
             with open(self.path_of(id), "rb", buffering=0) as file:
+                # The range includes the end of the data, so that a longer file does not count as equal.
                 for offset in range(0, len(view) + 1, BLOCK_BYTES):
-                    del block[file.readinto(block) :]
+                    del block[file.readinto(block) :]  # At the end of the file, cut the block to what was read.
                     # A bytearray is compared with memcmp, whereas two memoryviews are compared item by item.
                     if block != view[offset : offset + BLOCK_BYTES]:
                         return False
@@ -159,9 +165,10 @@ def new_buffer(size: int) -> Any:
 
 
 def load_private_buffer(path: str | Path, is_shared: bool) -> Any:
-    """Return the contents of a file as a buffer that the caller may change.
+    """Return the contents of a file as a buffer that the caller may change without changing the file.
 
-    A file that other calls share is mapped, because that costs nothing for the pages that a call does not write to.
+    A large file is mapped copy-on-write, and a small file is read. A file that other calls share (`is_shared`) is
+    mapped from a smaller size on, because that costs nothing for the pages that a call does not write to.
     """
     with open(path, "rb") as file:
         size = os.fstat(file.fileno()).st_size

@@ -50,9 +50,12 @@ def send(connection: BaseConnection, args: Mapping[str, Any], buffers: Sequence[
 
 
 def _split_into_parts(buffers: Sequence[Buffer], start: int, size: int) -> Iterator[tuple[int, Any]]:
-    """Cut the buffers into parts of `size` bytes from the position `start` on, and yield each with its position."""
-    pending = list[memoryview]()
-    free_bytes = size
+    """Cut the buffers into parts of `size` bytes from the position `start` on, and yield (position, part).
+
+    The buffers count as one sequence of bytes, so a part may span several buffers. The last part may be shorter.
+    """
+    pending = list[memoryview]()  # the pieces of the part that is being filled
+    free_bytes = size  # how many bytes that part still lacks
     bytes_to_skip = start
 
     for buffer in buffers:
@@ -80,10 +83,12 @@ def count_claim(connection: BaseConnection, id: str) -> None:
 def release(connection: BaseConnection, ids: Iterable[str]) -> None:
     """End the session's claims on the values that no other part of this program needs, without waiting.
 
-    The broker handles the request after all earlier ones, so a job that has just been sent still finds its values.
+    A claim keeps the broker from deleting a value. The broker handles the request after all earlier ones, so a job that
+    has just been sent still finds its values.
     """
     with connection.lock:
         connection.claims.subtract(ids := [*ids])
+        # Select the values whose count has dropped to zero. `pop` also removes them from the counter.
         unneeded = iter([id for id in {*ids} if connection.claims[id] <= 0 and connection.claims.pop(id) <= 0])
         while connection.dead is None and (chunk := [*islice(unneeded, ITEMS_MAX)]):
             connection.ask(Request("value_release", {"ids": chunk}))

@@ -1,4 +1,8 @@
-"""Replaces large bodies by stubs before they are sent, and stubs by their inline forms when they arrive."""
+"""Replaces large bodies by stubs before they are sent, and stubs by their inline forms when they arrive.
+
+A *stub* is a short body that refers to large values, which the broker stores separately. The *inline form* is the
+original body, with the values in place. A client *claims* a value, so that the broker keeps it until a job names it.
+"""
 
 from __future__ import annotations
 
@@ -49,6 +53,8 @@ def with_stubs(
     """Store the large arguments in these bodies, and then run `steps` with the bodies to send. Raises TooLarge."""
     threshold = stub_threshold(connection)
     session = connection.session
+    # The bodies are sent unchanged if the broker cannot store values, is an executor's private broker, or all are
+    # small.
     if not parts.has_values(connection) or session.files or (longest := max(map(len, bodies), default=0)) < threshold:
         return (yield from steps(bodies))
     if longest > session.max_body:
@@ -62,6 +68,7 @@ def with_stubs(
             pieces: list[Piece] = []
             if len(body) >= threshold and not is_stub(body):
                 for item, is_large in split_body(body, threshold):
+                    # The id is a hash of the contents, so a value that several jobs share is sent only once.
                     ref = Ref(f"{user}/{sha256(item).hexdigest()[:32]}", len(item)) if is_large else None
                     if ref is not None and ref.id not in claimed:
                         parts.count_claim(connection, ref.id)
@@ -75,7 +82,10 @@ def with_stubs(
 
 
 def split_body(body: bytes, threshold: int) -> Iterator[tuple[memoryview, bool]]:
-    """Cut a body into large items and the bytes between them. The latter have less than `threshold` bytes together."""
+    """Cut a body into large items and the bytes between them, and yield (piece, whether it is a large item).
+
+    The bytes between the large items are fewer than `threshold` together.
+    """
     view = memoryview(body)
     position = 0
     try:
@@ -91,12 +101,17 @@ def split_body(body: bytes, threshold: int) -> Iterator[tuple[memoryview, bool]]
 
 
 def _find_large_spans(view: memoryview, start: int, end: int, threshold: int, depth: int) -> list[tuple[int, int]]:
-    """Return the positions of the large items inside the MessagePack item [start, end), or of that item itself."""
+    """Return (start, end) for each large item inside the MessagePack item [start, end), or for that item itself.
+
+    An item is large from `threshold` bytes on. Lists and dictionaries are searched `depth` levels deep.
+    """
     type_byte = view[start]
     spans = list[tuple[int, int]]()
+    # These are MessagePack's type bytes for a map, and in the next line, for an array.
     is_map = 0x80 <= type_byte <= 0x8F or type_byte in b"\xde\xdf"
     if depth and (is_map or 0x90 <= type_byte <= 0x9F or type_byte in b"\xdc\xdd"):
-        (file := io.BytesIO(view.obj)).seek(start)  # BytesIO shares the memory of a `bytes` object.
+        file = io.BytesIO(view.obj)  # BytesIO shares the memory of a `bytes` object.
+        file.seek(start)
         reader = msgpack.Unpacker(file, max_buffer_size=end - start + LARGE_VALUE_BYTES)
         count = 2 * reader.read_map_header() if is_map else reader.read_array_header()
         for _ in range(count if count <= ITEMS_MAX else 0):
@@ -105,13 +120,17 @@ def _find_large_spans(view: memoryview, start: int, end: int, threshold: int, de
             if (last := start + reader.tell()) - first >= threshold:
                 spans += _find_large_spans(view, first, last, threshold, depth - 1)
 
+    # If what remains without the large items is still large, the whole item becomes one value.
     if end - start - sum([last - first for first, last in spans]) < threshold:
         return spans
     return [(start, end)]
 
 
 def read_inline(queue: str, offset: int, data: bytes) -> Steps[bytes]:
-    """Return a job's body, result or saved value in its inline form. Raises NotFound or PermissionDenied."""
+    """Return a job's body, result or saved value with the large values downloaded and in place.
+
+    Data that is not a stub is returned unchanged. Raises NotFound or PermissionDenied.
+    """
     if not is_stub(data):
         return data
 
@@ -122,6 +141,7 @@ def read_inline(queue: str, offset: int, data: bytes) -> Steps[bytes]:
             continue
         start = file.tell()
         yield from parts.read(queue, offset, piece.id, piece.size, file.write)
+        # A value from an executor's files has its checksum at the start of its name, unless it is UNCHECKED.
         if piece.id.startswith(f"{FILES}/") and not (name := name_of(piece.id)).startswith(UNCHECKED):
             with file.getbuffer() as view:
                 if not name.startswith(f"{zlib.crc32(view[start:]):08x}"):
@@ -136,6 +156,7 @@ def read_saved_inline(queue: str, offset: int, name: str) -> Steps[bytes | None]
         try:
             return (yield from read_inline(queue, offset, data))
         except NotFound:  # The job may have replaced the value during the download.
+            # If the saved value is unchanged, the error has another cause. Otherwise download the new value.
             if data == (data := (yield from fetch_saved_value(queue, offset, name))):
                 raise
     return None
@@ -144,9 +165,10 @@ def read_saved_inline(queue: str, offset: int, name: str) -> Steps[bytes | None]
 def open_pickle(
     run: Callable[..., Any], files: Files | None, queue: str, offset: int, stub: bytes, is_old: bool
 ) -> BinaryIO:
-    """Open the pickle in the stub of a call's result, so that it is loaded without a copy. Raises NotFound.
+    """Return a file from which the pickled result of a call can be loaded without a copy. Raises NotFound.
 
-    `run` runs the steps that a function returns. A file that `is_old` is compared with its checksum first.
+    `stub` refers to the pickle, which is either in the broker or in one of the executor's `files`. `run` calls a
+    function and runs the steps that it returns. If `is_old`, a file is compared with its checksum first.
     """
     ref = refs_in(pieces_of(stub))[0]
     if files is None or not ref.id.startswith(f"{FILES}/"):

@@ -67,9 +67,13 @@ def read_endpoints() -> list[str]:
 
 
 def _read(must_be_private: bool) -> Contexts:
+    """Return the contents of contexts.toml, or empty contexts if the file does not exist.
+
+    Raises InvalidArgument if the file is unreadable or damaged, or with `must_be_private`, if others can access it.
+    """
     try:
         file = path()
-    except InvalidArgument:
+    except InvalidArgument:  # The user has no home directory.
         return Contexts()
 
     try:

@@ -100,6 +100,7 @@ def _has_key(context: zmq.Context[zmq.Socket[bytes]], endpoint: str, key: str, c
     socket.set(zmq.CURVE_SERVERKEY, key.encode())
     socket.set(zmq.IPV6, int(":" in parse(endpoint).host))
 
+    # Each event is one bit, so the sums form a bit mask.
     events = socket.get_monitor_socket(sum(KEY_PROVEN_EVENTS) | sum(HANDSHAKE_FAILED_EVENTS))
     socket.connect(endpoint)
     try:

@@ -34,6 +34,7 @@ def fetch_address_over_ssh(endpoint: str) -> Address:
             raise error or InvalidArgument(reason, f"ask there: ssh {ssh_target.host} penstock address")
 
     lines = process.stdout.decode(errors="replace").splitlines()
+    # Take the last line that looks like an address. If there is none, parsing "" raises the error.
     (line,) = [line for line in lines if line.startswith(ADDRESS_PREFIX)][-1:] or [""]
     address = Address.parse(line)
     if len(address.nodes) > 1:
@@ -41,6 +42,7 @@ def fetch_address_over_ssh(endpoint: str) -> Address:
             f"the broker behind {endpoint} has {len(address.nodes)} nodes",
             "give an address that reaches each node, for example through tunnels",
         )
+    # Keep the key of the only node, but replace its endpoint with the SSH endpoint.
     return address._replace(nodes=dict.fromkeys([endpoint], *address.nodes.values()))
 
 

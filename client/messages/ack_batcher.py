@@ -52,17 +52,17 @@ class Settlement:
     def __init__(self, op: str, lease: int, args: Mapping[str, Any], bodies: list[bytes] | None = None) -> None:
         self.op = op
         self.lease = lease
-        self.args = args
-        self.bodies = bodies
+        self.args = args  # further arguments of the request
+        self.bodies = bodies  # the jobs' results, or None if the operation has no results
         self.ranges: list[Range] = []
         self.runs: list[RunFields] = []  # the run records of the jobs, if a pool has run them
-        self.count = 0
-        self.size = 0
+        self.count = 0  # the number of messages
+        self.size = 0  # the bytes of the results
         self.done = False
         self.error: PenstockError | None = None
         self.error_seen = False  # a receipt has raised the error, so `flush` does not raise it again
-        self.parent: Settlement | None = None
-        self.open_halves = 0
+        self.parent: Settlement | None = None  # the settlement of which this one is a half
+        self.open_halves = 0  # after a split, the number of halves that have not ended
         self.spans: SettleSpans | None = None  # the tracing spans, or None if tracing is off
 
     def add(self, ranges: Sequence[Range], bodies: Sequence[bytes] | None) -> None:
@@ -73,7 +73,9 @@ class Settlement:
         if bodies is not None and self.bodies is not None:
             self.bodies += bodies
             self.size += sum(map(len, bodies))
-            if len(bodies) == 1:  # A pool completes a job with a large result by itself.
+            # A pool completes a job with a large result by itself. The body is then a short reference to the result, so
+            # count the full size of the result instead.
+            if len(bodies) == 1:
                 self.size += inline_size(bodies[0]) - len(bodies[0])
 
     def request_args(self) -> dict[str, Any]:
@@ -98,6 +100,7 @@ class Settlement:
             first.bodies = self.bodies[:middle]
             second.bodies = self.bodies[middle:]
 
+        # Fill the first half up to `middle` messages, and put the rest into the second half.
         for start, count in self.ranges:
             first_count = min(count, middle - first.count)
             if first_count > 0:
@@ -105,7 +108,7 @@ class Settlement:
             if count > first_count:
                 second.add([(start + max(first_count, 0), count - max(first_count, 0))], None)
 
-        runs = sorted(self.runs, key=lambda run: run[0])
+        runs = sorted(self.runs, key=lambda run: run[0])  # `add_runs` needs the run records sorted by offset.
         if runs:
             for half in (first, second):
                 half.add_runs(runs, half.ranges)
@@ -167,7 +170,11 @@ class AckBatcher:
         bodies: Sequence[bytes] | None = None,
         runs: Sequence[RunFields] = (),
     ) -> Settlement:
-        """Queue an operation on messages of a lease. `bodies` has one result for each message, in range order."""
+        """Queue an operation on messages of a lease, and return the settlement that will carry it.
+
+        The messages join the latest settlement for this operation and lease if they fit. `bodies` has one result for
+        each message, in range order, and `runs` has a pool's records of how the jobs ran.
+        """
         key = (op, lease)
         settlement = self._latest.get(key)
         if (

@@ -105,7 +105,7 @@ class AckSender:
         self.refused: dict[Settlement, None] = {}
         # This is called with a message that is unsettled again, because the outputs of its completion were refused.
         self.on_refused: Callable[[tuple[Delivery, int], Settlement], None] | None = None
-        self._next_warning_ms = 0
+        self._next_warning_ms = 0  # the earliest time for another warning about refused outputs
         at_exit.register()
 
     @property
@@ -133,13 +133,15 @@ class AckSender:
         args: Mapping[str, Any],
         bodies: Sequence[bytes] | None,
     ) -> list[Settlement]:
-        """Apply `op`, such as "ack", to consecutive messages. `run` is (delivery, first index, end index).
+        """Apply `op`, such as "ack", to consecutive messages, and return the settlements that carry it.
 
-        Messages that were already settled, or whose lease has ended, fail at once.
+        `run` is (delivery, first index, end index). Messages that were already settled, or whose lease has ended, get a
+        settlement that has already failed.
         """
         delivery, first, end = run
         settlements: list[Settlement] = []
         settled_count = 0
+        # `delivery.settle` returns the ranges of indexes that were still unsettled.
         for start, stop in delivery.settle(first, end):
             settled_count += stop - start
             run_bodies = None if bodies is None else bodies[start - first : stop - first]
@@ -166,6 +168,7 @@ class AckSender:
             return settlement
 
         def on_reply(request: Request) -> None:
+            # If the request was refused but the lease still holds, the message becomes unsettled again.
             if request.error is not None and not isinstance(request.error, (LeaseLost, SessionExpired)):
                 delivery.unsettle(index)
                 delivery.consumer.keep(delivery)
@@ -175,6 +178,8 @@ class AckSender:
 
         if self.connection.tracing is not None:
             self._trace(self.connection.tracing, [settlement], delivery, index, index + 1)
+
+        # This request is sent at once, without batching. Its payload has the result, followed by the outputs.
         settlement.add(delivery.offsets(index, index + 1), [result, *bodies])
         self._acks.requests_open += 1
         at_exit.unfinished.add(self)
@@ -183,7 +188,11 @@ class AckSender:
         return settlement
 
     def report(self, message: BaseMessage, op: str, args: Mapping[str, Any]) -> Settlement:
-        """Report a job's start, progress or log lines to the broker. The job stays leased."""
+        """Report a job's start, progress or log lines to the broker. The job stays leased.
+
+        Return a settlement that ends with the broker's reply. It fails at once if the lease has ended or the job was
+        cancelled.
+        """
         delivery = message._delivery
         settlement = Settlement(op, delivery.lease, {})
         if delivery.lost_reason or message.cancelled:
@@ -261,6 +270,10 @@ class AckSender:
         args: Mapping[str, Any],
         bodies: Sequence[bytes] | None,
     ) -> list[Settlement]:
+        """Add the messages at the indexes [first, end) to the next batch of `op`, and return their settlements.
+
+        `bodies` has their results, if there are any. The caller has already marked the messages as settled.
+        """
         add = self._acks.add
         lease = delivery.lease
         at_exit.unfinished.add(self)
@@ -280,7 +293,7 @@ class AckSender:
         self, tracing: Tracing, settlements: Sequence[Settlement], delivery: Delivery, first: int, end: int
     ) -> None:
         """Attach tracing spans to `settlements`, which has either one item for all messages or one item per message."""
-        size = (end - first) // len(settlements)
+        size = (end - first) // len(settlements)  # the number of messages in each settlement
         for start, settlement in zip(range(first, end, size), settlements, strict=True):
             if settlement.spans is None:
                 settlement.spans = tracing.settle(settlement.op, delivery.queue)
@@ -288,6 +301,7 @@ class AckSender:
                 settlement.spans.add(delivery.headers[start : start + size])
 
     def _send(self, settlement: Settlement) -> None:
+        """Send a settlement as one request. `_on_reply` handles the reply."""
         payload = None if settlement.bodies is None else wire.pack_payload(settlement.bodies)
         self.connection.ask(
             self.REQUEST(
@@ -328,6 +342,10 @@ class AckSender:
             self._send(half)
 
     def _end(self, settlement: Settlement, error: PenstockError | None) -> None:
+        """Finish a settlement with the broker's final reply, and send further settlements if they are due.
+
+        A refusal is counted, logged and kept for the next `flush`. The refusal of a release is ignored.
+        """
         self._acks.requests_open -= 1
         if error is not None and settlement.op != "release":
             self.refused[settlement] = None
@@ -336,7 +354,8 @@ class AckSender:
             if isinstance(error, LeaseLost):
                 # The broker's hint mentions neither cancellation nor the retention of a topic.
                 error.hint = lost_hint(self._group)
-            # The same inputs are refused again and again while the queue of their outputs is full or missing.
+            # Limit the warnings about outputs, because the same messages are refused again and again while the queue
+            # of their outputs is full or missing.
             if "outputs" not in settlement.args or self.connection.now_ms() >= self._next_warning_ms:
                 self._next_warning_ms = self.connection.now_ms() + REFUSAL_GRACE_MS
                 log.warning("%s of %d messages of %r failed: %s", settlement.op, settlement.count, self._queue, error)

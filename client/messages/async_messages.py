@@ -62,19 +62,24 @@ def _with_backpressure(
     """Turn a sending method of `Producer` into a coroutine that waits while too many batches are unanswered."""
 
     async def call(self: Any, *args: P.args, **kwargs: P.kwargs) -> Any:
+        """Send, and then let the event loop run if the producer has to wait or the loop is overdue."""
+        # Without a current task in the client's event loop, the call may come from the wrong loop.
         if (task := asyncio.current_task(self._connection._loop)) is None:
             self._connection.check()
             self._connection.check_loop()
+
+        # Give each asyncio task its own `Sender`, which collects the refusals of the task's messages.
         if SENDER.get().ident != id(task):
             find_sender(id(task))
 
         receipt = method(self, *args, **kwargs)
+        # Wait if too many batches are in flight, or if too many wait behind a refused batch (they are *parked*).
         if self._batcher.is_crowded or (self._batcher.parked and not self._has_room()):
             await self._run(self._await_room())
         elif self._batcher.open is None:  # A batch was just sent, so let the event loop write it to the socket.
             self._connection.record_yield()
             await asyncio.sleep(0)
-        elif self._connection.request_turn():
+        elif self._connection.request_turn():  # The event loop has not served the connection for too long.
             await asyncio.sleep(0)
         return receipt
 
@@ -171,13 +176,15 @@ class AsyncConsumer(AsyncMethods, BaseConsumer[AsyncMessage, AsyncAckReceipt], A
     async def run(self, handler: Callable[[AsyncMessage], object]) -> None:
         from .handlers import Handling
 
+        # `Handling` acks or nacks each message, and decides on the pause after failures.
         handling = Handling(self, handler, is_async=True)
         async for message in self:
             try:
-                if inspect.isawaitable(value := handler(message)):
+                value = handler(message)
+                if inspect.isawaitable(value):
                     value = await value
             except BaseException as error:
-                if not handling.on_error(message, error):
+                if not handling.on_error(message, error):  # The error must end the loop.
                     raise
             else:
                 handling.on_return(message, value)

@@ -49,6 +49,7 @@ def register() -> None:
     global _is_registered
     if not _is_registered:
         _is_registered = True
+        # Find out whether this is a child process of `multiprocessing`, without importing that package.
         process: Any = sys.modules.get("multiprocessing.process")
         # Another thread may still be importing that module. In a child process, the import would be complete.
         if getattr(process, "parent_process", lambda: None)() is not None:

@@ -3,7 +3,8 @@
 A consumer has two parts. `Prefetcher` pulls messages ahead of the application and renews their leases. `AckSender`
 sends acks in batches. This class connects them: `_take` hands prefetched messages to the application, `_settle` hands
 acks to the sender, and deliveries report changes to their leases through `cancel`, `lose` and `keep`. An ack that
-follows unconfirmed sends first waits in `HeldAcks`.
+follows unconfirmed sends first waits in `HeldAcks`, and is called a *held* ack. A *delivery* has the messages of one
+pull request, which share a lease. The connection's *tracker* records which sends each ack has to wait for.
 
 Methods that wait, such as `_flush`, are generators of steps. `Consumer` runs them in the calling thread, and
 `AsyncConsumer` in an event loop.
@@ -66,6 +67,7 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
         prefetch: int | None = None,
         renew: bool = True,
     ) -> None:
+        """Check the arguments, which `Client.consumer` describes, and connect the parts of the consumer."""
         from .unsettled import UnsettledMessages
 
         if prefetch is not None and (not isinstance(prefetch, int) or isinstance(prefetch, bool) or prefetch < 0):
@@ -89,7 +91,7 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
         )
         self._held_acks = HeldAcks(self, self._prefetcher, self._ack_sender)
         self._unsettled = UnsettledMessages(self._held_acks, lease_ms)
-        self._outer_error: BaseException | None = None
+        self._outer_error: BaseException | None = None  # the exception that was being handled when the consumer started
 
     def _make_tracker(self) -> SendTracker:
         return SendTracker(THREAD_ACTOR, threading.get_ident)
@@ -219,13 +221,16 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
     # -- steps -----------------------------------------------------------------------------------------------------
 
     def _receive_many(self, limit: int, timeout: Duration | None) -> Steps[list[M]]:
+        """Wait for messages, and return up to `limit` of them. Return [] at the timeout or after `stop`."""
         deadline = Deadline(timeout)
         while True:
+            # While too many acks wait for unconfirmed sends, hand over no further messages.
             if self._held_acks.count >= self._held_acks.limit and not (
                 yield from self._held_acks.wait_for_room(deadline.remaining_s)
             ):
                 self._check_open()
                 return []
+
             yield from self._prefetcher.wait(limit, deadline, lambda: self._stopped or self._closed)
             self._check_open()
             with self._lock:
@@ -234,6 +239,7 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
             if messages or deadline.over or self._stopped:
                 if not self._prefetcher.has_stubs:
                     return messages
+                # Some bodies are only stubs that refer to large values, so download those values.
                 from .large_bodies import with_whole_bodies
 
                 return (yield from with_whole_bodies(messages))
@@ -251,12 +257,15 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
         return size + self._prefetcher.buffered
 
     def _settle_until(self, ready: Callable[[], object], timeout_s: float | None) -> Steps[bool]:
-        """Send the collected acks, and wait until `ready()`."""
+        """Send the collected acks, and wait until `ready()`. Return False if `timeout_s` passes first."""
         self._connection.check()
         with self._lock:
             if self._held_acks.count:
-                self._held_acks.hasten(is_final=False)
+                self._held_acks.hasten(is_final=False)  # Send the open batches that the held acks wait for.
             self._ack_sender.send_gathered()
+
+        # Refused sends are repeated while acks wait for them. So that a wait without a timeout ends, make their next
+        # refusal final once the client's `retry_for` has passed.
         if (
             self._held_acks.count
             and timeout_s is None
@@ -264,15 +273,22 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
         ):
             with self._lock:
                 self._held_acks.hasten(is_final=True)
+
         is_ready: bool = yield Wait(ready, timeout_s)
         return is_ready
 
     def _flush(self, timeout: Duration | None) -> Steps[None]:
+        """Wait until the broker has answered all acks, and raise an error that has not been reported yet.
+
+        The error is about a refused ack, a lost lease, or a held ack whose sends were refused. Raises Timeout if the
+        replies do not arrive in time.
+        """
         timeout_s = Deadline(timeout).timeout_s
         if not (yield from self._settle_until(lambda: self._held_acks.is_answered, timeout_s)):
             raise make_timeout(f"the replies for {self._name()}", timeout_s)
 
         with self._lock:
+            # Clear all stored errors, although only one of them is raised.
             prefetcher = self._prefetcher
             lost_error = prefetcher.lost_error
             prefetcher.lost_error = None
@@ -284,27 +300,40 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
             raise error
 
     def _close(self) -> Steps[None]:
+        """Stop receiving, give back the prefetched messages, and wait for the last acks. A second call does nothing."""
         if self._closed:
             return
+        # An exception that was already being handled when the consumer started is not about any message.
         error = None if sys.exception() is self._outer_error else sys.exception()
         self.retire()
         try:
+            # If the program is being stopped, `unless_abandoned` gives up after a long outage.
             yield from unless_abandoned(self._connection, self._settle_last(error))
         except Timeout:
             at_exit.unfinished.discard(self._held_acks)  # The error says what the exit handler would say.
             raise
 
     def _settle_last(self, error: BaseException | None) -> Steps[None]:
-        """Wait for the last acks. `error` is the exception that closes the consumer, if there is one."""
+        """Settle what is left when the consumer closes, and wait for the broker's replies.
+
+        `error` is the exception that closes the consumer, if there is one. The connection may die during any wait, so
+        each phase checks it again.
+        """
+        # Wait for the open pulls, so that the messages which they bring can be given back.
         if self._connection.dead is None:
             yield Wait(lambda: not self._prefetcher.pulling)
+
+        # Give the sends that held acks wait for a last try.
         if self._connection.dead is None and self._held_acks.count:
             yield from self._held_acks.finish(error)
+
+        # Deal with the messages that the application has left unsettled. They may have caused `error`.
         if self._connection.dead is None and self._prefetcher.tracker is not None:
             yield from self._settle_until(lambda: self._held_acks.is_answered, None)
             with self._lock:
                 self._unsettled.settle_refused(is_closing=True)
             yield from self._unsettled.fail(error)
+
         if self._connection.dead is None:
             yield from self._flush(None)
 
@@ -378,6 +407,10 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
     def _settle(
         self, op: str, messages: Sequence[BaseMessage], args: Mapping[str, Any], bodies: Sequence[bytes] | None = None
     ) -> R:
+        """Apply `op`, such as "ack" or "nack", to these messages, and return one receipt for all of them.
+
+        `bodies` has a result for each message if `op` is "complete". This method does not wait for the broker.
+        """
         self._check_open()
         messages = check_list(messages, "messages", "messages")
         settlements: list[Settlement | Hold] = []
@@ -386,17 +419,22 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
 
         with self._lock:
             body_index = 0
+            # A run is a range of consecutive messages in one delivery.
             for run in runs_of(messages):
                 delivery, first, end = run
                 self._check_owner(delivery)
                 count = end - first
                 results = None if bodies is None else bodies[body_index : body_index + count]
+
+                # An ack is held until the messages that were sent since the receive are durable.
                 if op in ("ack", "complete") and (outputs := self._find_outputs(delivery, first, end)):
                     settlements += self._held_acks.add(run, outputs, results)
                 else:
                     if op == "release":
                         self._record_release(delivery, first, end)
                     settlements += ack_sender.settle(op, run, args, results)
+
+                # Stop renewing a lease that has nothing left to settle.
                 if delivery.unsettled_count == 0 and not delivery.lost_reason and not ack_sender.needs(delivery):
                     leases.pop(delivery.lease, None)
                 body_index += count

@@ -1,4 +1,8 @@
-"""A batch of messages, who has sent which of them, and what has become of them. The connection's lock must be held."""
+"""A batch of messages, who has sent which of them, and what has become of them. The connection's lock must be held.
+
+If the client has a consumer, acks wait for earlier sends, and batches are *tracked* (see `tracked_sends.py`). They then
+leave through their queue's *lane*, which repeats refused batches. An *actor* is a thread or an asyncio task.
+"""
 
 from __future__ import annotations
 
@@ -84,7 +88,7 @@ class Batch:
         self.headers: list[Header] | None = None  # None if no message has headers
         self.shape = shape  # the send options that all messages of the batch share, or None
         self.times: list[int] = []  # each message's delay or due time, if the messages have one (`shape.clock`)
-        self.size = 0
+        self.size = 0  # the approximate bytes; after a refusal, the number of refused messages
         self.max_messages = max_messages
         self.max_bytes = max_bytes
         self.full = False  # true if the batch must be sent before another message is added
@@ -92,13 +96,13 @@ class Batch:
         self.sent = False
         self.number = 0  # the position among the batches that its producer has sent
         self.done = False
-        self.offset = -1
+        self.offset = -1  # the offset of the first message, once it is stored
         # Each message's offset or error, if the batch had large messages and no lane.
         self.outcomes: Sequence[int | PenstockError] = ()
         self.unseen: set[int] | None = None  # the indexes of the errors in `outcomes` that no receipt has raised
-        self.terms = 0  # `Terms.count` when the reply arrived
+        self.terms = 0  # the number of Raft term changes (`Terms.count`) when the reply arrived
         self.log_index = 0  # the index of the log entry that stores the batch
-        self.answer: Mapping[str, Any] = {}
+        self.answer: Mapping[str, Any] = {}  # the body of the broker's reply
         self.error: PenstockError | None = None
         self.error_seen = False  # true once the error has been raised to the application
         self.span: SendSpan | None = None  # the tracing span, or None if tracing is off
@@ -108,7 +112,7 @@ class Batch:
         self.tracked: TrackedBatch | None = None  # set while acks may depend on the batch, and after a refusal
 
     def add(self, body: bytes, size: int, header: Header = None) -> int:
-        """Add a message of `size` bytes, and return its index in the batch."""
+        """Add a message of `size` bytes, and return its index in the batch. Sets `full` if a limit is reached."""
         bodies = self.bodies
         index = len(bodies)
         bodies.append(body)
@@ -157,6 +161,7 @@ class Batch:
 def join_batches(batches: Sequence[Batch]) -> Batch:
     """Return a new batch with the messages of batches that can share a request."""
     ids = [id for batch in batches for id in batch.ids]
+    # The batches have the same options, except for their deduplication ids.
     joined = Batch(Shape({**batches[0].properties(), **({"ids": ids} if ids else {})}))
     joined.size = sum(batch.size for batch in batches)
     joined.is_one_send = True
@@ -286,16 +291,16 @@ class TrackedBatch:
         self.owner = owner
         self.lane = lane
         batch.tracked = self
-        self.shares: list[Share] = []
+        self.shares: list[Share] = []  # Which actor has added which messages.
         self.listeners: list[Callable[[TrackedBatch], None]] = []  # Each is called once, at the batch's next change.
-        self.receipts: list[ref[object]] = []
-        self.parts: list[Part] = []
+        self.receipts: list[ref[object]] = []  # Weak references, which show whether the application keeps a receipt.
+        self.parts: list[Part] = []  # The outcomes so far, if the batch was not accepted as a whole.
         self.sequels: list[TrackedBatch] = []  # Later batches with outputs of an input that was released.
-        self.cursor = 0
+        self.cursor = 0  # The index of the first message that has no outcome yet.
         self.number = 0  # The position of the batch among all batches of its lane.
         self.parked_ms = 0  # When the batch entered the backlog.
         self.spare: Batch | None = None  # The messages, if a taken id has refused them before an ack depended on them.
-        self.is_atomic = batch.is_one_send
+        self.is_atomic = batch.is_one_send  # Whether the messages must be stored or refused together.
         self.is_owed = False  # Whether an ack depends on the batch.
         self.is_bypassed = False  # Whether such an ack has gone ahead, so that only this process has the messages.
         self.is_asked = False  # Whether somebody is waiting for the outcome, so that the next refusal is final.
@@ -333,7 +338,10 @@ class TrackedBatch:
         return self.parts[bisect_right(self.parts, index, key=lambda part: part.end)] if index < self.cursor else None
 
     def report_outcome(self, index: int) -> int | PenstockError:
-        """Return the offset or the refusal of a message in a finished batch, for the application."""
+        """Return the offset or the refusal of the message at `index` in a finished batch.
+
+        A refusal is marked as reported, because the caller passes it on to the application.
+        """
         part = self.find_part(index)
         assert part is not None
         if part.error is None:

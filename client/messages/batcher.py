@@ -65,6 +65,7 @@ class Batcher:
         self._sent_count += 1
         batch.number = self._sent_count
 
+        # A single small batch cannot make senders wait, so the common case skips the update.
         is_alone = not self.in_flight
         self.in_flight[batch] = None
         self.in_flight_bytes += batch.size
@@ -91,6 +92,7 @@ class Batcher:
         if self.is_crowded:
             self._update_crowded()
 
+        # An offset of -1 means that the batch has failed, but only some errors prove that nothing was stored.
         may_be_stored = offset >= 0 or not isinstance(error, NEVER_STORED)
         if may_be_stored and batch.number > self.last_stored:
             self.last_stored = batch.number

@@ -25,16 +25,19 @@ def never_fits(error: errors.PenstockError) -> bool:
 
 
 def may_be_fault_of_message(error: BaseException, sources: Container[str], of_any: bool = False) -> bool:
-    """Return whether an exception counts against the message in hand, or with `of_any`, against any message.
+    """Return whether an exception counts as a failure of the message that the application is handling.
 
-    `sources` are the queues of the consumer.
+    Errors about the broker, the consumer's own queues (`sources`) or a closed output pipe do not count. With `of_any`,
+    return whether the exception may be the fault of any received message.
     """
     match error:
         case BaseExceptionGroup():
             return any(may_be_fault_of_message(inner, sources, of_any) for inner in error.exceptions)
+        # The error carries its own verdict. A verdict of False clears only the current message, so `of_any` ignores it.
         case errors.PenstockError() if error._blames_input is not None and (error._blames_input or not of_any):
             return error._blames_input
         case errors.NotFound() | errors.PermissionDenied():
+            # The message is not at fault if the consumer cannot read its own queue.
             return parse_unreadable(error.message) not in sources
         case errors.PenstockError():
             return never_fits(error) or not (error.retryable or isinstance(error, BROKER_ERRORS))
@@ -44,6 +47,7 @@ def may_be_fault_of_message(error: BaseException, sources: Container[str], of_an
 
 
 def _has_lost_reader(stream: TextIO | None) -> bool:
+    """Return whether `stream` is a pipe whose reading end has been closed."""
     if stream is None:
         return False
     try:

@@ -166,6 +166,8 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
             duration_ms(timeout, "timeout")
         self._check_open()
         with self._lock:
+            # The fast path takes a prefetched message at once. It is not possible if bodies have to be downloaded, or
+            # if too many acks are waiting for unconfirmed sends.
             if (
                 self._prefetcher.buffered
                 and not self._prefetcher.has_stubs
@@ -185,6 +187,8 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
             duration_ms(timeout, "timeout")
         self._check_open()
         with self._lock:
+            # The fast path takes prefetched messages at once. It is not possible if bodies have to be downloaded, or if
+            # too many acks are waiting for unconfirmed sends.
             if (
                 self._prefetcher.buffered
                 and not self._prefetcher.has_stubs
@@ -218,6 +222,7 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
         """
         from .handlers import Handling
 
+        # `Handling` acks or nacks each message, and decides on the pause after failures.
         handling = Handling(self, handler, is_async=False)
         for message in self:
             try:
@@ -310,12 +315,14 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
             delivery = message._delivery
             index = message._index
             self._check_owner(delivery)
+            # If messages that were sent since the receive are not durable yet, the completion waits for them.
             if pending_sends := self._find_outputs(delivery, index, index + 1):
                 receipt = self.RECEIPT(
                     self, self._held_acks.add((delivery, index, index + 1), pending_sends, [packed], outputs)
                 )
             else:
                 receipt = self.RECEIPT(self, [self._ack_sender.complete_with(delivery, index, packed, outputs)])
+            # If the outputs are refused, `_unsettled` checks whether the application still has this receipt.
             self._unsettled.receipts[delivery, index] = receipt
             return receipt
 

@@ -81,9 +81,13 @@ class EventStream(Stream[Event]):
             self.cursor = str(reply.body["next"])
 
     def more(self, wait_ms: int) -> Steps[list[Event]]:
+        """Wait up to `wait_ms` for the events after the cursor, advance the cursor, and return the events.
+
+        If the broker has lost events, the list starts with a DROPPED event. It is empty if the stream was stopped.
+        """
         args = {**self._args, "after": self.cursor, "limit": ITEMS_MAX, "wait_ms": wait_ms}
         request = Request("watch", args, wait_ms=wait_ms)
-        if not self.park(request):
+        if not self.park(request):  # This lets `stop` end the request, and is false if the stream is already stopped.
             return []
 
         body = (yield request).body

@@ -43,11 +43,14 @@ class Handling:
             raise InvalidArgument(f"handler is {shown(handler)}", "give a function such as `def handle(message):`")
         self.pause_s = 0.0
         self._consumer = consumer
-        self._failed_ids: set[str] = set()
+        self._failed_ids: set[str] = set()  # The messages that have failed since the last success.
         self._was_postponed = False  # Whether the previous message has raised `RetryLater`.
 
     def on_return(self, message: BaseMessage, value: object) -> None:
-        """Ack a message, unless its handler has merely returned work that may never succeed."""
+        """Ack a message whose handler has returned `value`, and forget the earlier failures.
+
+        If `value` is unfinished work, such as a coroutine or a future, release the message and raise InvalidArgument.
+        """
         if value is not None and isinstance(value, UNFINISHED_TYPES):
             if inspect.iscoroutine(value):
                 value.close()
@@ -63,16 +66,22 @@ class Handling:
         self._settle("ack", message)
 
     def on_error(self, message: BaseMessage, error: BaseException) -> bool:
-        """Settle a message whose handler has raised, and return whether the loop goes on."""
+        """Settle a message whose handler has raised `error`, set `pause_s`, and return whether the loop goes on.
+
+        If the message may be at fault, it is nacked. Otherwise it is released without a failure, and the loop goes on
+        only if the error is transient.
+        """
         with self._consumer._lock:
-            self._consumer._held_acks.settle_refused(
-                error
-            )  # The program has not dealt with a refusal that ended its handler.
-        delay_ms = _find_delay_ms(error)
+            # Decide about the acks whose sends were refused. The program has not dealt with a refusal that ended
+            # its handler.
+            self._consumer._held_acks.settle_refused(error)
+
+        delay_ms = _find_delay_ms(error)  # This is None unless the handler has raised `RetryLater`.
         was_postponed = self._was_postponed
         self._was_postponed = delay_ms is not None
 
         if isinstance(error, Exception) and may_be_fault_of_message(error, self._consumer._sources):
+            # The pause grows with the number of different messages that have failed in a row.
             pause_factor = RETRY_SHARE if message.id in self._failed_ids else 1
             if len(self._failed_ids) < FAILED_MAX:
                 self._failed_ids.add(message.id)
@@ -87,7 +96,8 @@ class Handling:
 
         self._settle("release", message, delay_s=delay_ms / 1000 if delay_ms else None)
         is_transient = _is_transient(error)
-        # Several in a row suggest a rate limit, against which the loop must not try all its messages.
+        # Double the pause, except after a single `RetryLater`. Several in a row suggest a rate limit, against which
+        # the loop must not try all its messages.
         if is_transient and (was_postponed or delay_ms is None):
             log.warning("the handler of message %s was stopped, which counts as no failure: %s", message.id, error)
             self.pause_s = min(max(2 * self.pause_s, PAUSES_S[1]), PAUSES_S[-1])

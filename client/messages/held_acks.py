@@ -1,5 +1,9 @@
 """Acks and completions that wait until the sends before them are durable (decision 63).
 
+Such a call is a *hold*. Its *outputs* are the messages that were sent between the receive and the ack, and its *input*
+is the received message. If the broker finally refuses an output, the input is usually not acked, but delivered again.
+A *run* is a range of consecutive messages in one delivery, or the holds of such messages.
+
 Except in generators of steps, the connection's lock must be held.
 """
 
@@ -72,8 +76,8 @@ class HeldAcks:
         self.count = 0
         self.limit = HELD_MAX
         self.error: PenstockError | None = None
-        self._holds: dict[Hold, None] = {}
-        self._refused: list[Hold] = []
+        self._holds: dict[Hold, None] = {}  # All holds, as an ordered set.
+        self._refused: list[Hold] = []  # The holds with a refused output, which wait for `settle_refused`.
         self._pending: dict[TrackedBatch, list[Hold]] = {}  # The calls that wait for a change of each batch.
         # Python sets `last_value` if the program is exiting with an exception.
         self._alarm = Alarm(
@@ -90,15 +94,22 @@ class HeldAcks:
         results: Sequence[bytes] | None,
         atomic_outputs: Mapping[str, Sequence[bytes]] | None = None,
     ) -> list[Hold | Settlement]:
-        """Ack or complete a run of messages once their outputs are durable. Settled or lost messages fail at once."""
+        """Ack or complete a run of messages once their outputs are durable, and return the holds.
+
+        `run` is (delivery, first index, end index). Messages that are already settled or lost get a settlement that has
+        failed.
+        """
         delivery, first, end = run
         settlements: list[Hold | Settlement] = []
         failed_count = end - first
+        # `delivery.settle` returns the ranges of indexes that were still unsettled.
         for start, stop in delivery.settle(first, end):
+            # With its first hold, a delivery needs its lease renewed, and the exit handler has to wait for it.
             if not delivery.held_count:
                 at_exit.unfinished.add(self)
                 self.connection.log_outages()
                 self.prefetcher.start_renewing()
+
             hold = Hold(delivery, start, stop, outputs, results and results[start - first : stop - first])
             hold.atomic_outputs = atomic_outputs
             self._holds[hold] = None
@@ -114,7 +125,11 @@ class HeldAcks:
         return settlements
 
     def _check_hold(self, hold: Hold) -> bool:
-        """Return whether a call may be sent. If not, arrange for it to be checked again."""
+        """Return whether a hold may be sent, because all its outputs are durable.
+
+        If an output is unanswered, the hold is checked again when that batch changes. If an output was refused, the
+        hold is left to `settle_refused`.
+        """
         outputs = hold.outputs
         if (pending := outputs.find_pending(self.consumer)) is not None:
             if pending not in self._pending:
@@ -124,7 +139,7 @@ class HeldAcks:
             return False
 
         for share in outputs.shares:
-            if share.tracked.parts:
+            if share.tracked.parts:  # Only a batch that was not accepted as a whole has parts.
                 refusal = next(outputs.find_refusals(), None)
                 if refusal is not None:
                     self.defer_refused(hold, refusal.share.tracked)
@@ -133,6 +148,7 @@ class HeldAcks:
 
     def _on_batch_changed(self, tracked: TrackedBatch) -> None:
         """Send the acks that no longer have to wait, now that the state of this batch has changed."""
+        # Group the holds that may be sent, so that plain acks of consecutive messages are sent together.
         runs: list[list[Hold]] = []
         previous = None
         for hold in filter(self._check_hold, self._pending.pop(tracked)):
@@ -152,13 +168,14 @@ class HeldAcks:
         self.sender.push_if_due()
 
     def send_holds(self, run: list[Hold]) -> None:
-        """Pass one completion, or the acks of consecutive messages, to the sender."""
+        """Pass one completion, or the acks of consecutive messages, to the sender, and remove their holds."""
+        # An ack does not wait for outputs to the consumer's own full queue. Record that it has gone ahead of them.
         for member in run:
             member.outputs.mark_bypassed()
 
         hold = run[0]
         if hold.atomic_outputs is not None and hold.results:
-            hold.delivery.unsettle(hold.first)
+            hold.delivery.unsettle(hold.first)  # `complete_with` marks the message as settled again.
             settlements = [self.sender.complete_with(hold.delivery, hold.first, hold.results[0], hold.atomic_outputs)]
         else:
             op = "ack" if hold.results is None else "complete"
@@ -166,6 +183,7 @@ class HeldAcks:
         self._remove(run, settlements)
 
     def _remove(self, run: list[Hold], settlements: Sequence[Settlement]) -> None:
+        """Forget the holds of consecutive messages. Their receipts follow `settlements` from now on."""
         for hold in run:
             hold.settlements = settlements
             hold.results = None
@@ -175,7 +193,7 @@ class HeldAcks:
         delivery = run[0].delivery
         delivery.held_count -= len(run)
         if not delivery.held_count and not delivery.unsettled_count:
-            self.prefetcher.drop(delivery)
+            self.prefetcher.drop(delivery)  # The lease need not be renewed any more.
 
         self.count -= run[-1].end - run[0].first
         if not self.count:
@@ -197,6 +215,7 @@ class HeldAcks:
     def wait_for_room(self, timeout_s: float | None) -> Steps[bool]:
         """Wait until the consumer may hand over further messages, and return whether it may."""
         with self.connection.lock:
+            # Messages whose outputs have a receipt in the application's hands do not count towards the limit.
             self.limit = HELD_MAX + self.count_with_receipts()
             self.hasten(is_final=False)
 
@@ -222,11 +241,17 @@ class HeldAcks:
         self._alarm.set(REFUSAL_GRACE_MS if refused.is_asked or refused.has_receipt() else UNWATCHED_MS)
 
     def settle_refused(self, crash: BaseException | None) -> None:
-        """Settle the messages with refused outputs. An ack holds if the program saw the refusal and did not crash."""
+        """Decide what happens to each held message that has a refused output, and log the decisions.
+
+        `crash` is the exception that the program has raised, if any. The ack is sent if the program has seen the
+        refusal and has not crashed. Otherwise the message is released if it is not to blame, is nacked if it is
+        certainly to blame, and becomes a suspect if another message may be to blame.
+        """
         refused = self._refused
         self._refused = []
 
         def is_blamed(refusal: Refusal) -> bool:
+            """Return whether the refusal counts as the fault of the input for which the output was sent."""
             # Closing a producer at the end of many inputs merely cuts their wait short.
             return refusal.blames_input or (
                 (refusal.is_reported or len(refused) == 1) and self._has_caused(refusal, crash)
@@ -246,6 +271,7 @@ class HeldAcks:
                 self.send_holds([hold])
                 continue
 
+            # Prefer a refusal that is blamed on an input, and among those, the one with the fewest possible inputs.
             cause = min(unreported, key=lambda refusal: (refusal not in candidate_counts, candidate_counts[refusal]))
             delivery = hold.delivery
             self.error = cause.error
@@ -267,6 +293,7 @@ class HeldAcks:
         if not self.consumer.closed:
             self._end_suspected_leases()
 
+        # Log one warning for each combination of decision and error.
         for reason, holds in holds_by_reason.items():
             delivery = holds[0].delivery
             other_count = sum(hold.end - hold.first for hold in holds) - 1

@@ -19,8 +19,13 @@ M = TypeVar("M", bound=Sequence[BaseMessage])
 
 
 def with_whole_bodies(messages: M) -> Steps[M]:
-    """Give each of these messages its whole body, and return the messages."""
+    """Replace each body that is a stub by the large body that it refers to, and return the messages.
+
+    A message keeps its stub, with a warning, if the download fails. A warning is also logged for a leased job whose
+    arguments refer to the results of other jobs.
+    """
     for message in messages:
+        # For a stub, `inline_size` is the size of the body that it stands for.
         if message._delivery.has_stubs and inline_size(message.body) != len(message.body):
             try:
                 message.body = yield from read_inline(message.queue, message.offset, message.body)

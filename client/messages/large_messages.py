@@ -69,10 +69,10 @@ class Resender:
         self._owner = owner
         self._batcher = owner._batcher
         self._append = append
-        self._limit = NO_LIMIT
-        self._waiting: deque[Batch] = deque()
+        self._limit = NO_LIMIT  # The largest body that the queue accepts, according to the latest refusal.
+        self._waiting: deque[Batch] = deque()  # The batches that have not left yet, in order.
         self._refused: list[Batch] = []  # These batches wait for the replies to all batches in flight.
-        self._oversizes: dict[Batch, Oversize] = {}
+        self._oversizes: dict[Batch, Oversize] = {}  # The refusal of each batch that will be sent again.
         self._suspect: Batch | None = None  # A batch in flight that the broker will probably refuse.
         self._is_advancing = False
 
@@ -81,6 +81,10 @@ class Resender:
         self.advance()
 
     def on_refusal(self, batch: Batch, oversize: Oversize) -> None:
+        """Handle a batch that the broker has refused for a large body, and remember the queue's limit.
+
+        If all its messages are too large, the batch fails. Otherwise its small messages are queued to be sent again.
+        """
         self._limit = oversize.limit
         if batch is self._suspect:
             self._suspect = None
@@ -104,13 +108,17 @@ class Resender:
             self._is_advancing = False
 
     def _take_next(self) -> Batch | None:
+        """Remove and return the next batch that may be sent, or return None if there is none or it has to wait."""
+        # Nothing may follow a batch with a large message until that batch is answered.
         if self._suspect is not None:
             if not self._suspect.done:
                 return None
             if self._suspect.error is None:
-                self._limit = NO_LIMIT
+                self._limit = NO_LIMIT  # The large message was accepted, so the limit has been raised.
             self._suspect = None
 
+        # Refused batches go first, in their original order, but only once no request is unanswered. `in_flight` also
+        # counts the batches that are waiting here.
         if self._refused:
             if len(self._batcher.in_flight) > len(self._waiting) + len(self._refused):
                 return None
@@ -119,16 +127,18 @@ class Resender:
         return self._waiting.popleft() if self._waiting else None
 
     def _send(self, batch: Batch) -> None:
+        """Send a new batch as a whole, or send the small messages of a refused batch again."""
         oversize = self._oversizes.pop(batch, None)
         if oversize is None:
             may_be_split = batch.tracked is None and not batch.is_one_send
+            # A batch with both small and large messages will probably be refused, and must not be overtaken.
             if may_be_split and min(map(len, batch.bodies)) <= self._limit < max(map(len, batch.bodies)):
                 self._suspect = batch
             self._owner._send(batch)
             return
 
         indexes = [index for index, body in enumerate(batch.bodies) if len(body) <= oversize.limit]
-        if batch.number < self._batcher.last_stored:
+        if batch.number < self._batcher.last_stored:  # A later batch may be stored, so resending would break the order.
             self._finish(batch, oversize, dict.fromkeys(indexes, oversize.explain_neighbours()), NOT_STORED)
         else:
             handle_reply = partial(self._handle_reply, batch, oversize, indexes)

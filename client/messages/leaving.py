@@ -13,19 +13,21 @@ from .tracked_sends import find_tracker
 
 
 def unless_abandoned(connection: BaseConnection, closing: Steps[None]) -> Steps[None]:
-    """Run the steps that close a producer or consumer.
+    """Run the steps that close a producer or consumer, but give up if the program is stopping during an outage.
 
-    After Ctrl-C, a cancellation, `sys.exit` or `Consumer.stop`, they wait through an outage only as long as a client
-    with the default `retry_for` does, and then raise Timeout.
+    This matters only with `retry_for=None`. After Ctrl-C, a cancellation, `sys.exit` or `Consumer.stop`, the steps wait
+    through an outage only as long as a client with the default `retry_for` does, and then raise Timeout.
     """
     if connection.retry_for_ms != FOREVER_MS:
         return (yield from closing)
+    # KeyboardInterrupt, SystemExit and CancelledError are not instances of `Exception`.
     is_interrupted = not isinstance(sys.exception(), Exception | None)
 
     def is_over(ready: Callable[[], object]) -> object:
         is_leaving = is_interrupted or ((tracker := find_tracker(connection)) is not None and tracker.is_stopped)
         return ready() or (is_leaving and connection.has_long_outage)
 
+    # Pass each step on, but let each `Wait` also end when it is time to give up.
     try:
         step = next(closing)
         while True:

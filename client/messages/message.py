@@ -181,6 +181,7 @@ def runs_of(messages: Sequence[BaseMessage]) -> list[tuple[Delivery, int, int]]:
         message = message_list[position]
         delivery = message._delivery
         first = message._index
+        # Guess the longest possible run. If the guess is wrong, extend the run message by message.
         length = max(1, min(len(delivery.messages) - first, total - position))
         # Looking at the last message first keeps many short runs from taking quadratic time.
         is_likely = _is_at(message_list[position + length - 1], delivery, first + length - 1)

@@ -27,9 +27,9 @@ class Pace:
         self._recent_handled = 0.0
 
     def update(self, now_ms: int, received_count: int, in_hand: int) -> None:
-        """Update the speed estimate.
+        """Update the speed estimate, and set `ahead` to the number of messages that are handled in AHEAD_MS.
 
-        The application has received `received_count` messages, and still holds `in_hand` of them.
+        The application has received `received_count` messages in total, and has not settled `in_hand` of them.
         """
         self._work_ms += now_ms - self._updated_ms
         self._updated_ms = now_ms
@@ -44,6 +44,7 @@ class Pace:
             limit = AHEAD_MAX if is_warmed_up else min(AHEAD_MAX, 2 * self.ahead + 1)
             self.ahead = int(min(limit, AHEAD_MS * self._recent_handled / max(self._work_ms, 0.1)))
 
+        # Halve both sums, so that the recent speed counts most.
         if is_warmed_up:
             self._work_ms /= 2
             self._recent_handled /= 2

@@ -14,6 +14,9 @@ given back, unless they took long to cross the link: the next `receive` would th
 A message is leased from the moment the broker answers the pull. `tick` renews all leases after each third of the lease
 duration, and the reply also reports ended leases and cancelled jobs. `BaseConsumer` calls all methods except `wait`
 with the connection's lock held.
+
+A message is *in hand* if the application has received it but not settled it. The *tracker* records which sends each ack
+has to wait for. Its logical *clock* advances with each receive and send, and it has a *trail* for each thread or task.
 """
 
 from __future__ import annotations
@@ -69,7 +72,7 @@ class Prefetcher:
         prefetch: int | None,
         renew: bool,
     ) -> None:
-        self.due_ms = NEVER_MS
+        self.due_ms = NEVER_MS  # when the connection must call `tick` next
         self.is_cut = False  # if true, the current or the next wait ends as if its time were over (prefetch=0 only)
         self.has_stubs = False  # true once a body has arrived that the consumer has to download
         self.buffered = 0  # the number of messages not yet handed to the application
@@ -85,13 +88,13 @@ class Prefetcher:
         self._ack_sender = ack_sender
         self._sources = sources  # a function that returns the pull arguments that select the queues and tasks
         self._lease_ms = lease_ms
-        self._prefetch = prefetch
+        self._prefetch = prefetch  # the number of messages to request in advance, or None to let `_pace` decide
         self._pace = Pace(connection.now_ms()) if prefetch is None else None
         self._demand = 0  # how many messages the waiting `receive` calls want (only with prefetch=None)
         # How many messages the application has received: so far, and as of the last check for stuck messages.
         self._taken_count = self._taken_at_check = 0
-        self._renew = renew
-        self._buffer: deque[Delivery] = deque()
+        self._renew = renew  # if false, only the leases with held acks are renewed
+        self._buffer: deque[Delivery] = deque()  # the deliveries with messages that the application has not received
         self._requested = 0  # the number of messages that the unanswered pull requests may bring
         self._pulls: set[Pull] = set()  # the unanswered pull requests
         # The next times at which `tick` renews leases, pulls again, and checks for stuck prefetched messages.
@@ -117,6 +120,7 @@ class Prefetcher:
         def ready() -> bool:
             return bool(self.buffered) or self.error is not None or stopped()
 
+        # The three cases are adaptive prefetching, a fixed `prefetch`, and no prefetching.
         if self._pace is not None:
             yield from self._wait_at_pace(self._pace, ready, limit, deadline)
         elif self._prefetch:
@@ -132,6 +136,10 @@ class Prefetcher:
             raise error
 
     def _wait_at_pace(self, pace: Pace, ready: Callable[[], bool], limit: int, deadline: Deadline) -> Steps[None]:
+        """Request `limit` messages and wait until `ready()` or the deadline, for a consumer with prefetch=None.
+
+        If the application has no message in hand, the waiting time is left out of the estimate of its speed.
+        """
         connection = self._connection
         with connection.lock:
             self._demand += limit
@@ -146,6 +154,8 @@ class Prefetcher:
                 self._demand -= limit
                 if is_idle:
                     pace.skip_idle_time(connection.now_ms())
+
+        # If the last waiting `receive` has timed out, end the open pull.
         if not self._demand and not ready():
             yield from self._await_last_reply(ready)
 
@@ -164,6 +174,7 @@ class Prefetcher:
                 with connection.lock:
                     if not self._requested:
                         self._pull(limit, wait_ms)
+                # Wait for messages, for an empty reply, or until the wait is cut short.
                 is_ready = yield Wait(lambda: ready() or not self._requested or self.is_cut, wait_ms / 1000)
                 if self.is_cut:
                     self.is_cut = False
@@ -192,10 +203,10 @@ class Prefetcher:
             return self.pulling and any(pull.lease is not None for pull in self._pulls)
 
     def take(self, limit: int) -> list[Any]:
-        """Remove and return up to `limit` messages from the buffer."""
+        """Remove and return up to `limit` messages from the buffer, and record the receive for the tracker."""
         messages: list[BaseMessage] = []
         buffer = self._buffer
-        total = limit if limit < self.buffered else self.buffered
+        total = limit if limit < self.buffered else self.buffered  # the number of messages that this call returns
         trail = None if self.tracker is None else self.tracker.record_receive()
 
         while limit and buffer:
@@ -230,6 +241,7 @@ class Prefetcher:
 
         credit = self._target_count - self.buffered - self._requested
         if credit:
+            # If adaptive prefetching asks for messages in advance, the broker holds the pull only briefly.
             self._pull(credit, PARK_MS if pace is None or not pace.ahead else AHEAD_MS)
 
     def _is_low(self) -> bool:
@@ -249,12 +261,18 @@ class Prefetcher:
         )
 
     def find_oldest(self, trail: Trail | None) -> int | None:
-        """Return the tracker's clock at the oldest receive, by this trail or any, whose message is still in hand."""
+        """Return the tracker's clock at the oldest receive whose message is still in hand, or None if there is none.
+
+        Only the receives of `trail` count, or those of all threads and tasks if it is None.
+        """
+        # A receive whose lease has ended still counts until its receiver asks for more messages.
         clocks = [
             take_clock
             for take_clock, receiver in self._lost_takes
             if receiver.asked_at == take_clock and trail in (None, receiver)
         ]
+
+        # In each delivery, find the first matching message that is received but unsettled. Its byte in `settled` is 0.
         for delivery in self.open.values():
             index = -1
             while delivery.takes and (index := delivery.settled.find(0, index + 1, delivery.taken_count)) >= 0:
@@ -275,7 +293,7 @@ class Prefetcher:
         self._connection.on_session_lost.remove(self._on_session_lost)
 
     def _release_buffered(self) -> None:
-        """Release the buffered messages."""
+        """End the open pulls, and give the buffered messages back to the broker."""
         self._end_pulls()  # end the pulls first, or the broker would deliver the released messages to them
         for delivery in self._buffer:
             end = len(delivery.messages)
@@ -300,6 +318,7 @@ class Prefetcher:
     # -- pulls -----------------------------------------------------------------------------------------------------
 
     def _pull(self, credit: int, wait_ms: int) -> None:
+        """Request up to `credit` messages. The broker may hold the request for `wait_ms` if it has none."""
         # Send acks first: they may unblock deliveries, and the broker handles both requests together.
         self._ack_sender.send_gathered()
         credit = min(credit, self._connection.session.max_batch)
@@ -322,6 +341,10 @@ class Prefetcher:
             self.start_renewing()
 
     def _on_pulled(self, request: Request, credit: int, sent_ms: int) -> None:
+        """Handle the reply to a pull for `credit` messages: record its error, pull again, or buffer its messages.
+
+        Messages that nobody will receive are given back.
+        """
         self._pulls.discard(request)
         self._requested -= credit
         if request.error is not None:
@@ -329,6 +352,7 @@ class Prefetcher:
             if isinstance(request.error, TooLarge) and isinstance(request, Pull) and request.lease is not None:
                 self._connection.ask(Request("release", {"lease": request.lease}))  # Another link may be fast enough.
         elif request.body["lease"] is None:
+            # The reply has no messages. Pull again, but pause first if the broker has answered at once.
             now_ms = self._connection.now_ms()
             if self._pace is not None:
                 self._pace.reset()
@@ -338,12 +362,17 @@ class Prefetcher:
                 self._pull_ms = self._set_due(now_ms + PAUSE_MS)
         elif self._closed or (self._prefetch == 0 and not self._receivers and not self._keep_for_next(request)):
             # No `receive` waits any more. If the messages were kept, their lease would be renewed forever.
+            # Each range starts with its first offset and its count.
             self._ack_sender.release(request.body["lease"], [(span[0], span[1]) for span in request.body["ranges"]])
         else:
             self._add_delivery(Delivery(self._consumer, request.body, request.data or b""))
 
     def _keep_for_next(self, pull: Request) -> bool:
-        """If these messages were slow to arrive, set the time when they are given back, and return True."""
+        """Return whether to keep messages that have arrived after their `receive` has ended (prefetch=0 only).
+
+        They are kept if they were announced as large and were slow to arrive, because the next `receive` would fare no
+        better. In that case, this method sets a timer that gives them back unless they are received in time.
+        """
         now_ms = self._connection.now_ms()
         if (
             not isinstance(pull, Pull)
@@ -355,12 +384,14 @@ class Prefetcher:
         return True
 
     def _add_delivery(self, delivery: Delivery) -> None:
+        """Buffer the messages of a delivery, start the timers that look after them, and pull more if necessary."""
         self.open[delivery.lease] = delivery
         self._buffer.append(delivery)
         self.has_stubs |= delivery.has_stubs
         self.buffered += len(delivery.messages)
         if self._renew:
             self.start_renewing()
+        # With adaptive prefetching, start checking whether the buffered messages get stuck behind a slow message.
         if self._pace is not None and self._stuck_check_ms == NEVER_MS:
             self._taken_at_check = self._taken_count
             self._stuck_check_ms = self._set_due(self._connection.now_ms() + STUCK_CHECK_MS)
@@ -385,6 +416,7 @@ class Prefetcher:
             self._renew_ms = NEVER_MS
             if self.on_renewal is not None:
                 self.on_renewal(now_ms)
+            # Renew the leases of the deliveries, and of the large deliveries that are announced but still arriving.
             leases = [lease for lease, delivery in self.open.items() if self._renew or delivery.held_count]
             leases += [pull.lease for pull in self._pulls if self._renew and pull.lease is not None]
             if leases:
@@ -411,7 +443,7 @@ class Prefetcher:
         if self.open.pop(delivery.lease, None) is None:
             return
         delivery.lost_reason = reason
-        lost_count = delivery.settled.count(0, 0, delivery.taken_count)
+        lost_count = delivery.settled.count(0, 0, delivery.taken_count)  # the received messages that are unsettled
         if delivery in self._buffer:  # a late renewal reply can arrive after `close` has emptied the buffer
             self.buffered -= len(delivery.settled) - delivery.taken_count
             self._buffer.remove(delivery)
@@ -419,6 +451,7 @@ class Prefetcher:
         if lost_count:
             error = delivery.make_lost_error(0)
             self.lost += lost_count
+            # Remember the receives as (clock, trail), while their thread or task exists and has not asked for more.
             takes = [*self._lost_takes, *(take[1:3] for take in delivery.takes)]
             self._lost_takes = [(clock, trail) for clock, trail in takes if trail.asked_at == clock and trail.actor()]
             self.lost_error = self.lost_error or error

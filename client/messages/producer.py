@@ -4,6 +4,10 @@
 the broker accepts or refuses as a whole. A message's receipt refers to its batch, and knows the offset once the batch
 is answered. `flush` and `close` raise any refusal that no receipt has reported, and the log gets it too. If
 the client has a consumer, batches leave through their queue's `Lane`, which repeats the batches that acks depend on.
+The connection's *tracker* then records which acks wait for which sends, and each batch has a `TrackedBatch`.
+
+Messages share a batch only if they have the same *shape*, which is their send options. A batch is *parked* if it waits
+in its lane's backlog behind a refused batch.
 """
 
 from __future__ import annotations
@@ -73,15 +77,15 @@ class OneOptions(SendOptions, total=False):
 def _append(
     connection: BaseConnection, queue: str, batch: Batch, first: int, count: int, on_reply: Callable[[Request], None]
 ) -> None:
-    """Send `count` messages of a batch from the index `first` on."""
+    """Send `count` messages of a batch, from the index `first` on, as one `append` request."""
     bodies = batch.bodies
     properties = NO_ARGS if batch.shape is None else batch.properties()
     headers = None if batch.headers is None else batch.all_headers()
-    if batch.tracked is not None and count < len(bodies):
+    if batch.tracked is not None and count < len(bodies):  # Only a lane sends a part of a batch.
         bodies = bodies[first : first + count]
         headers = headers and headers[first : first + count]
         properties = args_of(properties, range(first, first + count))
-    if batch.span is None:
+    if batch.span is None:  # Tracing is off.
         payload = wire.pack_payload(bodies, headers)
     else:
         payload = batch.span.pack(bodies, headers, size_max=connection.session.max_message)
@@ -128,7 +132,7 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
         batch_bytes: int | str = BATCH_BYTES,
     ) -> None:
         self.queue = queue
-        self.due_ms = NEVER_MS
+        self.due_ms = NEVER_MS  # when the connection must call `tick`, because the open batch's `linger` ends
         # reading an instance attribute is faster than a class attribute, and every message needs it
         self._receipt = self.RECEIPT
         self._connection: Any = connection
@@ -139,16 +143,17 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
         batch_size = min(size_bytes(batch_bytes, "batch_bytes"), session.max_message // 2)
         self._expects_more = False  # If true, the caller is adding several messages, and then calls `send_open`.
         self._batcher = Batcher(self._linger_ms, min(batch_max, session.max_batch), batch_size)
-        self._dead: PenstockError | None = None
+        self._dead: PenstockError | None = None  # the error that `send` raises once the producer is closed
         self._refused = Refusals()
         self._resender: Resender | None = None  # The first message that is too large for the queue creates it.
         self._identify = self._make_identify()
         self._waits_later = False  # true for the producer of an executor, which reads all its receipts
-        self._next_warning_ms = 0
+        self._next_warning_ms = 0  # the earliest time for the next warning about refusals
         at_exit.register()
 
     @cached_property
     def _lane(self) -> Carrier:
+        """Return the lane of this queue, which all its producers on the connection share. Create it if necessary."""
         from .lane import Lane
 
         connection = self.connection
@@ -212,13 +217,17 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
     # -- steps -----------------------------------------------------------------------------------------------------
 
     def _send_packed(self, bodies: list[bytes], headers: Headers, args: Mapping[str, Any] = NO_ARGS) -> Steps[R]:
-        """Send a batch that is already validated and may have `penstock-` headers."""
+        """Send messages that are already validated as one batch, and return its receipt.
+
+        The messages may have `penstock-` headers. If they are jobs, their large arguments are uploaded separately
+        first.
+        """
 
         def send(bodies: list[bytes]) -> Steps[R]:
             batch = Batch(Shape(args) if args else None)
             batch.bodies = bodies
             batch.headers = headers
-            batch.is_checked = True
+            batch.is_checked = True  # The caller looks at the receipt, so a refusal is not logged.
             receipt = self._send_batch(batch)
             yield from self._await_room()
             return receipt
@@ -270,6 +279,10 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
                 batch.tracked.hasten(is_final=True)
 
     def _flush(self, timeout: Duration | None, is_closing: bool = False) -> Steps[None]:
+        """Send the open batch, and wait for the replies to all batches so far.
+
+        Raises Timeout, or the first refusal that the application has not seen.
+        """
         timeout_s = Deadline(timeout).timeout_s
         self._connection.check()
         with self._lock:
@@ -282,14 +295,17 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
             error, refused = self._refused.take_error(is_closing)
             if error is not None:
                 if (tracker := find_tracker(self._connection)) is not None:
+                    # The acks that wait for the refused messages need to know that the program has seen the error.
                     tracker.record_raised(self, error, refused, is_closing)
                 raise error
 
     def _close(self) -> Steps[None]:
+        """Flush and close the producer. It is closed even if the flush raises an error."""
         if self._dead is not None:
             return
         try:
             if self._connection.dead is None:
+                # If the program is being stopped, `unless_abandoned` gives up after a long outage.
                 yield from unless_abandoned(self._connection, self._flush(None, is_closing=True))
         finally:
             self._dead = Closed(f"{self._name()} is closed", "create a new one")
@@ -305,24 +321,30 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
     # -- sending ---------------------------------------------------------------------------------------------------
 
     def _gather(self, body: bytes, header: Header, shape: Shape | None, time_ms: int = 0) -> R:
-        """Add a validated message to the open batch. `time_ms` is the message's delay or due time, if it has one."""
+        """Add a validated message to the open batch, send the batch if it is due, and return the message's receipt.
+
+        `time_ms` is the message's delay or due time, if it has one.
+        """
         size = len(body)
         with self._lock:
             batch = self._batcher.open
+            # This runs for every message, so `_find_batch` is called only if the open batch may not fit.
             if batch is None or batch.shape is not shape or size > BATCH_BYTES or batch.span is not None:
                 batch = self._find_batch(shape, size)
             index = batch.add(body, size, header)
-            if shape is not None and shape.clock:
+            if shape is not None and shape.clock:  # The messages have a delay or a due time.
                 batch.times.append(time_ms)
             make_receipt = self._receipt  # `self._receipt(...)` would use Python's slower lookup for method calls
             receipt = make_receipt(self, batch, index)
 
+            # Record which thread or task has added to the batch, so that its `flush` can raise the batch's refusal.
             if (sender := _get_sender()).batch is not batch:
                 if sender.ident != self._identify():
                     sender = find_sender(self._identify())
                 sender.batch = batch
                 batch.senders += (sender,)
 
+            # Let later acks wait for this message.
             tracker: SendTracker | None = self._connection.tracker
             if tracker is not None and not self._waits_later:
                 tracker.record_send(batch.tracked or TrackedBatch(batch, self, self._lane), index, receipt)
@@ -331,7 +353,10 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
             return receipt
 
     def _send_alone(self, body: bytes, header: Header, properties: Properties, once: str | None) -> R:
-        """Send a message in a batch of its own, because the broker applies `id` and `once` checks to a whole batch."""
+        """Send a message in a batch of its own, and return its receipt.
+
+        The message has an `id` or `once`, and the broker applies these checks to a whole batch.
+        """
         shape = properties.shape
         dedup_args: dict[str, Any] = {} if properties.id is None else {"ids": [properties.id]}
         if once is not None:
@@ -343,7 +368,10 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
         return self._send_batch(batch)
 
     def _find_batch(self, shape: Shape | None, size: int) -> Batch:
-        """Return the open batch if this message fits it, and otherwise start a new batch. The lock must be held."""
+        """Return the open batch if a message of `size` bytes may join it, and otherwise send it and open a new batch.
+
+        Raises TooLarge if the broker would refuse the message. The lock must be held.
+        """
         batcher = self._batcher
         is_large = size > BATCH_BYTES
         if is_large:
@@ -363,11 +391,15 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
         return batch
 
     def _on_message_added(self, index: int) -> None:
-        """Send the open batch if it is due, after a message was added to it at `index`. The lock must be held."""
+        """Send the open batch if it is due, after a message was added to it at `index`.
+
+        A synchronous producer then blocks while too many batches are unanswered. The lock must be held.
+        """
         batcher = self._batcher
         batch = self._batcher.open
         if self._expects_more and batch is not None and not batch.full:
             return
+        # The batch is due if it is full, or if nothing is in flight and there is no `linger`.
         if batch is not None and (batch.full or not (batcher.in_flight or self._linger_ms)):
             self._send(batch)
             if batcher.is_crowded or batcher.parked:
@@ -380,6 +412,10 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
             self._wait_for_room()
 
     def _send_batch(self, batch: Batch) -> R:
+        """Send a complete batch as one request, after the open batch, and return its receipt.
+
+        Raises Closed or TooLarge. A synchronous producer blocks while too many batches are unanswered.
+        """
         batch.size = sum(map(len, batch.bodies)) + MESSAGE_OVERHEAD * len(batch.bodies)
         if self._dead is not None or self._connection.dead is not None:
             raise self._closed_error()
@@ -392,12 +428,16 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
             batch.span = None if self._tracing is None else self._tracing.send(self.queue)
             receipt = self.RECEIPT(self, batch, 0)
             batch.is_one_send, tracker = True, find_tracker(self._connection)
+
+            # A *checked* batch comes from Penstock itself, which looks at its receipt. For any other batch, record its
+            # sender, and let later acks wait for it.
             if not batch.is_checked:
                 batch.senders = [find_sender(self._identify())]
                 if tracker is not None:
                     batch.bodies = [*batch.bodies]  # The caller may reuse its list while the batch waits.
                     tracker.record_send(TrackedBatch(batch, self, self._lane), 0, receipt)
             elif tracker is not None and "jobs" not in batch.properties() and self._lane.is_busy:
+                # Creating a `TrackedBatch` sets `batch.tracked`, so that the batch goes through the lane.
                 TrackedBatch(batch, self, self._lane)  # `send_all` must not overtake earlier sends.
 
             self._send(batch)
@@ -445,7 +485,10 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
             self._send_if_due()
 
     def _send(self, batch: Batch) -> None:
-        """Send a batch. If there is a resender, it decides when, and then calls this method a second time."""
+        """Send a batch through its lane if it is tracked, and directly otherwise.
+
+        If there is a resender, it decides when the batch leaves, and then calls this method a second time.
+        """
         if not batch.sent:
             self._batcher.mark_sent(batch)
             if self._resender is not None:
@@ -467,6 +510,11 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
             self._end(batch, NOT_STORED, request.error, count)
 
     def _handle_too_large(self, batch: Batch, error: TooLarge) -> None:
+        """Handle a batch that was refused as too large.
+
+        If single messages exceed the queue's limit, the resender sends the other messages again. Otherwise the whole
+        batch fails.
+        """
         from .large_messages import Resender, find_oversize
 
         oversize = find_oversize(self.queue, batch, error)
@@ -487,9 +535,14 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
         self._end(tracked.batch, tracked.batch.answer or NOT_STORED, refused[0].error if refused else None, count)
 
     def _end(self, batch: Batch, body: Mapping[str, Any], error: PenstockError | None, refused_count: int) -> None:
+        """Record the final outcome of a batch, and send the next batch if it is due.
+
+        `body` is the broker's reply. If there is an `error`, `refused_count` messages were not stored.
+        """
+        # "deleted" means that the key `once` was used for another queue, or before this queue was deleted.
         if "deleted" in body and "jobs" not in batch.properties():  # A submission has a warning of its own.
             warn_of_stale_key(batch.properties()["once"], self.queue)
-        batch.terms = self._connection.session.terms.count
+        batch.terms = self._connection.session.terms.count  # This helps to notice a later restore from a backup.
         self._batcher.mark_answered(batch, body["offset"], body["index"], error)
         batch.answer = body
         if batch.span is not None:
@@ -497,6 +550,7 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
 
         if error is not None:
             self._refused.add(batch, refused_count, is_logged=not (batch.is_checked or self._waits_later))
+            # The refusal is logged later, unless the application has seen it by then.
             self._log_alarm.set(max(REFUSAL_GRACE_MS, self._next_warning_ms - self._connection.now_ms()))
         else:  # Break the cycles of references, so that the memory is freed at once.
             batch.senders = []
@@ -594,7 +648,7 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
             once = options.pop("once", None)  # `once` is not a named parameter, because that would slow down every call
             properties = pack_properties(options)
             if once is not None and properties is None:
-                properties = Properties(Shape({}), 0, None)
+                properties = Properties(Shape({}), 0, None)  # no options, no delay and no id
 
         if self._dead is not None or self._connection.dead is not None:
             raise self._closed_error()

@@ -57,8 +57,13 @@ class BaseReceipt:
         return self._batch.log_index
 
     def _wait(self, timeout: Duration | None = None) -> Steps[int]:
+        """Send the message's batch if it is still open, wait for the reply, and return the message's offset.
+
+        Raises Timeout, or the broker's refusal.
+        """
         if not self._batch.done:
             timeout_s = None if timeout is None else Deadline(timeout).timeout_s
+            # A tracked batch is normally repeated after a refusal. Now that a caller waits, its next refusal is final.
             if (tracked := self._batch.tracked) is not None:
                 with self._producer._lock:
                     tracked.hasten(is_final=True)
@@ -66,6 +71,7 @@ class BaseReceipt:
                 self._producer.send_open()
             if not (yield Wait(self.done, timeout_s)):
                 raise make_timeout("the receipt of a message", timeout_s)
+
         batch = self._batch
         return batch.offset + self._index if batch.error is None and batch.tracked is None else self._offset_or_raise()
 
@@ -129,11 +135,14 @@ class BaseAckReceipt:
         return all(settlement.done for settlement in self._settlements)
 
     def _wait(self, timeout: Duration | None) -> Steps[None]:
+        """Wait until the broker has answered all settlements of this receipt, and raise the first error, or Timeout."""
         if not self.done():
             timeout_s = Deadline(timeout).timeout_s
             if not (yield from self._consumer._settle_until(self.done, timeout_s)):
                 raise make_timeout("the acknowledgement", timeout_s)
 
+        # Mark all errors as seen, so that `flush` does not raise them again. A `Hold` is an ack that had to wait for
+        # earlier sends, and has settlements of its own.
         error: PenstockError | None = None
         for entry in self._settlements:
             for settlement in entry.settlements if isinstance(entry, Hold) else (entry,):

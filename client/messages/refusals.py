@@ -30,8 +30,10 @@ def find_sender(ident: int) -> Sender:
 def mark_error_seen(batch: Batch, index: int) -> None:
     """Note that the receipt of the message at `index` has raised the refusal of a batch."""
     batch.error_seen = True
+    # The thread or task that has seen the error must not get it from `flush` again.
     (batch.senders[0] if len(batch.senders) == 1 else SENDER.get()).refused.pop(batch, None)
 
+    # `unseen` exists if only some messages were refused. It has their indexes, until their receipts raise.
     if batch.unseen is not None:
         batch.unseen.discard(index)
         if not batch.unseen:  # The messages of all other senders are stored.
@@ -53,19 +55,21 @@ class Refusals:
 
     def __init__(self) -> None:
         self.batches: list[Batch] = []
-        self._overflow_count = 0
-        self._unlogged: list[Batch] = []
-        self._unlogged_overflow_count = 0
+        self._overflow_count = 0  # the number of refused messages whose batches were not kept
+        self._unlogged: list[Batch] = []  # the batches for the next warning
+        self._unlogged_overflow_count = 0  # the number of further messages for that warning
 
     def add(self, batch: Batch, count: int, is_logged: bool = False) -> None:
         """Record that `count` messages of a batch were refused. With `is_logged`, `describe_new` includes them."""
-        batch.size = count
+        batch.size = count  # From now on, `size` is the number of refused messages instead of their bytes.
         self._record_for_senders(batch)
+
         self.batches = [earlier for earlier in self.batches if not earlier.error_seen]
         if len(self.batches) < REFUSED_MAX:
             self.batches.append(batch)
         else:
             self._overflow_count += count
+
         if is_logged:
             self._unlogged = [*(earlier for earlier in self._unlogged if not earlier.error_seen), batch]
             if len(self._unlogged) > REFUSED_MAX:
@@ -100,6 +104,8 @@ class Refusals:
         """
         refused = {unseen: unseen.error for unseen in self.batches if not unseen.error_seen}
         self.batches = []
+
+        # Add the refusals that this producer has recorded for the calling thread or task.
         caller_refusals = SENDER.get().refused
         for batch, (source, error) in [*caller_refusals.items()]:
             if source is self:
@@ -107,6 +113,7 @@ class Refusals:
                 if not is_closing:
                     refused.setdefault(batch, error)
 
+        # The `size` of a refused batch is its number of refused messages.
         count = self._overflow_count + sum(batch.size for batch in refused)
         self._overflow_count = 0
         self._unlogged = []
@@ -114,6 +121,7 @@ class Refusals:
         for batch in refused:
             batch.error_seen = True
 
+        # Return a copy of the first error, with a hint that sums up all refusals.
         if (first_error := next(iter(refused.values()), None)) is None:
             return None, []
         hints = [first_error.hint] if first_error.hint else []

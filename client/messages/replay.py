@@ -68,8 +68,9 @@ class Replay:
     def __init__(self, reader: DeliveryOwner, start: Start, stop: Stop | None, wait: Duration | None) -> None:
         self.is_over = False
         self._reader = reader  # a closed consumer, so that the messages cannot be settled
-        self._position_args = pack_start(start)
+        self._position_args = pack_start(start)  # the request arguments that say where the next page starts
         self._topic = QueueRef(reader.queue)
+        # The offset or the time at which to stop. The one that does not apply is None or 0.
         self._stop, self._stop_ms = (None, 0) if stop is None else _parse_position(stop, "stop")
         self._wait_ms = NEVER_MS if wait is None else duration_ms(wait, "wait")
         self._remaining_wait_ms = self._wait_ms  # how much longer the replay waits for the next message
@@ -84,7 +85,11 @@ class Replay:
         return self._wait_ms > 0
 
     def ask_for_start(self, connection: BaseConnection, consistency: Consistency) -> None:
-        """Ask where "latest" is, without waiting. Only the primary can answer ahead of the client's later sends."""
+        """If the replay starts at "latest", request that offset now. `begin` waits for the reply.
+
+        The request goes to the primary if possible, because only the primary answers it before it stores the client's
+        later sends.
+        """
         if self._position_args["start"] != "latest":
             return
         self._may_lag = consistency == "local"
@@ -112,7 +117,9 @@ class Replay:
         return self._topic.tie(self._read_page())
 
     def _read_page(self) -> Steps[list[Any]]:
-        if self._may_lag:  # A node refuses an offset beyond the end of its copy.
+        """Request the next page, and return its messages. Set `is_over` if the replay has reached its end."""
+        # A node refuses an offset beyond the end of its copy. So first check once how far the node has got.
+        if self._may_lag:
             reply = yield Request("read", {"topic": self._topic.name, "messages": 1, "start": "latest"})
             self._may_lag = False
             self.is_over = reply.body["end"] <= self._position_args["at"]
@@ -131,7 +138,7 @@ class Replay:
         body = reply.body
 
         self._position_args = {"start": "offset", "at": body["next"]}
-        if self._stops_at_end:
+        if self._stops_at_end:  # The first reply says where the topic ended when the replay started.
             self._stops_at_end = False
             self._stop = body["end"]
 
@@ -144,9 +151,10 @@ class Replay:
         return self._before_stop(Delivery(self._reader, body, reply.data or b""))
 
     def _before_stop(self, delivery: Delivery) -> list[Any]:
-        """Return the messages of a delivery that come before `stop`."""
+        """Return the messages of a delivery that come before `stop`, and set `is_over` if any are left out."""
         messages = delivery.messages
         for range_index, offset_range in enumerate(delivery.ranges):
+            # A range is (first offset, count, attempt, time of publication in ms, failures).
             if self._stop_ms and offset_range[3] >= self._stop_ms:
                 self.is_over = True
                 return messages[: delivery.starts[range_index]]

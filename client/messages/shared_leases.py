@@ -81,6 +81,7 @@ def lease_messages(
 ) -> Steps[list[LeasedMessage]]:
     """Lease messages that any process of the same user can settle. This implements `Client.lease_messages`."""
     deadline = Deadline(wait, "wait")
+    # `Delivery` needs these attributes of a consumer, but a shared lease has no consumer.
     owner = SimpleNamespace(MESSAGE=LeasedMessage, queue=queue, _keeps_stubs=False)
     args: dict[str, Any] = {"queue": queue, "group": group, "messages": limit, "shared": True}
     args["lease_ms"] = duration_ms(lease, "lease")
@@ -169,6 +170,7 @@ class SettlementPlan:
         """Return {lease token: error} for the messages that a refusal concerns, and plan to send the rest again."""
         lost_ranges = error.ranges if isinstance(error, LeaseLost) else ()
         refused: dict[str, PenstockError] = {}
+        # Each range has exactly one message. If the broker has named the lost messages, the others are sent again.
         for index, (offset, _) in enumerate(settlement.ranges):
             if lost_ranges and not any(first <= offset < first + count for first, count in lost_ranges):
                 bodies = None if settlement.bodies is None else [settlement.bodies[index]]

@@ -4,6 +4,10 @@ Each thread or asyncio task has a **trail** of its unconfirmed sends. A logical 
 each send. An ack waits for what was sent since its message was received, by the receiver or by the caller of `ack`. A
 task that a receiver starts, as `asyncio.gather` does, shares the receiver's trail. Its context also says after which
 receive it was started, so that an output that can never be stored is not blamed on the message of a neighbouring task.
+
+An **actor** is a thread or task. A **share** is the messages that one actor has added to one batch. The **outputs** of
+a received message are the sends that its ack waits for. A task's **origin** identifies the receive after which it was
+started. A **lane** sends the batches of one queue, and repeats refused batches.
 """
 
 from __future__ import annotations
@@ -80,10 +84,14 @@ class Outputs:
         self._bypassed: tuple[TrackedBatch, ...] = ()  # The unanswered batches that the ack does not wait for.
 
     def find_pending(self, receiver: Receiver) -> TrackedBatch | None:
-        """Return a batch that the ack of this consumer still has to wait for, or None."""
+        """Return a batch that the ack still has to wait for, or None if the ack may be sent.
+
+        The ack does not wait for a batch whose queue is full and is read by the acking consumer, `receiver`.
+        """
         bypassed = []
         for share in self.shares:
             tracked = share.tracked
+            # Skip a batch that is answered, or in which the last of these outputs already has its outcome.
             if tracked.batch.done or (tracked.parts and tracked.find_part(share.between(self.since, self.until)[-1])):
                 continue
             if not (tracked.lane.is_full and tracked.lane.queue in receiver.queues):
@@ -114,13 +122,13 @@ class SendTracker:
     """The trails of one connection. A connection gets its tracker with its first consumer."""
 
     def __init__(self, variable: ContextVar[Actor | None], identify: Callable[[], int]) -> None:
-        self.clock = 0
+        self.clock = 0  # This advances with each receive and each send.
         self.has_sends = False
         self.consumers: WeakSet[Receiver] = WeakSet()
-        self.lanes: WeakValueDictionary[str, Carrier] = WeakValueDictionary()
-        self._variable = variable
-        self._identify = identify
-        self._has_tasks = variable is TASK_ACTOR
+        self.lanes: WeakValueDictionary[str, Carrier] = WeakValueDictionary()  # By queue.
+        self._variable = variable  # The context variable that holds the current actor.
+        self._identify = identify  # Returns the identity of the calling thread or task.
+        self._has_tasks = variable is TASK_ACTOR  # Whether the actors are asyncio tasks.
         self._trails: WeakKeyDictionary[Actor, Trail] = WeakKeyDictionary()
         self._actor = Actor(0)  # The latest actor and its trail, which saves most lookups.
         self._trail = Trail(self._actor)
@@ -144,6 +152,7 @@ class SendTracker:
     def record_receive(self) -> Trail:
         """Note that the calling thread or task asks for messages, and return its trail."""
         actor = self._variable.get()
+        # A task inherits its parent's actor with the context, but needs its own once it receives.
         if actor is None or actor.ident != self._identify():
             self._variable.set(actor := Actor(self._identify()))
         actor.receives = True
@@ -161,8 +170,10 @@ class SendTracker:
         return self._trail if actor is self._actor else self._switch(actor)
 
     def record_send(self, tracked: TrackedBatch, index: int, receipt: object) -> None:
+        """Add the message at `index` of a batch to the caller's trail, so that later acks wait for it."""
         trail = self.find_trail()
         batch = tracked.batch
+        # Removing and inserting the share moves it to the end, which keeps the trail in the order of the sends.
         share = trail.shares.pop(batch, None) or self._add_share(trail, tracked)
         trail.shares[batch] = share
 
@@ -174,7 +185,11 @@ class SendTracker:
         tracked.receipts.append(ref(receipt))
 
     def find_outputs(self, since: int, receivers: tuple[Trail, ...]) -> Outputs | None:
-        """Return what the caller's ack depends on, for messages that `receivers` got from the clock `since` on."""
+        """Return the sends that the caller's ack has to wait for, or None if there are none.
+
+        The acked messages were received by `receivers` from the clock `since` on. The sends of these receivers and of
+        the caller count, if they are unanswered or have a refusal that their sender has not seen.
+        """
         caller_trail = self.find_trail()
         shares = []
         for trail in receivers if caller_trail in receivers else (caller_trail, *receivers):
@@ -187,11 +202,13 @@ class SendTracker:
         if not shares:
             return None
 
+        # Record that an ack depends on these batches, starting with the oldest.
         for share in shares if len(shares) == 1 else reversed(shares):
             if not share.tracked.is_owed:
                 _make_owed(share)
 
         outputs = Outputs(shares, since, self.clock)
+        # With asyncio, record which task acks, and whether it was started for this receive.
         if self._has_tasks:
             outputs.caller = (origin := _ORIGIN.get()), find_sender(self._identify()).number
             if origin == (id(receivers[0]), since):
@@ -199,8 +216,12 @@ class SendTracker:
         return outputs
 
     def record_release(self, since: int, receivers: set[Trail]) -> None:
-        """Link the unanswered outputs of a released message, so that a refusal leaves no gap among them."""
+        """Link the unanswered outputs of a released message, so that a refusal leaves no gap among them.
+
+        `receivers` got the message at the clock `since`. Each batch gets the next batch of its lane as a *sequel*.
+        """
         for trail in {self.find_trail(), *receivers}:
+            # Go through the sends since the receive, from the newest to the oldest.
             shares = takewhile(lambda share: share.clocks[-1] > since, reversed(trail.shares.values()))
             next_by_lane: dict[Carrier, TrackedBatch] = {}
             for tracked in [share.tracked for share in shares if not share.tracked.batch.done]:
@@ -212,17 +233,20 @@ class SendTracker:
     def record_raised(
         self, owner: BatchOwner, error: PenstockError, batches: Sequence[Batch], is_closing: bool
     ) -> None:
-        """Note that `flush` or `close` gives the caller an error for these batches.
+        """Record that `flush` or `close` of the producer `owner` raises `error` for these refused batches.
 
-        A receiver learns of the refusals of all its tasks, and a task only of its own. The error of `close` comes too
-        late for the acks before it. But a later ack shows that the program carried on.
+        An ack is sent despite a refusal if the program has seen that refusal. A receiver learns of the refusals of all
+        its tasks, and a task only of its own. The error of `close` comes too late for the acks before it. But a later
+        ack shows that the program carried on.
         """
         trail = self.find_trail()
         sender = SENDER.get().number
         is_own_trail = self._actor.ident == self._identify()
+        # The error must not count as a failure of the current message if the sends were for other messages.
         if not any(self._may_be_for_message_in_hand(batch, trail) for batch in batches):
             error._blames_input = False
 
+        # Update the caller's shares in this producer's refused batches.
         for batch, share in [*trail.shares.items()]:
             if share.tracked.owner is not owner or share.tracked.batch.error is None:
                 continue
@@ -230,6 +254,7 @@ class SendTracker:
                 del trail.shares[batch]
                 continue
             senders = {refusal.sender for refusal in share.find_refusals()} if is_own_trail else {sender}
+            # Only the first `flush` after a refusal reports it to a sender.
             share.reported |= {(sender_number, error.code) for sender_number in senders - share.flushed}
             share.flushed |= senders
 
@@ -256,7 +281,11 @@ class SendTracker:
         return self._trail
 
     def _add_share(self, trail: Trail, tracked: TrackedBatch) -> Share:
+        """Create and return the current actor's share of a batch. The caller adds the share to the trail."""
         self.has_sends = True
+
+        # Whenever the trail has doubled, remove the shares that no ack can need. A share stays if its batch is
+        # unanswered, or has an unseen refusal and was sent after the oldest unsettled message was received.
         if len(trail.shares) >= trail.sweep_at:
             oldest = self.find_oldest() if any(batch.error for batch in trail.shares) else 0
             trail.shares = {
@@ -265,6 +294,7 @@ class SendTracker:
                 if not batch.done or (batch.error is not None and share.clocks[-1] > oldest and share.is_open)
             }
             trail.sweep_at = 2 * len(trail.shares)
+
         tracked.shares.append(share := Share(tracked, self._actor.receives, SENDER.get().number))
         return share
 
@@ -283,7 +313,11 @@ def wait_for_lanes(connection: BaseConnection, deadline: Deadline | None = None)
 
 
 def _make_owed(share: Share) -> None:
-    """Note that an ack depends on a batch. If a taken id has refused it unnoticed, send it again, to be split."""
+    """Record that an ack depends on the batch of this share, and make sure that the batch gets sent.
+
+    If the batch was refused because one deduplication id was taken, and the application has no receipt to notice that,
+    its messages (`spare`) are sent again. The lane then splits them, so that the others are stored.
+    """
     tracked = share.tracked
     tracked.is_owed = True
     spare = tracked.spare

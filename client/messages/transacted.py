@@ -45,9 +45,10 @@ class TransactedMessages:
         return delivery.lease, (message.offset, 1)
 
     def wait_for_sends(self) -> Steps[None]:
-        """Wait for what producers have sent since the messages were received, and let all other batches leave.
+        """Wait until everything that producers have sent since the messages were received is durable.
 
-        Raises a final refusal of those sends.
+        Also let all other waiting batches leave, so that the transaction does not overtake them. Raises a final refusal
+        of the sends since the receive.
         """
         for delivery, index in self._messages:
             consumer: Any = delivery.consumer
@@ -58,16 +59,20 @@ class TransactedMessages:
         yield from wait_for_lanes(self._connection)
 
     def _wait_for(self, outputs: Outputs, consumer: Receiver) -> Steps[None]:
+        """Wait until the broker has answered the sends in `outputs`, and raise a refusal that is not reported yet."""
+        # Refused sends are repeated for the client's `retry_for`. After that, their next refusal is final.
         for timeout_s in (self._connection.retry_for_ms / 1000, None):
             with self._connection.lock:
                 for share in outputs.shares:
                     share.tracked.hasten(is_final=timeout_s is None)
             if (yield Wait(lambda: outputs.find_pending(consumer) is None, timeout_s)):
                 break
+
         for refusal in outputs.find_refusals():
             if not refusal.is_reported:
                 refusal.mark_reported()
                 raise refusal.error
+        # Sends to the consumer's own full queue are not waited for. Record that the transaction goes ahead of them.
         outputs.mark_bypassed()
 
     def settle(self) -> None:
@@ -79,6 +84,7 @@ class TransactedMessages:
             settled: list[tuple[Delivery, int]] = []
             for delivery, index in self._messages:
                 if not delivery.settle(index, index + 1):
+                    # Undo the marks so far, because the transaction settles all messages or none.
                     for earlier, earlier_index in settled:
                         earlier.unsettle(earlier_index)
                     raise delivery.make_lost_error(index)

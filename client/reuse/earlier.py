@@ -16,10 +16,11 @@ from .stored import ReusableCall, StoredResults
 
 
 def find_earlier(stored: StoredResults, calls: Sequence[ReusableCall], reuse: Reuse) -> Steps[None]:
-    """Give the calls that have no job the job of 0.4.0 for the same call, if there is one.
+    """Give each call that has no job the job that Penstock 0.4.0 has stored for the same call, if there is one.
 
-    Such a job serves only one of the calls that it cannot tell apart. If the calls are forced to run, its result is
-    deleted, or it would return as soon as a call gets another id.
+    `call.earlier` is the id that the call had in 0.4.0. Several calls may have the same old id, but only one of them
+    gets the job. If the calls are forced to run, the old results are deleted instead, or they would return as soon as a
+    call gets another id.
     """
     calls = [call for call in calls if call.earlier and (reuse.is_forced or call.state == Stored.NOTHING)]
     old_calls = [ReusableCall(call.earlier, call.batch, call.index) for call in calls]
@@ -32,6 +33,7 @@ def find_earlier(stored: StoredResults, calls: Sequence[ReusableCall], reuse: Re
         return
 
     for call, old in zip(calls, old_calls, strict=True):
+        # `claims` records which call has taken each old id first.
         if (old.offset is not None or old.has_saved) and stored.claims.setdefault(old.id, call.id) == call.id:
             call.id = old.id
             call.state = old.state

@@ -53,10 +53,13 @@ class Tally:
         self.dropped: set[str] = set()  # the changed inputs because of which checkpoints were dropped
         self.ended: Counter[str] = Counter()  # the final statuses of the calls that had to run
         self.name = name
-        self._states: Counter[str] = Counter()
+        self._states: Counter[str] = Counter()  # the number of calls in each state; see `add`
 
     def add(self, states: Iterable[str]) -> None:
-        """Count the next calls. Each state is a `Stored` value, FORCED, or the reason for a missing fingerprint."""
+        """Count the next calls, and if EXPLAIN_VARIABLE is set, log why each of them is not reused.
+
+        Each state is a `Stored` value, FORCED, or the reason for a missing fingerprint.
+        """
         if os.environ.get(EXPLAIN_VARIABLE, "0") in ("", "0"):
             self._states.update(states)
             return
@@ -76,9 +79,13 @@ class Tally:
         self.print_summary(self.format_counts(False), self.list_reasons())
 
     def format_counts(self, has_ended: bool) -> str:
+        """Return the counts as a string, such as "197 reused, 3 to run".
+
+        With `has_ended`, the string says how many calls have run, have failed and have not finished.
+        """
         states = self._states
         reused = states[Stored.DONE]
-        joined = states[Stored.UNFINISHED]
+        joined = states[Stored.UNFINISHED]  # These calls share the unfinished job of an equal call.
         to_run = states.total() - reused - joined
         done = self.ended[JobStatus.DONE]
         failed = self.ended[JobStatus.DEAD]
@@ -96,8 +103,10 @@ class Tally:
         return text
 
     def list_reasons(self) -> list[str]:
+        """Return the remarks for the summary: why calls were not reused, and what reusing may have missed."""
         states = self._states
         reasons = []
+        # Say what has changed: an input of the calls, the pool's code, or a part of this program.
         if inputs := [state.removeprefix(CHANGED) for state in states if state.startswith(CHANGED)]:
             reasons.append(f"{CHANGED}{', '.join(inputs[:NAMED_MAX])}{' and more' if len(inputs) > NAMED_MAX else ''}")
         if states[Stored.OTHER_CODE]:
@@ -106,6 +115,7 @@ class Tally:
             suffix = " and more" if len(self.changed) > NAMED_MAX else ""
             reasons.append(f"changed since the last run: {', '.join(self.changed[:NAMED_MAX])}{suffix}")
 
+        # Name the files that calls have appended to, and the code whose inputs Penstock cannot observe.
         if self.reused and (files := self._format_unwatched(APPENDED)):
             reasons.append(f"reused calls do not append to {files} again")
         if code := self._format_unwatched(UNWATCHED):

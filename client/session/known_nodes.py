@@ -37,6 +37,8 @@ class KnownNodes:
             return
         self.members_index = hello["members_index"]
         self.listed = nodes = dict(zip(hello["nodes"], hello["keys"], strict=True))
+
+        # Keep the known endpoints of the nodes that are still listed, and add the advertised endpoints of new nodes.
         retained = {endpoint: key for endpoint, key in self.keys.items() if key in nodes.values()}
         self.keys = retained | {endpoint: key for endpoint, key in nodes.items() if key not in retained.values()}
 
@@ -48,7 +50,11 @@ class KnownNodes:
         return "" != error.machine != self._machine != "" and not parse(endpoint).is_reachable
 
     def primary_of(self, error: PenstockError) -> str | None:
-        """Return the endpoint of the primary if this error names it, and None otherwise."""
+        """Return the endpoint of the primary if this error names one that the client can use, and None otherwise.
+
+        If the client knows the primary's key, it keeps its own endpoint for that node. An unknown key is added to
+        `keys`.
+        """
         if not isinstance(error, NotPrimary) or error.endpoint is None:
             return None
         if not self.keys:

@@ -57,6 +57,8 @@ class Merged(Request):
         """Add a job if it fits the other jobs and the broker's limits, and return whether it does."""
         size = self._bytes + len(job.payload or b"")
         count = len(self.members)
+        # The job must have the same arguments apart from its id, be of the same sort, stay within the limits, and have
+        # about the same deadline.
         if (
             self.args != ({**job.args, "ids": self.args.get("ids")} if "ids" in job.args else job.args)
             or job.sort != self.members[0].sort
@@ -69,13 +71,19 @@ class Merged(Request):
         return True
 
     def seal(self) -> Request:
-        """Return the request to send. No job may be added afterwards."""
+        """Return the request to send: this merged request, or the job's own request if there is only one job.
+
+        No job may be added afterwards.
+        """
         members = self.members
         if len(members) == 1:
             return members[0]
 
         ids = {"ids": [job.args["ids"][0] for job in members]} if "ids" in self.args else {}
         self.args = {**self.args, "count": len(members), **ids}
+
+        # Join the packed parts into the MessagePack array [bodies, headers], without packing them again. The byte 0x92
+        # starts an array of two items, and 0xC0 is nil. If no job has headers, a single nil replaces their list.
         bodies, headers = zip(*[job.packed for job in members], strict=True)
         array_header = Packer().pack_array_header(len(members))
         is_headerless = headers.count(b"\xc0") == len(headers)

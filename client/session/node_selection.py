@@ -24,7 +24,7 @@ class NodeSelection:
 
     def __init__(self, endpoints: Sequence[str], random: Random) -> None:
         self.endpoints = list(endpoints)
-        self.lone = len(self.endpoints) == 1
+        self.lone = len(self.endpoints) == 1  # true if there is no other node to try
         self._random = random
         self._current = ""  # the current or most recent endpoint
         self._hint: str | None = None  # the primary's endpoint, according to the node that was tried last
@@ -68,6 +68,7 @@ class NodeSelection:
                 # a node that said it is not the primary would refuse again.
                 self._tried = {self._current} if self._was_refused else set()
 
+        # Try the next node at once. If the round is over, start a new one after a random pause.
         if self._choose(now_ms) is not None:
             return 0
         self._tried.clear()

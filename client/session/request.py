@@ -62,10 +62,10 @@ class Request:
         self.data: bytes | None = None
         self.error: PenstockError | None = None
         self.sequence = 0  # 0 until the request is sent
-        self.frames: list[bytes] = []
+        self.frames: list[bytes] = []  # the encoded request, which is kept so that it can be sent again
         self.link = 0  # the number of the connection on which the request was first sent
-        self.asked_ms = 0
-        self.sent_ms = 0
+        self.asked_ms = 0  # when the request was given to the session
+        self.sent_ms = 0  # when it was last sent
         # when a node first refused the request with one of the errors in `RETRY_ELSEWHERE`
         self.refused_ms: int | None = None
 

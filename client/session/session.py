@@ -90,15 +90,16 @@ class Session:
         address: Address | None = None,
         machine: str = "",
     ) -> None:
-        self.sends: list[list[bytes]] = []
-        self.finished: list[Request] = []
+        self.sends: list[list[bytes]] = []  # the messages that the caller has to send
+        self.finished: list[Request] = []  # the requests that the caller has to complete
         self.held: dict[str, Merged] = {}  # For each queue, the single jobs that further jobs can still join.
-        self.link = 0
+        self.link = 0  # a number that changes whenever the caller has to close or open a connection
         self.endpoint: str | None = None
         self.state = State.DISCONNECTED
-        self.id: str | None = None
+        self.id: str | None = None  # the broker's id for the session, or None if there is no session
         self.epoch = 0
-        self.terms = Terms()
+        self.terms = Terms()  # the changes of the broker's Raft term, which may reveal a restore from a backup
+        # The reply to `hello` replaces these limits.
         self.timeout_ms = 60_000
         self.max_message = 64 * 2**20
         self.max_batch = 10_000
@@ -117,15 +118,15 @@ class Session:
         self._retry_for_ms = retry_for_ms
         # The first request that a node has refused because it had forgotten the connection, and that connection.
         self._forgotten: tuple[Request, int] | None = None
-        self._window = Window()
-        self._transfers = Transfers()
+        self._window = Window()  # the unanswered requests, and the limits on requests in flight
+        self._transfers = Transfers()  # allows more time while large messages cross the connection
         self._asks_progress = True  # False for a node before 0.7.0, which refuses a hello that asks for notices.
         self.outstanding = self._window.outstanding  # requests that were sent and have no reply, by sequence number
 
-        self._retry_ms = now_ms
+        self._retry_ms = now_ms  # when to make the next attempt to connect
         self._deadline_ms = 0  # the deadline for connecting or for the reply to `hello`
         self._lost_ms = now_ms  # when the last working connection was lost
-        self._sent_ms = now_ms
+        self._sent_ms = now_ms  # when the last message was sent
         self._failure_detector = FailureDetector(self._node_selection.lone, now_ms)
         self.check_ms = self._failure_detector.check_ms  # how often `tick` has to run while a reply is expected
         self._failure_reason = "nobody has answered yet"
@@ -141,7 +142,10 @@ class Session:
         self._retry_for_ms = retry_for_ms
 
     def ask(self, request: Request, now_ms: int) -> None:
-        """Send a request as soon as there is a connection and the limit on requests in flight allows it."""
+        """Send a request as soon as there is a connection and the limit on requests in flight allows it.
+
+        While the connection is busy, single jobs are held back, so that the jobs of one queue can share a request.
+        """
         request.asked_ms = now_ms
         if self.state is State.CLOSED:
             self._finish(request, Closed("the client is closed", "connect again"))
@@ -157,6 +161,7 @@ class Session:
         if is_busy and type(request) is Submission and self.state is READY:
             queue = request.args["queue"]
             merged = self.held.get(queue)
+            # If the job cannot join the held jobs of its queue, send those, and start a new group with this job.
             if merged is None or not merged.add(request, self.max_batch, self.max_message):
                 self.held[queue] = Merged(request)
                 if merged is not None:
@@ -201,7 +206,7 @@ class Session:
             return
         # if the request is repeated after a reconnect, it must not wait again
         request.args = {**request.args, "wait_ms": 0}
-        if request.sequence:
+        if request.sequence:  # The request has been sent.
             request.frames = frames = wire.request(request.op, request.sequence, request.args, request.payload)
             if self.state is State.READY:
                 if self.revision >= END_WAIT_REVISION:
@@ -237,7 +242,7 @@ class Session:
             return
         if isinstance(error, LimitReached):
             self._service_error = error
-            if not self.epoch and not error.retryable:
+            if not self.epoch and not error.retryable:  # Only a client that has never had a session gives up.
                 self._fail_all(error)
             self.disconnected(now_ms, str(error))
             return
@@ -245,7 +250,7 @@ class Session:
         self._rejections[self.endpoint or ""] = error
         self._answering[self.endpoint] = None
         self._failure_reason = str(error)
-        if self._rejections.keys() >= {*self._node_selection.endpoints}:
+        if self._rejections.keys() >= {*self._node_selection.endpoints}:  # All nodes have refused.
             self._fail_all(error)
         self._drop(now_ms)
 
@@ -273,10 +278,11 @@ class Session:
             if self._node_selection.outage_start_ms is not None:
                 self._node_selection.on_served()
             self._window.settle(request)
-            if not request.done:
+            if not request.done:  # Otherwise the request has timed out, and the reply comes too late.
                 request.body = body
                 request.data = payload
                 request.done = True
+                # A merged request stands for several jobs, each of which gets its part of the reply.
                 self.finished += request.distribute() if type(request) is Merged else (request,)
         else:
             self._failure_detector.on_received(now_ms)
@@ -320,6 +326,7 @@ class Session:
         match self.state:
             case State.READY:
                 interval_ms = self.check_ms if self.outstanding else IDLE_CHECK_MS
+                # After a third of the session's timeout, a ping has to keep the session alive.
                 return min(deadline_ms, self._sent_ms + self.timeout_ms // 3, now_ms + interval_ms, self._refresh_ms)
             case State.DISCONNECTED:
                 return min(deadline_ms, self._retry_ms)
@@ -343,6 +350,10 @@ class Session:
             self._transfers.record_break(self.endpoint, self.outstanding.values(), now_ms)
 
     def _drop(self, now_ms: int, silent: bool = False) -> None:
+        """Give up the current connection, and connect to the next node, either at once or after a pause.
+
+        `silent` means that the node did not answer in time.
+        """
         was_ready = self.state is State.READY
         self.state = State.DISCONNECTED
         if was_ready:
@@ -367,10 +378,13 @@ class Session:
         self.sends.append(wire.request("hello", 0, {**args, "progress": True} if self._asks_progress else args))
 
     def _on_hello_reply(self, status: str, body: Mapping[str, Any], now_ms: int) -> None:
+        """Handle the reply to `hello`: start serving requests, send `hello` again, or leave the node."""
         if status == "SessionExpired" and self.id is not None:
+            # The old session is gone, so ask for a new one.
             self._expire(None)
             self._send_hello(now_ms)
         elif status == "InvalidArgument" and self._asks_progress:
+            # An older node refuses the argument `progress`, so try again without it.
             self._asks_progress = False
             self._send_hello(now_ms)
         elif status == "ok":
@@ -388,9 +402,13 @@ class Session:
             self._drop(now_ms)
 
     def _enter_ready(self, body: Mapping[str, Any], now_ms: int) -> None:
+        """Adopt the session and the limits from a successful reply to `hello`, and send all unanswered requests.
+
+        Raises ProtocolError if the reply is malformed.
+        """
         try:
             session = body["session"]
-            last_sequence = int(body["last"])
+            last_sequence = int(body["last"])  # the last counted request that the broker has carried out
             limits = body["limits"]
             self._window.size, self._window.parked_max = int(limits["window"]), int(limits["parked"])
             self.timeout_ms = int(limits["session_timeout_ms"])
@@ -400,14 +418,14 @@ class Session:
             self.revision = int(body.get("revision", 1))
             self.nodes = {*filter(None, (body.get("primary"), *body.get("nodes", ())))}
             self._window.frame_max = self.max_message
-            term = self.terms.note(body.get("term"))
+            term = self.terms.note(body.get("term"))  # the broker's Raft term if it has changed, or else None
         except (KeyError, TypeError, ValueError) as error:
             raise ProtocolError(f"the reply to hello has a missing or wrong field: {error}") from error
 
         self._update_nodes(body, now_ms)
         self._rejections.clear()
         self._answering.clear()
-        if session != self.id:
+        if session != self.id:  # The broker has started a new session.
             if not isinstance(session, str):
                 raise ProtocolError(f"the answer to hello has the session {session!r}")
             self.id = session
@@ -418,14 +436,18 @@ class Session:
         self._sent_ms = now_ms
         self._service_error = None
 
+        # Fail the large requests that keep failing to cross the link, unless the broker has already carried them out.
         for request, size_error in self._transfers.take_hopeless(self.endpoint):
             if self.outstanding.get(request.sequence) is request and not 0 < request.sequence <= last_sequence:
                 self._give_up(request, size_error)
+
+        # A long poll for a table's changes must not wait at a log position from before a restore from a backup.
         for request in self._window.list_unanswered():
             if term is not None and request.op == "rows_changes" and request.args["after"] >= term.start:
                 request.args = {**request.args, "wait_ms": 0}  # A restore has taken this position back.
                 request.frames = wire.request(request.op, request.sequence, request.args, request.payload)
 
+        # Send the outstanding requests again, followed by those that have not been sent yet.
         for request in self._window.outstanding.values():
             request.sent_ms = now_ms
             if request.wait_ms and not request.done and self._shorten_wait(request, now_ms):
@@ -452,8 +474,14 @@ class Session:
             self._send(request, now_ms)
 
     def _send(self, request: Request, now_ms: int) -> None:
+        """Adapt a request to the node's protocol revision, give it a sequence number, and add it to `sends`.
+
+        The request fails if it is invalid or too large.
+        """
         if request.op in OPS_WITH_STUBS and self.revision >= VALUES_REVISION:  # Only now is the revision certain.
+            # Let the node reply with stubs, which are short references to large values.
             request.args = {**request.args, "inline_max": 0}
+        # An older node does not know the argument that tells a queue from an earlier queue with the same name.
         if self.revision < INCARNATIONS_REVISION and INCARNATIONS in request.args:
             request.args = {name: value for name, value in request.args.items() if name != INCARNATIONS}
         if request.wait_ms:
@@ -501,6 +529,7 @@ class Session:
         self._send_waiting(now_ms)
 
     def _on_refused(self, request: Request, error: PenstockError, now_ms: int) -> None:
+        """Handle a node's error reply: reconnect and repeat the request if that may help, and otherwise fail it."""
         if error.hint == wire.HELLO_FIRST and self.id is not None:
             # A node that is elected again has forgotten its connections, but not their sessions. So try to resume.
             self._forgotten = request, self.link
@@ -509,9 +538,8 @@ class Session:
             # When the broker ends a session, it also forgets the session's connection, so reconnect.
             self._expire(request)
             self._drop(now_ms)
-        elif (
-            error.hint == SEQUENCE_GAP_HINT
-        ):  # The broker was restored from a backup, which has an earlier state of this session.
+        elif error.hint == SEQUENCE_GAP_HINT:
+            # The broker was restored from a backup, which has an earlier state of this session.
             self._expire(None)
             self._drop(now_ms)
         elif error.code in RETRY_ELSEWHERE:  # nothing was done, and the sequence number is still unused
@@ -550,16 +578,19 @@ class Session:
         )
 
     def _expire(self, refused: Request | None) -> None:
-        """Handle a session that the broker has ended.
+        """Handle a session that the broker has ended, so that the next `hello` starts a new one.
 
-        `refused` is the request that got the SessionExpired error, or None if `hello` got it.
+        Requests with an unknown outcome fail with SessionExpired, and the others will be sent again. `refused` is the
+        request that got the SessionExpired error, or None if no request got it.
         """
         error = SessionExpired(
             "the session ended before the answer came: the request may or may not have been carried out",
             "check whether it was done before you repeat it",
         )
+        # If a node had forgotten the connection earlier, the request that it refused then is the first refused one.
         for request in self._window.expire(*(self._forgotten or (refused, self.link))):
             self._finish(request, error)
+        # These requests are about leases of the old session, so they must not be sent in the new one.
         for request in self._window.list_unanswered():
             if type(request) is KeptRequest:
                 self._give_up(request, error)
@@ -568,11 +599,15 @@ class Session:
     # -- timeouts --------------------------------------------------------------------------------------------------
 
     def _tick_ready(self, now_ms: int) -> None:
+        """Check a working connection: ping the node if necessary, and reconnect if a reply is lost or it is silent."""
+        # A ping keeps the session alive, and its reply refreshes the list of nodes.
         if now_ms - self._sent_ms >= self.timeout_ms // 3 or now_ms >= self._refresh_ms:
             self._probe(now_ms)
 
+        # Large messages in transit give the node more time.
         grace_ms = self._transfers.compute_grace(self.outstanding.values())
-        if now_ms > self._transfers.extend(self._window.find_oldest_due_ms(now_ms, parked=True), DROPPED_MS + grace_ms):
+        oldest_due_ms = self._window.find_oldest_due_ms(now_ms, parked=True)
+        if now_ms > self._transfers.extend(oldest_due_ms, DROPPED_MS + grace_ms):
             # Drop the connection, because reconnecting sends all outstanding requests again.
             self.disconnected(now_ms, f"{self.endpoint} left a request unanswered")
             return
@@ -596,6 +631,11 @@ class Session:
         self._refresh_ms = max(self._refresh_ms, now_ms + REFRESH_MS)
 
     def _fail_overdue(self, now_ms: int) -> None:
+        """Fail the requests whose deadline has passed with Timeout.
+
+        A request with `patience_ms` gets a later deadline instead, as long as large messages are crossing the
+        connection. It never outlasts the caller's own deadline, `last_ms`.
+        """
         overdue = [
             request
             for request in self._window.timed
@@ -653,6 +693,11 @@ class Session:
         return max(self._retry_for_ms, request.outage_ms)
 
     def _make_unserved_error(self, request: Request) -> PenstockError:
+        """Return the error for a request that has found no node to serve it within `retry_for`.
+
+        The most specific known cause is reported: an unreachable primary, a limit, a missing primary, a refused login,
+        or else that no broker answers.
+        """
         op = request.op
         waited_s = self._retry_ms_of(request) / 1000
         names = ", ".join(self._node_selection.endpoints)
@@ -669,7 +714,7 @@ class Session:
         elif self._service_error is not None:
             message = f"{op!r} found no primary within {waited_s:g} s: {self._service_error.message}"
             return NoQuorum(message, self._service_error.hint)
-        for rejection in self._rejections.values():
+        for rejection in self._rejections.values():  # Return the first authentication error, if there is one.
             return rejection
 
         reason = f"{self._failure_reason}; " if self._failure_reason else ""
