@@ -109,7 +109,7 @@ def test_queue_show_and_top_list_tenants_with_escaped_names(
     assert here.json("queue", "show", "fair")[0]["tenants"] == [{"name": name, "waiting": 1, "leased": 0}]
     assert here.ok("queue", "show", "fair").splitlines()[-1] == "tenants\t\\u001b[2J evil\t1\t0"
     sample = take_sample(client, client.overview(), {JOBS}, "fair")
-    lines = draw(sample, History(1), View(selected="fair", opened=True), 80, 24).lines
+    lines = draw(sample, History(1), View(selected="fair", is_opened=True), 80, 24).lines
     assert ["\\u001b[2J", "evil", "1", "0"] in [line.plain.split() for line in lines]
     here.ok("queue", "configure", "fair", "--fair-by", "none", "--max-leased-per-tenant", "none")
     assert client.describe("fair").tenants is None

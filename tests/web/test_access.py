@@ -91,7 +91,7 @@ def test_a_running_process_follows_the_cluster_to_new_nodes(lab: Lab, monkeypatc
     gone = Address.parse(lab.address)._replace(nodes={"tcp://127.0.0.1:1": new_keys().public})
     with TestClient(new_app(Settings((), str(gone), hosts=HOSTS))) as web:
         assert web.get("/readyz").json()["problems"] == ["no node answers at tcp://127.0.0.1:1"]
-    with TestClient(new_app(Settings((), str(gone), hosts=HOSTS, look=lambda: lab.address))) as web:
+    with TestClient(new_app(Settings((), str(gone), hosts=HOSTS, read_address=lambda: lab.address))) as web:
         assert web.get("/address").text.strip() == str(gone)
         assert web.get("/readyz").json() == {"ok": True, "problems": []}
         assert web.get("/address").text.strip() == lab.address
