@@ -215,8 +215,9 @@ class Tracing:
     def set_up_sdk(self) -> str:
         """Configure the OpenTelemetry SDK from its environment variables, unless it is already set up.
 
-        Returns the reason for a failure, or "" on success.
+        Return the reason for a failure, or "" on success.
         """
+        # OpenTelemetry returns a proxy until an SDK is set up.
         if not isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider):
             return ""
         if not any(os.environ.get(name) for name in ("OTEL_TRACES_EXPORTER", "OTEL_CONFIG_FILE")):
@@ -258,6 +259,7 @@ class Tracing:
         began_ns = began_ns or time.time_ns()
         queue = jobs[0].queue
         rank = self.rank if rank is None else rank
+        # A sender is the trace context in which a job was submitted, or None if the job has none.
         senders = dict.fromkeys(sender_of(job.headers) for job in jobs)
         valid_senders = [sender for sender in senders if sender is not None]
         # A span has only one parent. If the jobs come from several traces, the span starts a new trace with links to
@@ -282,6 +284,7 @@ class Tracing:
             began_ns,
         )
 
+        # Find when each sender's first job started to wait. The `wait` spans are created when this span ends.
         waits: dict[TraceContext | None, int] = {}
         for job in jobs:
             # a retried job gets no `wait` span, since the start of its wait is unknown

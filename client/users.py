@@ -52,6 +52,7 @@ class BaseUsers:
         """Derive a user's public key from a password. This takes half a second, so it runs in a separate thread."""
         check_password(password)
         identity = yield from operations.ask("whoami")
+        # The realm is the cluster's random string, which salts all passwords.
         realm = identity["realm"]
         if not realm:
             raise InvalidArgument("this broker has no users", "start it with [security] auth = true")
@@ -69,7 +70,7 @@ class BaseUsers:
             except BaseException as error:
                 future.set_exception(error)
             with self._connection.lock:
-                self._connection.notify()
+                self._connection.notify()  # Wake up the `Wait` below.
 
         Thread(target=derive, daemon=True).start()
         yield Wait(future.done)
@@ -115,6 +116,7 @@ class BaseUsers:
         return [TokenInfo.from_body(key) for key in keys if key["kind"] == TOKEN]
 
     def _add_token(self, name: str, scope: Iterable[str] | None, ttl: Duration | None, user: str | None) -> Steps[str]:
+        """Create a key pair, register its public key as a token, and return the token's string with the secret key."""
         if not name:
             raise InvalidArgument("the token has no name", "give it a name, so that it can be revoked later")
 
@@ -138,6 +140,7 @@ class BaseUsers:
         return bool((yield from operations.ask("whoami"))["passwords"])
 
     def _clients(self) -> Steps[list[ClientInfo]]:
+        """Return all connected clients, which are read page by page."""
         from .types.users import ClientInfo
 
         clients: list[ClientInfo] = []

@@ -26,7 +26,11 @@ class Terms:
         self._current: Term | None = None
 
     def note(self, reported: Sequence[int] | None) -> Term | None:
-        """Record the term from a reply to `hello`, and return it if it has changed. Not every node reports a term."""
+        """Record the term from a reply to `hello`, and return the term if it has changed.
+
+        `reported` starts with the fields of a `Term`, or is None if the node reports no term. The result is None if the
+        term is the same as before, or if the old or the new term is unknown.
+        """
         previous = self._current
         self._current = None if reported is None else Term(*reported[:2])
         if previous is None or self._current in (None, previous):

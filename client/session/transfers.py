@@ -31,6 +31,7 @@ class Transfers:
         self._moved_since_ms = self._moved_ms = 0  # Data last moved at some time between these two.
         self._reply_bytes = WeakKeyDictionary[Request, int]()  # The sizes that the node has announced.
         self._attempts = WeakKeyDictionary[Request, list[int]]()  # How long each failed attempt lasted.
+        # The endpoint of the last broken connection, and how long each stuck request had waited on it, in ms.
         self._broken: tuple[str | None, dict[Request, int]] = None, {}
 
     def on_data_moved(self, since_ms: int, now_ms: int) -> None:
@@ -68,7 +69,9 @@ class Transfers:
     def take_hopeless(self, endpoint: str | None) -> list[tuple[Request, TooLarge]]:
         """Count the failed attempts after a reconnect, and return the requests that should not be sent again.
 
-        The link is to blame only if the same node serves the client again.
+        Each request comes with the error to raise. A large request is hopeless after ATTEMPTS_MAX attempts that each
+        lasted CROSSING_MS. Attempts count only if the client has reconnected to the same `endpoint`, because otherwise
+        the node may be to blame rather than the link.
         """
         (previous_endpoint, stuck) = self._broken
         self._broken = (None, {})
@@ -95,4 +98,5 @@ class Transfers:
         return hopeless
 
     def _measure(self, request: Request) -> int:
+        """Return the announced size of the reply in bytes, or else the size of the request."""
         return self._reply_bytes.get(request) or sum(map(len, request.frames))

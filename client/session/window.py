@@ -4,8 +4,8 @@ A request is *waiting* until it gets a sequence number and is sent, and then *ou
 broker sets two independent limits: one for counted requests (which change something), because it must remember their
 replies, and one for parked requests (which wait at the broker).
 
-A merged request may come back refused, and its jobs must then keep their places. So later writes wait for its reply,
-except for appends to other queues.
+A *merged* request submits several jobs to one queue at once. It may come back refused, and its jobs must then keep
+their places. So later writes wait for its reply, except for appends to other queues.
 """
 
 from __future__ import annotations
@@ -30,9 +30,8 @@ class Window:
     """Flow control for a session's unanswered requests."""
 
     def __init__(self) -> None:
-        # how many write requests and how many long-polling requests may be in flight
-        self.size = 1
-        self.parked_max = 1
+        self.size = 1  # how many write (counted) requests may be in flight
+        self.parked_max = 1  # how many long-polling (parked) requests may be in flight
         self.frame_max = 2**26  # the broker's limit for a frame, in bytes, without FRAME_SLACK_BYTES
         self.outstanding: dict[int, Request] = {}  # by sequence number, in the order in which they were sent
         self.timed: set[Request] = set()  # the requests with a deadline
@@ -43,8 +42,8 @@ class Window:
         self.merged: set[str] = set()  # the queues with an outstanding merged request
         self._large: dict[int, int] = {}  # the size of each large outstanding request, by sequence number
         self._large_bytes = 0  # the sum of the sizes in `_large`
-        self._next_counted = 1
-        self._next_free = -1
+        self._next_counted = 1  # the next sequence number for a write request, which counts up
+        self._next_free = -1  # the next sequence number for any other request, which counts down
 
     @property
     def next_counted(self) -> int:
@@ -78,6 +77,8 @@ class Window:
 
     def next(self) -> Request | None:
         """Remove and return the next waiting request that may be sent now, or None."""
+        # Writes go first, in order. A request with `wait_ms` is a long poll, and also needs room among the parked
+        # requests.
         while self.waiting and self.writes < self.size and self._large_bytes < LARGE_BYTES:
             if self.merged and self._must_follow(self.waiting[0]):
                 break
@@ -85,18 +86,22 @@ class Window:
             if not request.wait_ms or self._parked < self.parked_max:
                 return request
             self.waiting_to_park.append(request)
+
+        # No write can be sent, so try the other waiting requests.
         if self.waiting_to_park and (not self.waiting_to_park[0].wait_ms or self._parked < self.parked_max):
             return self.waiting_to_park.popleft()
         return None
 
     def send(self, request: Request, link: int, now_ms: int) -> list[bytes]:
-        """Give the request a sequence number, and return its frames.
+        """Give the request a sequence number, record it as outstanding, and return its frames for the caller to send.
 
-        Raises InvalidArgument or TooLarge, in which case no sequence number is used.
+        `link` is the number of the connection. Raises InvalidArgument or TooLarge, in which case no sequence number is
+        used.
         """
         sequence = self._next_counted if request.counted else self.free_sequence()
         frames = wire.request(request.op, sequence, request.args, request.payload)
         size = sum(map(len, frames))
+        # A smaller request cannot exceed a size limit, and does not count as large.
         if size > HEADER_BYTES:
             self._check_size(request, frames)
             self._large[sequence] = size
@@ -104,6 +109,8 @@ class Window:
 
         request.frames = frames
         request.sequence = sequence
+
+        # Count the request against the limit for long polls or the limit for writes.
         if request.counted:
             self._next_counted += 1
         if request.wait_ms:
@@ -121,6 +128,7 @@ class Window:
     def _check_size(self, request: Request, frames: list[bytes]) -> None:
         """Raise TooLarge for frames that the broker would drop without a reply, causing endless retries."""
         header_max = wire.header_max(request.payload)
+        # `frames[1]` is the header, which holds the request's arguments.
         if len(frames[1]) > header_max:
             raise TooLarge(
                 f"{request.op!r} has arguments of {len(frames[1])} bytes, the broker takes {header_max}",
@@ -157,7 +165,7 @@ class Window:
         If it is a write request and was already sent, it is replaced by a ping, because its sequence number must be
         used.
         """
-        if request.sequence == 0:
+        if request.sequence == 0:  # The request has not been sent yet.
             (self.waiting if request in self.waiting else self.waiting_to_park).remove(request)
         elif request.counted:
             request.payload = None
@@ -173,15 +181,17 @@ class Window:
         """
         to_repeat: list[Request] = []
         unknown: list[Request] = []
-        is_known_undone = False
+        was_refused = False
         for request in self.outstanding.values():
             # The broker handles a connection's requests in order, so all requests after the refused one were refused
             # too.
-            is_known_undone = is_known_undone or request is refused
+            was_refused = was_refused or request is refused
             if request.done:
                 continue
-            if not request.counted or (is_known_undone and request.link == link and request.op not in LEASE_OPS):
-                request.sequence = 0
+            # It is safe to repeat a read. It is also safe to repeat a refused write, unless it was sent on an earlier
+            # connection too, or refers to a lease of the expired session.
+            if not request.counted or (was_refused and request.link == link and request.op not in LEASE_OPS):
+                request.sequence = 0  # This marks the request as not sent.
                 to_repeat.append(request)
             else:
                 unknown.append(request)
@@ -190,6 +200,7 @@ class Window:
         self.writes = self._parked = self._large_bytes = 0
         self._large.clear()
         self.merged.clear()
+        # The repeated requests go before the waiting ones, in their original order.
         for request in reversed(to_repeat):
             self._queue_of(request).appendleft(request)
         return unknown

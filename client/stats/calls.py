@@ -23,19 +23,23 @@ NAMED_MAX: Final = 20_000  # In a larger study, only the jobs in the tables are 
 def read_calls(
     queue: str, spans: Sequence[Span], listed: Iterable[int]
 ) -> Steps[tuple[dict[int, str], list[dict[str, Any]], bool]]:
-    """Return the calls by offset, a row for each function, and whether an executor has made a `listed` call.
+    """Read which calls the jobs in `spans` have made, where a call is a string such as "solve(n=3)".
 
-    Of the jobs of tasks, only the `listed` are read.
+    Return three values: the calls by offset, the statistics of each function, and whether an executor submitted any of
+    the `listed` jobs. `listed` has the offsets that the report's tables show. The other jobs are read only if they come
+    from an executor and number at most NAMED_MAX.
     """
     listed_rows = dict[int, JobRow]()
     rows = dict[int, JobRow]()
     with suppress(PermissionDenied):  # The user may see statistics, but not the jobs.
+        # The last argument of `fetch_rows` says whether to fetch the arguments. Only an executor's jobs have `call`.
         for offset in listed:
             listed_rows |= yield from fetch_rows(queue, offset, offset + 1, True)
         if any(row.call for row in listed_rows.values()) and sum(count for _, count in spans) <= NAMED_MAX:
             for first, count in spans:
                 rows |= yield from fetch_rows(queue, first, first + count, False)
 
+    # Group the jobs by the name of their function. A retried job is represented by its retry.
     groups: dict[str, list[JobRow]] = {}
     for row in rows.values():
         if not row.retried_as:
@@ -50,15 +54,21 @@ def read_calls(
 
 
 def _call_of_task(row: JobRow) -> str:
+    """Describe a job as "task(name=value, ...)", or as its command line if it runs a command.
+
+    Return "" if the arguments are not a dictionary, or if the job belongs to another built-in task.
+    """
     if not isinstance(row.arguments, dict):
         return ""
     if row.task == COMMAND and isinstance(argv := row.arguments.get("command"), list):
         return shorten(" ".join(map(str, argv)), CALL_SHOWN)
+
     argv = [
         f"{key}={shorten(repr(value)) if type(value) in SCALARS else '...'}" for key, value in row.arguments.items()
     ]
+    # A final "..." shows that the row has only some of the arguments.
     text = shorten(", ".join(argv + ["..."] * (not row.has_all_arguments)), CALL_SHOWN)
-    if pool_option(row.task):
+    if pool_option(row.task):  # Only built-in tasks have a pool option.
         return ""
     if row.task:
         return f"{row.task}({text})"

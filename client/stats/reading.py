@@ -1,4 +1,7 @@
-"""Reads the jobs of a study with their runs, following each retried job to its latest retry."""
+"""Reads the jobs of a study with their runs, following each retried job to its latest retry.
+
+A study is a set of jobs in one queue. It is given as spans, which are pairs of a first offset and a number of jobs.
+"""
 
 from __future__ import annotations
 
@@ -70,18 +73,22 @@ def read_jobs(queue: str, spans: Sequence[Span], on_part: Callable[[Part], None]
     study_spans = merge_spans(spans)
     remaining = study_spans
     generation = 0
+    # Each pass reads one generation: first the study's own jobs, then their retries, and so on.
     while remaining:
         retries: list[Span] = []
         for first, count in remaining:
             end = first + count
             while first < end:
                 body = yield from _ask("job_runs", {"queue": queue, "offset": first, "count": end - first})
+                # `saved` tells how long each attempt had run when it last saved its work.
                 saved = {(offset, attempt): time_us for offset, attempt, time_us in body.get("saved", ())}
                 for part in [_part_of(row, generation, saved) for row in body["jobs"]]:
                     if part.status == JobStatus.UNKNOWN:
                         raise NotFound(f"job {queue}/{part.first} does not exist", f"see `penstock job list {queue}`")
                     on_part(part)
                     if part.again is not None and part.again[0] == queue and part.again[1] > part.first:
+                        # The jobs were retried later in the same queue, from the offset `again[1]` on. Read these
+                        # retries in the next pass, unless they belong to the study themselves.
                         retries += _subtract_spans(study_spans, part.again[1], part.again[1] + part.count)
                 first = body["next"]
                 now_ms = body["now_ms"]
@@ -91,7 +98,10 @@ def read_jobs(queue: str, spans: Sequence[Span], on_part: Callable[[Part], None]
 
 
 def read_periods(since_ms: int, queue: str | None = None) -> Steps[list[Period]]:
-    """Return the periods of pools that lasted until `since_ms` or longer, oldest first."""
+    """Return the periods of pools that lasted until `since_ms` or longer, oldest first.
+
+    The periods are read page by page. With `queue`, only the pools of that queue are included.
+    """
     periods: list[Period] = []
     args = {"since_ms": max(0, since_ms), "after": 0, **({} if queue is None else {"queue": queue})}
     while True:
@@ -121,8 +131,9 @@ def _part_of(row: Sequence[Any], generation: int, saved: Mapping[tuple[int, int]
 
 
 def _subtract_spans(spans: Sequence[Span], first: int, end: int) -> list[Span]:
-    """Return the parts of [first, end) that are not in the sorted `spans`."""
+    """Return the parts of [first, end) that are not in the sorted `spans`, as (first offset, count) pairs."""
     gaps = []
+    # Start at the last span that begins before `first`, because it may reach into the range.
     for start, count in spans[max(0, bisect_right(spans, (first, 0)) - 1) :]:
         if start >= end:
             break

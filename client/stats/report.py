@@ -1,4 +1,7 @@
-"""Puts the statistics of a study into words and numbers: a headline, tables, and advice for the next study."""
+"""Puts the statistics of a study into words and numbers: a headline, tables, and advice for the next study.
+
+A study is a set of jobs in one queue. Rank time is time multiplied by the number of ranks (a pool's processes).
+"""
 
 from __future__ import annotations
 
@@ -19,6 +22,7 @@ REQUESTS_SHOWN: Final = 3
 
 def fields_of(study: Summary) -> dict[str, Any]:
     """Return the statistics as plain values, for JSON."""
+    # The unary `+` drops the statuses with a count of 0. `inf` and 0 stand for unknown times, and become None.
     return {
         "id": study.id, "jobs": study.total, "statuses": dict(+study.counts),
         "retried": sum(count for _, count, _ in study.retries),
@@ -84,7 +88,7 @@ def statuses_text(study: Summary) -> str:
 
 
 def headline(study: Summary) -> dict[str, str]:
-    """Return the main statistics as short phrases, by label."""
+    """Return the main statistics as short phrases, by label. A label is left out if nothing is known about it."""
     lines = {"jobs": f"{study.total:,} ({statuses_text(study)})"}
     if retried := sum(count for _, count, _ in study.retries):
         lines["jobs"] += f", after {_format_count(retried, 'retry', 'retries')}"
@@ -99,6 +103,7 @@ def headline(study: Summary) -> dict[str, str]:
         )
 
     if study.seconds.total:
+        # Multiplying by a boolean adds the note only if some jobs are unfinished.
         lines["duration"] = _format_spread(study.seconds, age_text, "longest") + " (of the finished jobs)" * bool(
             study.unfinished
         )
@@ -137,12 +142,14 @@ def advice_of(study: Summary) -> Iterator[str]:
 
 
 def _advise_on_time(study: Summary) -> Iterator[str]:
+    """Yield a sentence for each notable way in which the study has lost time."""
     (start_ms, _) = study.window_ms
     elapsed_s = study.elapsed_s or 0.0
     busy = study.busy
     paused_s = sum(until_ms - from_ms for from_ms, until_ms in study.pauses_ms) / 1000
     notable_s = max(NOTABLE_S, NOTABLE * (elapsed_s - paused_s))
 
+    # Report the times in which no job could run.
     if paused_s >= notable_s:
         yield f"The elapsed time includes {age_text(paused_s)} between the end of the jobs and their retries."
     if (waited_s := (start_ms - study.submitted_ms) / 1000) >= notable_s:
@@ -153,6 +160,7 @@ def _advise_on_time(study: Summary) -> Iterator[str]:
     if study.periods and (without_s := _without_pool_s(study)) >= notable_s:
         yield f"For {age_text(without_s)}, none of the pools that ran these jobs was running."
 
+    # Report the attempts that did not succeed. The work up to an attempt's last save is not wasted.
     wasted_us, wasted_count = (sum(totals[status] for status in WASTED) for totals in (study.busy_us, study.attempts))
     wasted_us = wasted_us - study.saved_us
     when = ", after their last save" if study.saved_us else ""
@@ -160,6 +168,7 @@ def _advise_on_time(study: Summary) -> Iterator[str]:
         attempts = _format_count(wasted_count, "attempt")
         yield f"{age_text(wasted_us / 1e6)} of rank time went into {attempts} that did not succeed{when}."
 
+    # Explain idle ranks: either a slow job ran on alone at the end (the tail), or the jobs are very short.
     if busy is None or not study.seconds.total:
         return
     median_s = study.seconds.percentile(50)
@@ -179,6 +188,7 @@ def _advise_on_time(study: Summary) -> Iterator[str]:
 
 
 def _without_pool_s(study: Summary) -> float:
+    """Return the seconds of the study in which none of its pools was running, without the pauses before retries."""
     covered_ms = 0.0
     (position_ms, end_ms) = study.window_ms
     length_ms = end_ms - position_ms
@@ -189,6 +199,7 @@ def _without_pool_s(study: Summary) -> float:
 
 
 def _advise_on_memory(study: Summary) -> Iterator[str]:
+    """Yield sentences about jobs that exceeded their memory, and about how much memory to ask for."""
     if count := study.over_memory_count:
         worst = study.over_memory.jobs()[0]
         yield (
@@ -199,6 +210,8 @@ def _advise_on_memory(study: Summary) -> Iterator[str]:
 
     if study.unfinished:  # The largest job may be yet to come.
         return
+
+    # For each of the most common amounts that jobs asked for, suggest another if it was far too high or too low.
     requests = sorted(study.memory_by_request.items(), key=lambda item: -item[1].total)[:REQUESTS_SHOWN]
     for requested_bytes, used in requests:
         enough_bytes = _round_up_memory(MEMORY_MARGIN * used.maximum)
@@ -207,7 +220,7 @@ def _advise_on_memory(study: Summary) -> Iterator[str]:
                 f"Jobs asked for {size_text(requested_bytes)} of memory, and 95 % used at most "
                 f"{size_text(int(used.percentile(95)))}. {_suggest_memory_option(enough_bytes)}"
             )
-    if not requests and study.memory.maximum >= 1 << 30:
+    if not requests and study.memory.maximum >= 1 << 30:  # 1 GiB
         yield (
             f"The jobs asked for no memory, and used up to {size_text(int(study.memory.maximum))}. "
             f"{_suggest_memory_option(_round_up_memory(MEMORY_MARGIN * study.memory.maximum))}"
@@ -215,6 +228,7 @@ def _advise_on_memory(study: Summary) -> Iterator[str]:
 
 
 def _round_up_memory(size: float) -> int:
+    """Round a size in bytes up to a multiple of 50 MiB, of 0.5 GiB above 1 GiB, or of 1 GiB above 3 GiB."""
     if size > 3 << 30:
         step = 1 << 30
     elif size > 1 << 30:
@@ -230,6 +244,7 @@ def _suggest_memory_option(size: int) -> str:
 
 
 def _advise_on_cores(study: Summary) -> Iterator[str]:
+    """Yield a sentence if jobs used over 25 % more cores than they asked for, or at most half of them."""
     for requested_cores, took_us in study.cpu_took_us.most_common(REQUESTS_SHOWN):
         used_cores = study.cpu_us[requested_cores] / max(1, took_us)
         if (

@@ -1,4 +1,8 @@
-"""Adds up the runs of a study."""
+"""Adds up the runs of a study, which is a set of jobs in one queue.
+
+A `Part` is a range of jobs with the same status, and a run is the record of one attempt of one or more jobs. Generation
+0 consists of the study's own jobs, generation 1 of their retries, and so on. Rank time is time multiplied by ranks.
+"""
 
 from __future__ import annotations
 
@@ -62,19 +66,25 @@ class TopTen:
     """The TOP jobs with the largest values."""
 
     def __init__(self) -> None:
+        # A min-heap of (value, negated offset, serial number, job). Of equal values, the lowest offsets are kept.
         self._heap: list[tuple[float, int, int, WorstJob]] = []
-        self._added_count = 0
+        self._added_count = 0  # The source of the serial numbers.
 
     def add(self, value: float, attempt: Attempt, status: str, saved_us: int = 0) -> None:
+        """Add the jobs of an attempt, each with this `value`, as far as they are among the TOP largest.
+
+        `saved_us` is the time that earlier attempts have saved, which counts toward each job's duration.
+        """
         run = attempt.run
         for offset in range(run.first, run.first + min(run.count, TOP)):
-            if len(self._heap) == TOP and value <= self._heap[0][0]:
+            if len(self._heap) == TOP and value <= self._heap[0][0]:  # The list is full, and has no smaller value.
                 return
             host = run.host or host_of(attempt.owner) or ""
             self._added_count = self._added_count + 1
             job = WorstJob(
                 value, offset, status, (run.per_job_us + saved_us) / 1e6, run.memory_bytes, run.asked_bytes, host
             )
+            # In a full list, the new job replaces the job with the smallest value.
             (heappushpop if len(self._heap) == TOP else heappush)(self._heap, (value, -offset, self._added_count, job))
 
     def jobs(self) -> list[WorstJob]:
@@ -108,11 +118,13 @@ class Summary:
         self.last_us = 0  # The end of the last run.
         self.last_began_us = 0  # The start of the last run of the study's own jobs, as opposed to their retries.
         self._generations: dict[int, tuple[float, float]] = {}  # The first start and the last end of each, in ms.
+
         self.seconds, self.memory = Distribution(), Distribution()
         self.is_memory_shared = False
         self.memory_by_request: dict[int, Distribution] = {}  # The peaks of all attempts, by the memory asked for.
         self.slowest, self.largest, self.over_memory = TopTen(), TopTen(), TopTen()
         self.over_memory_count = 0
+
         self.errors: Counter[str] = Counter()
         self.examples: dict[str, tuple[int, str]] = {}  # The offset and message of one job with each kind of error.
         self.attempts: Counter[str] = Counter()  # The number of attempts with each status.
@@ -121,14 +133,15 @@ class Summary:
         # The CPU time and the duration of the jobs that ran alone, by the number of cores that they asked for.
         self.cpu_us: Counter[int] = Counter()
         self.cpu_took_us: Counter[int] = Counter()
+
         self.periods: list[Period] = []  # The periods of the pools that ran some of the jobs.
         self.waiting: int | None = None  # The offset of one unfinished job.
         self.progress = 0.0  # The sum of the progress that the running jobs have reported.
         self.calls: dict[int, str] = {}  # What some or all of the jobs have called, by offset.
         self.functions: list[dict[str, Any]] = []  # The statuses and times of each function of an executor.
         self.is_from_executor = False
-        self._pools: dict[str, _Pool] = {}
-        self._running: list[tuple[float, float | None]] = []
+        self._pools: dict[str, _Pool] = {}  # The pools that ran jobs, by client name.
+        self._running: list[tuple[float, float | None]] = []  # The age in seconds and the progress of running jobs.
 
     def read(self, spans: Sequence[Span], on_part: Callable[[Part], None] | None = None) -> Steps[Summary]:
         """Read and add the jobs and the history of their pools, and pass the jobs to `on_part`. Return this summary."""
@@ -140,8 +153,11 @@ class Summary:
 
         self.now_ms = yield from read_jobs(self.queue, spans, add_part)
         if self._pools:
+            # Start SKEW_MS earlier, because `began_us` comes from a pool's clock.
             self.set_periods((yield from read_periods(int(self.began_us) // 1000 - SKEW_MS, self.queue)))
 
+        # Read the calls (such as "solve(n=3)") of the jobs that the report lists: the worst jobs and the examples of
+        # errors.
         listed = {job.offset for job in (*self.slowest.jobs(), *self.largest.jobs())}
         listed |= {self.examples[kind][0] for kind, _ in self.errors.most_common(TOP)}
         all_spans = merge_spans([*spans, *((retry, count) for _, count, retry in self.retries)])
@@ -149,6 +165,8 @@ class Summary:
         return self
 
     def add(self, part: Part) -> None:
+        """Add a range of jobs and all their attempts to the statistics."""
+        # `again` is the queue and offset of the retry. A job that was retried in this queue counts through its retry.
         if part.again is not None and part.again[0] == self.queue:
             self.retries.append((part.first, part.count, part.again[1]))
         else:
@@ -163,11 +181,13 @@ class Summary:
 
         for attempt in part.attempts:
             self._add_attempt(attempt)
+            # Widen the generation's time range so that it includes this run.
             start_ms, end_ms = self._generations.get(part.generation, (inf, 0.0))
-            times = attempt.run.began_us / 1000, (attempt.run.began_us + attempt.run.took_us) / 1000
-            self._generations[part.generation] = min(start_ms, times[0]), max(end_ms, times[1])
+            run_ms = attempt.run.began_us / 1000, (attempt.run.began_us + attempt.run.took_us) / 1000
+            self._generations[part.generation] = min(start_ms, run_ms[0]), max(end_ms, run_ms[1])
             if not part.generation:
                 self.last_began_us = max(self.last_began_us, attempt.run.began_us)
+            # Only the last attempt of the last retry describes the job's duration and memory.
             if part.status != RETRIED and attempt.attempt == part.attempts[-1].attempt:
                 self._add_latest(part, attempt)
 
@@ -178,19 +198,22 @@ class Summary:
         self.examples.setdefault(kind, (part.first, part.reason))
 
     def _add_attempt(self, attempt: Attempt) -> None:
+        """Add an attempt to the totals that include every attempt: times, rank time, CPU time and memory peaks."""
         run = attempt.run
         self.attempts[attempt.status] += run.count
         self.began_us = min(self.began_us, run.began_us)
         self.last_us = max(self.last_us, end_us := run.began_us + run.took_us)
 
-        if run.ranks:
+        if run.ranks:  # Only a run in a pool has ranks.
             pool = self._pools.setdefault(attempt.owner, _Pool(run.began_us, end_us))
             pool.first_us, pool.last_us = min(pool.first_us, run.began_us), max(pool.last_us, end_us)
             pool.ranks = max(pool.ranks, max(run.ranks) + 1)
             self.busy_us[attempt.status] += run.charged_us * len(run.ranks)
             if attempt.saved_us and attempt.status in WASTED:
+                # The fraction of the run before its last save is not done again.
                 self.saved_us += int(min(1.0, attempt.saved_us / max(1, run.took_us)) * run.charged_us) * len(run.ranks)
 
+        # ALONE means that the job had its processes to itself, so the CPU time is its own.
         if run.cpu_us is not None and run.sharing == ALONE:
             self.cpu_us[run.cores] += run.cpu_us
             self.cpu_took_us[run.cores] += run.took_us
@@ -198,6 +221,10 @@ class Summary:
             self.memory_by_request.setdefault(run.asked_bytes, Distribution()).add(run.memory_bytes, run.count)
 
     def _add_latest(self, part: Part, attempt: Attempt) -> None:
+        """Add the last attempt of these jobs to the distributions and the lists of the worst jobs.
+
+        A running attempt counts only for the slowest jobs and for the estimate of the remaining time.
+        """
         run: Run = attempt.run
         if attempt.status == JobStatus.RUNNING:
             self._running.append((run.took_us / 1e6, part.progress))
@@ -205,11 +232,13 @@ class Summary:
         if part.status not in (JobStatus.DONE, JobStatus.DEAD):
             return
 
+        # A job's duration includes the work that its earlier attempts have saved.
         saved_us = sum(earlier.saved_us for earlier in part.attempts if earlier.attempt != attempt.attempt)
         each_us = run.per_job_us + saved_us
         self.seconds.add(each_us / 1e6, run.count)
         if run.sharing != ESTIMATED or run.count == 1:  # Otherwise the duration covers a whole lease.
             self.slowest.add(each_us, attempt, part.status, saved_us)
+
         if run.memory_bytes is not None:
             self.memory.add(run.memory_bytes, run.count)
             self.is_memory_shared |= run.sharing == SHARED
@@ -219,7 +248,7 @@ class Summary:
                 self.over_memory.add(run.memory_bytes / run.asked_bytes, attempt, part.status)
 
     def set_periods(self, history: Iterable[Period]) -> None:
-        """Keep the periods of the pools that have run jobs. If a pool has no history, its runs stand in for it."""
+        """Keep the periods of the pools that have run jobs. If a pool has no history, make a period from its runs."""
         without_history = dict(self._pools)
         for period in history:
             if period.owner in self._pools:
@@ -229,6 +258,7 @@ class Summary:
                 self.periods.append(period._replace(began_ms=start_ms))
 
         for owner, pool in without_history.items():
+            # The start is rounded down to milliseconds, and the end is rounded up.
             times = pool.first_us // 1000, -(-pool.last_us // 1000)
             self.periods.append(Period(owner, owner, host_of(owner) or "", (), pool.ranks, *times, "stopped"))
 
@@ -299,9 +329,10 @@ class Summary:
     @property
     def remaining_s(self) -> float | None:
         """The estimated seconds until the last job ends, or None if it has ended or that cannot be estimated."""
-        ranks = sum(period.ranks for period in self.periods if not period.how)
+        ranks = sum(period.ranks for period in self.periods if not period.how)  # Only in pools that still run.
         finished = self.seconds.total
         is_held_back = any(self.counts[status] for status in (JobStatus.DELAYED, JobStatus.WAITING, JobStatus.FAILED))
+        # An estimate needs a running pool, enough finished jobs, and no job that waits for a delay, parent or retry.
         if (
             not (self.unfinished and ranks and finished >= min(MIN_FINISHED_JOBS, MIN_FINISHED_FRACTION * self.total))
             or is_held_back
@@ -310,5 +341,6 @@ class Summary:
         if not any(self.counts[status] for status in IN_HAND):  # The queue may be paused, or other jobs come first.
             return None
 
+        # Assume that each remaining job needs as much rank time as the finished jobs did on average.
         by_rate_s = self.unfinished * self.capacity_s / max(1, finished) / ranks
         return estimate_time_left(by_rate_s, self._running, not self.counts[JobStatus.QUEUED])

@@ -18,9 +18,10 @@ def estimate_time_left(by_rate_s: float, running: Iterable[tuple[float, float | 
     of each running job, and `is_last` is true if no job is waiting to start.
     """
     remaining_s = by_rate_s
-    oldest_s = None
+    oldest_s = None  # The age of the oldest running job that has no usable progress.
     for age_s, progress in running:
         if progress is not None and progress >= MIN_PROGRESS:
+            # The study lasts at least until this job ends, if it continues at its speed so far.
             remaining_s = max(remaining_s, age_s * (1 - progress) / progress)
         else:
             oldest_s = max(age_s, oldest_s or 0.0)

@@ -39,13 +39,15 @@ class Timeline:
     """The bars of a study. Pass each part of the study to `add`."""
 
     def __init__(self) -> None:
-        self._long: list[_Bar] = []
-        self._slots: dict[tuple[tuple[str, int], str, int], _Bar] = {}
-        self._slot_us = 0
+        self._long: list[_Bar] = []  # The bars that are at least as long as a slot.
+        self._slots: dict[tuple[tuple[str, int], str, int], _Bar] = {}  # The merged bars, by row, style and slot.
+        self._slot_us = 0  # The length of a slot, or 0 as long as no bars need to be merged.
         self._rows: dict[tuple[str, int], str] = {}  # The host of each row, if its pool has several hosts.
-        self._is_cut = False
+        self._is_cut = False  # Whether runs were left out because of ROWS_MAX.
 
     def add(self, part: Part) -> None:
+        """Add a bar for each attempt of these jobs on each of its ranks, and merge bars if there are too many."""
+        # A success is drawn as "retry" if the job is a retry of another job, or if an earlier attempt did not succeed.
         has_failed = part.generation > 0
         for _, owner, status, run, _ in part.attempts:
             is_retry = status == JobStatus.DONE and has_failed
@@ -61,6 +63,7 @@ class Timeline:
                 if (owner, rank) not in self._rows and len(self._rows) == ROWS_MAX:
                     self._is_cut = True
                     continue
+                # A run names only the host of its first rank.
                 self._rows[owner, rank] = self._rows.get((owner, rank)) or (
                     run.host if run.ranks[:1] == (rank,) else ""
                 )
@@ -87,6 +90,7 @@ class Timeline:
             slot_bar.memory_bytes = max(slot_bar.memory_bytes, bar.memory_bytes)
 
     def _coarsen(self) -> None:
+        """Double the length of the slots, which starts at 1 ms, and merge the existing bars into the new slots."""
         long_bars = self._long
         merged = self._slots.values()
         self._long = []
@@ -109,6 +113,7 @@ class Timeline:
 
         start_ms = int(study.window_ms[0])
         end_ms = study.window_ms[1]
+        # Collect the rows, when each pool ran its first job, and when pools were lost. A row is (pool, rank).
         rows = dict(self._rows)
         lost_ms = {}
         pool_start_ms = {owner: end_ms for owner, _ in rows}
@@ -121,12 +126,14 @@ class Timeline:
                     rows.setdefault((period.owner, rank), "")
             lost_ms[period.owner] = period.ended_ms if period.how == "lost" else None
 
+        # Number the pools in the order of their first jobs, and the rows by pool and rank.
         owners = sorted(pool_start_ms, key=pool_start_ms.__getitem__)
         pool_numbers = {owner: number for number, owner in enumerate(owners)}
         row_numbers = {
             row: number for number, row in enumerate(sorted(rows, key=lambda row: (pool_numbers[row[0]], row[1])))
         }
 
+        # Encode the bars, row by row.
         flat: list[float] = []
         for bar in sorted(bars, key=lambda bar: (row_numbers[bar.row], bar.began_us)):
             from_ms = bar.began_us / 1000

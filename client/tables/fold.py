@@ -90,6 +90,8 @@ class BaseFoldTransaction:
         change = _Change(amount=amount, low=low, high=high)
         previous = self._changes.get((table, key))
         if previous is not None:
+            # Two additions to a row can be combined if neither has bounds. Otherwise the earlier change must be
+            # committed first.
             if not change.is_unbounded_sum or not previous.is_unbounded_sum:
                 raise _EndBatch
             change = change._replace(amount=amount + (previous.amount or 0))
@@ -104,16 +106,22 @@ class BaseFoldTransaction:
         self._sends.append((queue, body, task, options))
 
     def _get(self, table: str, key: str) -> Steps[Row | None]:
+        """Return a row as the pending changes leave it, or None if it does not exist.
+
+        The row is read from the broker only once, and each call returns a new copy of its value.
+        """
         row_id = check_table(table), check_key(key)
         change = self._changes.get(row_id)
         if change is not None and change.amount is not None:
-            raise _EndBatch
+            raise _EndBatch  # only the broker computes the sum of a pending `add`
         if row_id not in self._read_rows:
             (row,) = yield from get_rows(self._connection, table, [key])
             self._read_rows[row_id] = None if row is None else (row, values.pack(row.value))
 
+        # `cached` is the row as it was read together with its packed value, or None if the row did not exist.
         cached = self._read_rows[row_id]
         if change is not None:
+            # A row that only the pending `put` creates has no version yet.
             old = Row(key, None, 0, 0, None) if cached is None else cached[0]
             return None if change.data is None else old._replace(value=values.unpack(change.data))
         return None if cached is None else cached[0]._replace(value=values.unpack(cached[1]))
@@ -134,6 +142,7 @@ class BaseFoldTransaction:
 
     def _fill(self, transaction: BaseTransaction, messages: list[Any]) -> None:
         """Copy all pending changes into a real transaction, together with acks for these messages."""
+        # Require that the rows that were read are unchanged. Version 0 means that a row must still be missing.
         for (table, key), cached in self._read_rows.items():
             transaction.expect(table, key, 0 if cached is None else cached[0].version)
         for (table, key), change in self._changes.items():
@@ -178,10 +187,10 @@ class Folding:
         self._consumer = consumer
         self._transaction_class = transaction_class
         self._wait = wait
-        self._trim_s = time.monotonic() + TRIM_S if trim else None
-        self._limit = BATCH
+        self._trim_s = time.monotonic() + TRIM_S if trim else None  # when to trim the topic next, or None for never
+        self._limit = BATCH  # the current maximum size of a batch, which shrinks after a refusal
         self._conflicts = 0  # the number of consecutive conflicts
-        self._todo: deque[Any] = deque()
+        self._todo: deque[Any] = deque()  # the received messages that are not in a transaction yet
         self._done: list[Any] = []  # the messages in the current transaction
         self._is_ended = False  # true if the current batch must end early
 
@@ -192,7 +201,7 @@ class Folding:
         return bool(self._todo)
 
     def messages(self) -> Iterator[Any]:
-        """Start a new transaction, and yield the messages for it."""
+        """Start a new transaction, and yield the messages for it until the batch is full or must end early."""
         self.transaction = self._transaction_class(self._connection)
         self._done = []
         self._is_ended = False
@@ -203,16 +212,17 @@ class Folding:
             yield message
 
     def on_error(self, error: BaseException) -> None:
-        """Handle an exception that the fold's function raised for the latest message.
+        """Undo the latest message's changes after the fold's function has raised an exception for it.
 
-        An error that would affect all messages is raised again.
+        The message is then moved to the next batch, or it fails. An error that would affect all messages is raised
+        again.
         """
         message = self._done.pop()
         self.transaction._undo_message()
         if isinstance(error, _EndBatch) and self._done:
             self._todo.appendleft(message)
             self._is_ended = True
-        elif isinstance(error, _EndBatch):
+        elif isinstance(error, _EndBatch):  # the message is the first of its batch, so a new batch would not help
             self._fail(message, InvalidArgument("a row is changed and read again", "change it once for each message"))
         elif isinstance(error, MESSAGE_ERRORS) or (
             isinstance(error, Exception) and not isinstance(error, PenstockError)
@@ -223,19 +233,23 @@ class Folding:
             raise error
 
     def commit(self) -> Steps[None]:
-        """Commit the transaction. If the broker refuses it, the next call of `messages` yields its messages again."""
+        """Commit the transaction, and trim the topic if that is due.
+
+        If the broker refuses the transaction, the next call of `messages` yields its messages again.
+        """
         if self._done:
             transaction = BaseTransaction(self._connection)
             try:
                 self.transaction._fill(transaction, self._done)
                 yield from transaction._commit()
             except (*MESSAGE_ERRORS, LeaseLost) as error:
+                # A sum that is out of bounds also raises Conflict, but repeating the transaction would not help.
                 yield from self._handle_refusal(
                     error, isinstance(error, Conflict) and not transaction._breaks_bound(error)
                 )
             else:
                 self.count += len(self._done)
-                self._limit = min(BATCH, 2 * self._limit)
+                self._limit = min(BATCH, 2 * self._limit)  # let the batches grow again after a refusal
                 self._conflicts = 0
             self._done = []
         if self._trim_s is not None and time.monotonic() >= self._trim_s:
@@ -250,12 +264,14 @@ class Folding:
         self._limit = max(1, len(messages) // 2)
         self._conflicts += is_conflict
         if len(messages) > 1 or (is_conflict and self._conflicts < ATTEMPTS_MAX):
+            # Put the messages back in their order, except those whose lease is lost.
             self._todo.extendleft(reversed([message for message in messages if not message.lost]))
         # after LeaseLost, a nack is pointless: the message is redelivered or gone
         elif not isinstance(error, LeaseLost):
             self._conflicts = 0
             self._fail(messages[0], error)
         if is_conflict:
+            # Sleep for a random time, which grows with the number of conflicts.
             yield Wait(lambda: False, random() * PAUSE_S * 2 ** min(self._conflicts, 5))
 
     def _fail(self, message: Any, error: BaseException) -> None:

@@ -42,8 +42,9 @@ class BaseHold:
         return "a hold"
 
     def _renew(self) -> Steps[None]:
+        """Extend the lease periodically, until it is released or lost or a permanent error occurs."""
         while not self._is_over:
-            yield Wait(lambda: False, self._lease_ms / 3000)
+            yield Wait(lambda: False, self._lease_ms / 3000)  # sleep for a third of the lease, in seconds
             sent_ms = self._connection.now_ms()
             try:
                 reply = yield Request("extend", {"leases": [self.lease], "lease_ms": self._lease_ms})

@@ -61,8 +61,9 @@ class BaseLock(BaseHold):
 def acquire(
     connection: Any, table: str, key: str, lease: Duration, permits: int, timeout: Duration | None, cls: type[L]
 ) -> Steps[L]:
-    """Wait in line for a lock, and return the lock once it is acquired. Raises Timeout."""
+    """Wait in line for a lock, and return the lock as an instance of `cls` once it is acquired. Raises Timeout."""
     deadline = Deadline(timeout)
+    # Validate the arguments. The key must leave room for the longest lease id, which is appended to it.
     PERMITS.pack(permits, "permits")
     KEY.pack(f"{key}/{OFFSET_MAX}" if key else key, "key")
 
@@ -70,6 +71,7 @@ def acquire(
         lock = yield from open_hold(connection, lease, cls)
         try:
             lock.table, lock.row = table, f"{key}/{lock.lease}"
+            # Join the line by creating a row (version 0: it must not exist yet) that is deleted when the lease ends.
             candidacy = BaseTransaction(connection)
             candidacy.put(table, lock.row, connection.name, 0, lease=lock)
             yield from candidacy._commit()
@@ -85,7 +87,11 @@ def acquire(
 
 
 def _wait_for_turn(lock: BaseLock, key: str, permits: int, deadline: Deadline) -> Steps[bool]:
-    """Wait until this client's row is among the lock's oldest `permits` rows. Return False if the row is gone."""
+    """Wait until this client's row is among the lock's oldest `permits` rows, and return True.
+
+    Return False if the row is gone, and raise Timeout at the deadline. `lock.token` is the version of this client's
+    row, and a row's value is its client's name.
+    """
     prefix = f"{key}/"
     while True:
         rows, log_index = yield from _scan_rows(lock, prefix)
@@ -102,6 +108,7 @@ def _wait_for_turn(lock: BaseLock, key: str, permits: int, deadline: Deadline) -
                 f"the lock {key!r} was not free within {deadline.timeout_s:g} s", f"{earlier[0].value} has it"
             )
 
+        # Wait for a change. With one permit, only the row just before this client's row matters.
         filter_args = {"key": earlier[-1].key} if permits == 1 else {"prefix": prefix}
         wait_ms = deadline.wait_ms(PARK_MS)
         yield Request(

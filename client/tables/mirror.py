@@ -41,11 +41,15 @@ class BaseMirror(Mapping[str, Any]):
         self._following = Background(connection, self._follow())
 
     def _follow(self) -> Steps[None]:
+        """Apply the table's changes to the copy, until an error stops the updates and is stored in `_error`."""
         while self._error is None:
+            # Poll briefly while a caller of `wait` needs a later version. A reply advances the position even if it has
+            # no changes.
             wait_ms = CATCH_UP_MS if self._stream.position < max(self._awaited_versions, default=0) else LONG_POLL_MS
             try:
                 changes = yield from self._stream.more(wait_ms)
             except PenstockError as error:
+                # A temporary error is retried after a pause, but only once the first copy is complete (`is_current`).
                 if not error.retryable or not self._stream.is_current or self._connection.dead is not None:
                     self._error = error
                 else:
@@ -102,11 +106,13 @@ class BaseMirror(Mapping[str, Any]):
     # -- steps -----------------------------------------------------------------------------------------------------
 
     def _wait(self, version: int, timeout: Duration | None) -> Steps[None]:
+        """Wait until the mirror has reached `version`. Raises Timeout, or the error that stopped the updates."""
         version = VERSION.pack(version, "version")
         deadline = Deadline(timeout)
         self._awaited_versions.append(version)
         try:
             with self._connection.lock:
+                # End the long poll that is waiting at the broker, so that `_follow` gets the current position at once.
                 if self._stream.position < version and self._stream.parked is not None:
                     self._connection.end_wait(self._stream.parked)
             if not (yield Wait(lambda: self._error or self._stream.position >= version, deadline.remaining_s)):

@@ -107,8 +107,10 @@ def read_rows(connection: BaseConnection, request: Request) -> Steps[Request]:
     deadline = Deadline(BEHIND_MAX_S)
     while True:
         reply: Request = yield request
+        # `connection.seen` is the highest log index that this client has read or written.
         applied = reply.body.get("applied", connection.seen)  # only replies to local reads have "applied"
         if applied >= connection.seen:
+            # A read reports its log index as "at", and a request for changes reports it as "next".
             connection.saw(reply.body.get("at") or reply.body["next"])
             return reply
         if deadline.over:
@@ -138,6 +140,7 @@ def get_rows(connection: BaseConnection, table: str, keys: Iterable[str]) -> Ste
         return []
 
     reply = yield from read_rows(connection, Request("rows_get", {"rows": [[table, key] for key in names]}))
+    # The reply omits the keys, which `rows_of` needs as the first field of each item.
     items = [None if row is None else (key, *row) for key, row in zip(names, reply.body["rows"], strict=True)]
     return [None if row is None else row.unpacked() for row in rows_of(items, reply.data)]
 
@@ -164,6 +167,7 @@ class Scan:
         return [row.unpacked() for row in (yield from self.read_packed_page())]
 
     def read_packed_page(self) -> Steps[list[PackedRow]]:
+        """Return the next page of rows without unpacking their values, and advance the cursor."""
         limit = ROWS_MAX if self._remaining is None else min(ROWS_MAX, self._remaining)
         reply = yield from read_rows(self._connection, Request("rows_scan", {**self._args, "limit": limit}))
         self.log_index = reply.body["at"]

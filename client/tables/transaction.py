@@ -58,25 +58,29 @@ class BaseTransaction:
     """The base class of `Transaction` and `AsyncTransaction`."""
 
     def __init__(self, connection: BaseConnection, once: str | None = None) -> None:
+        # The commit sets these public attributes, which `Transaction` documents.
         self.version: int | None = None
         self.sums: list[int] = []
         self.sent: list[str] = []
         self.repeated = self.differs = False
         self._is_stale = False  # Whether the ids in `sent` belong to a queue that was deleted.
+
         self._connection: Any = connection
         self._once = None if once is None else ONCE.pack(once, "once")
-        self._read_rows: dict[tuple[str, str], Row | None] = {}
-        self._changed: set[tuple[str, str]] = set()
-        self._values: list[bytes] = []
-        self._results: list[bytes] = []
+        self._read_rows: dict[tuple[str, str], Row | None] = {}  # the rows that were read, by (table, key)
+        self._changed: set[tuple[str, str]] = set()  # the (table, key) of each changed row
+        self._values: list[bytes] = []  # the packed value of each `put`
+        self._results: list[bytes] = []  # the packed result of each `complete`
         self._batches: list[Batch] = []
         self._creating: dict[str, JobSpec] = {}  # the jobs that may create their queue, by the queue's name
-        self._incarnations: dict[tuple[str, str], None] = {}  # the queues of the jobs' parents
-        self._settled = TransactedMessages(connection)
+        # The queues of the jobs' parents, as an ordered set. Each name comes with the queue's incarnation, a string
+        # that tells it from an earlier queue with the same name.
+        self._incarnations: dict[tuple[str, str], None] = {}
+        self._settled = TransactedMessages(connection)  # the received messages that are acked or completed
         self._lists: dict[str, list[list[Any]]] = {  # the list arguments of the `transact` request
             name: [] for name in ("expect", "put", "remove", "add", "ack", "complete")
         }
-        self._is_over = False
+        self._is_over = False  # true once the commit has started
 
     def expect(self, table: str | Locked, key: str | None = None, version: int = PRESENT) -> None:
         """Add a condition. If it does not hold at the commit, the transaction raises `Conflict`.
@@ -141,6 +145,7 @@ class BaseTransaction:
             LimitReached: The transaction already has 100 batches. Consecutive messages share a batch if they have the
                 same queue and options.
         """
+        # Validate the options, and pack the message. Bytes are sent as they are.
         check_job_names(options, TRANSACTION, BaseTransaction.send)
         spec, packed = job_for(TRANSACTION, queue, body, task, options)
         check_broker(self._connection, spec.inputs)
@@ -149,9 +154,11 @@ class BaseTransaction:
         packed, header, properties = spec.pack(bytes(body) if is_raw else packed, not is_raw)
 
         self._check_open()
+        # The request lists the queues of parent jobs once, instead of once per batch.
         self._incarnations |= dict.fromkeys(properties.pop(INCARNATIONS, ()))
         name = check_table(spec.queue)
         last = self._batches[-1] if self._batches else None
+        # Join the last batch if it has the same queue and options. A message with a deduplication id starts a new one.
         if last is None or last.queue != name or last.properties != properties or "ids" in properties:
             if len(self._batches) == SENDS_MAX:
                 raise LimitReached(
@@ -173,6 +180,7 @@ class BaseTransaction:
         """
         lease, offset_range = self._settled.add(message)
         acks = self._lists["ack"]
+        # Each item is [lease, offset ranges]. Consecutive acks for the same lease share one item.
         if acks and acks[-1][0] == lease:
             acks[-1][1].append(offset_range)
         else:
@@ -191,13 +199,17 @@ class BaseTransaction:
     # -- steps -----------------------------------------------------------------------------------------------------
 
     def _get(self, table: str, key: str) -> Steps[Row | None]:
+        """Return a row or None, and add the condition that it is unchanged at the commit.
+
+        Each row is read only once.
+        """
         row_id = check_table(table), check_key(key)
         self._check_open()
         if row_id in self._changed:
             raise InvalidArgument(f"the row {key!r} of {table} was changed before", "read rows before you change them")
         if row_id not in self._read_rows:
             (row,) = yield from get_rows(self._connection, table, [key])
-            self._add("expect", [*row_id, 0 if row is None else row.version])
+            self._add("expect", [*row_id, 0 if row is None else row.version])  # version 0: the row must not exist
             self._read_rows[row_id] = row
         return self._read_rows[row_id]
 
@@ -209,9 +221,15 @@ class BaseTransaction:
         return trace_steps(self._connection, "send", ", ".join(queues), self._execute, first)
 
     def _execute(self, pack: Pack) -> Steps[None]:
+        """Send all collected operations as one request, and store the outcome in the public attributes.
+
+        `pack` builds the payload from bodies and headers. An empty transaction sends nothing, unless it has `once`, the
+        id that makes the broker execute it only once.
+        """
         self._check_open()
         self._is_over = True
 
+        # Build the request's arguments.
         args: dict[str, Any] = {name: items for name, items in self._lists.items() if items}
         if "ack" in args:
             args["ack"] = [[lease, merge_adjacent(ranges)] for lease, ranges in args["ack"]]
@@ -224,6 +242,7 @@ class BaseTransaction:
         if self._once is not None:
             args["once"] = self._once
 
+        # The payload has the values of the rows, then the results of the jobs, and then the new messages.
         bodies = self._values + self._results
         headers: list[Header] = [None] * len(bodies)
         for batch in self._batches:
@@ -231,6 +250,7 @@ class BaseTransaction:
             headers += batch.headers
         payload = pack(bodies, headers if any(headers) else None)
 
+        # Create missing queues. Then mark the received messages as settled, which is undone if the commit fails.
         for name, spec in self._creating.items():
             with suppress(PermissionDenied):  # A user who may only push cannot describe the queue.
                 yield from with_queue(self._connection, spec, partial(describe, name))
@@ -259,12 +279,16 @@ class BaseTransaction:
             self.sent += [f"{batch.queue}/{first + number}" for number in range(len(batch.bodies))]
 
     def _try_commit(self, attempt: int) -> Steps[bool]:
-        """Try to commit, for `Client.transact`. After a conflict that a retry may resolve, pause and return False."""
+        """Try to commit, for `Client.transact`, and return True on success.
+
+        After a conflict that a retry may resolve, pause and return False. In the last attempt, the conflict is raised.
+        """
         try:
             yield from self._commit()
         except Conflict as error:
             if attempt == ATTEMPTS_MAX or self._breaks_bound(error):
                 raise
+            # Sleep for a random time, which grows with the number of attempts.
             yield Wait(lambda: False, random() * PAUSE_S * 2 ** min(attempt, 5))
             return False
         return True

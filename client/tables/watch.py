@@ -62,7 +62,7 @@ class RowStream(Stream[RowChange]):
     def __init__(self, connection: BaseConnection, table: str, prefix: str, key: str | None) -> None:
         super().__init__()
         self.position = 0
-        self.is_current = False
+        self.is_current = False  # true once the first scan is complete
         self.is_behind = True  # true if more changes may be waiting at the broker
         self._connection: Any = connection
         self._table = table
@@ -70,8 +70,9 @@ class RowStream(Stream[RowChange]):
         self._reported: dict[str, int] = {}  # the version last reported for each key
         # during a rescan: keys that were reported before, and have not been found again
         self._missing: set[str] = set()
-        self._scan: Scan | None = self._new_scan()
-        self._is_page_next = True
+        self._scan: Scan | None = self._new_scan()  # the scan in progress, if any
+        self._is_page_next = True  # true if the next request reads a page of the scan, and not changes
+        # how many changes of the primary the session had seen at the last check for a restore
         self._terms = connection.session.terms.count
 
     def _new_scan(self) -> Scan:
@@ -82,28 +83,36 @@ class RowStream(Stream[RowChange]):
     def more(self, wait_ms: int) -> Steps[list[RowChange]]:
         """Return the next changes. Each call sends only one request, so an error cannot lose fetched changes."""
         scan = self._scan
+        # During a scan, requests for pages alternate with requests for changes, which then do not wait.
         if scan is not None and self._is_page_next:
             rows = yield from scan.read_packed_page()
             changes = [] if self._rewind() else self._report_page(rows, scan.log_index)
         else:
             changes = yield from self._fetch_changes(0 if scan is not None else wait_ms)
 
+        # The scan is complete if it was not restarted, has read all pages, and the changes have caught up with its last
+        # page.
         if scan is not None and scan is self._scan and scan.is_over and self.position >= scan.log_index:
             changes += self._finish_scan()
+        # A replica cannot hold a request open, so pause before polling it again.
         if not changes and self._scan is None and self._connection.session.read_only:
             yield Wait(lambda: self.stopped, min(wait_ms, POLL_MS) / 1000)
         return changes
 
     def _rewind(self) -> bool:
-        """If a restore has undone changes that were reported, scan the table again, and return True."""
+        """Start a new scan and return True if a restore from a backup has undone reported changes.
+
+        Else return False.
+        """
         terms = self._connection.session.terms
-        if (previous_count := self._terms) == terms.count:
+        previous_count = self._terms
+        if previous_count == terms.count:  # Only a new term, that is a new primary, can reveal a restore.
             return False
         self._terms, last_seen = terms.count, max([self.position, *self._reported.values()])
         if (last_valid := terms.rewind(previous_count, last_seen)) == last_seen:
             return False
 
-        # Later versions are used again, with other values.
+        # Later versions will be reused for other values. No row has version -1, so the scan reports these rows again.
         self._reported = {key: version if version <= last_valid else -1 for key, version in self._reported.items()}
         self._scan = self._new_scan()
         self._missing = {*self._reported}
@@ -118,6 +127,10 @@ class RowStream(Stream[RowChange]):
         return [change for row in rows if key in (None, row.key) for change in self._report_put(row)]
 
     def _fetch_changes(self, wait_ms: int) -> Steps[list[RowChange]]:
+        """Request the changes after `position`, waiting up to `wait_ms`, and return those that were not reported yet.
+
+        The result is empty if the stream was stopped, or if a new scan must start.
+        """
         args = {
             "table": self._table,
             "after": self.position,
@@ -126,7 +139,7 @@ class RowStream(Stream[RowChange]):
             **self._filter_args,
         }
         request = Request("rows_changes", args, wait_ms=wait_ms)
-        if not self.park(request):
+        if not self.park(request):  # This lets `stop` end the request. It is false if the stream is already stopped.
             return []
         reply = yield from read_rows(self._connection, request)
         if self._rewind():
@@ -135,12 +148,13 @@ class RowStream(Stream[RowChange]):
         self.position = reply.body["next"]
         self.is_behind = reply.body["more"] or self._scan is not None
         self._is_page_next = self._scan is not None and not self._scan.is_over
-        if reply.body["reset"]:
+        if reply.body["reset"]:  # The node has forgotten some of the changes.
             self._scan = self._new_scan()
             self._is_page_next = True
             self._missing = {*self._reported}
             return []
 
+        # Each item is (key, log index of the change, fields of the row), and the fields are None for a deletion.
         items = reply.body["changes"]
         rows = rows_of([None if row is None else (key, *row) for key, _, row in items], reply.data)
         changes: list[RowChange] = []

@@ -82,16 +82,23 @@ def suggest_attribute(owner: str, name: str) -> str:
 
 
 def explain_attributes(owner: str) -> Callable[[C], C]:
-    """Return a class decorator that adds hints for missing attributes. For classes on hot paths, see `Guess`."""
+    """Return a class decorator that adds hints for missing attributes. For classes on hot paths, see `Guess`.
+
+    `owner` selects the class's entry in the table of hints.
+    """
 
     def add_hook(cls: C) -> C:
+        """Give the class a `__getattr__` that appends the hint, if there is one, to the AttributeError."""
+
         def find_missing(instance: object, name: str) -> Any:
             try:
                 return _find_elsewhere(cls, instance, name)
             except AttributeError:
+                # If the class has the attribute, the error comes from inside a property, and needs no hint.
                 hint = "" if hasattr(type(instance), name) else suggest_attribute(owner, name)
                 if not hint:
                     raise
+            # The empty `name` keeps Python from adding its own "Did you mean" suggestion.
             raise AttributeError(f"{type(instance).__name__!r} object has no attribute {name!r}{hint}", name="")
 
         cast(Any, cls).__getattr__ = find_missing

@@ -39,12 +39,14 @@ def build_header(headers: Mapping[str, Any] | None, key: str | None) -> Header:
 
 
 def build_headers(headers: Sequence[Mapping[str, Any] | None] | None, count: int, key: str | None) -> Headers:
-    """Return the headers for `count` messages, or None if no message has any. Raises InvalidArgument."""
+    """Return the headers for `count` messages, each with `key` added, or None if no message has any.
+
+    Raises InvalidArgument.
+    """
     header_iterable: Iterable[Mapping[str, Any] | None] = [None] * count if headers is None else headers
-    if (
-        type(header_iterable) is not list
-    ):  # A generator may refill one dictionary, so each is copied before the next is read.
+    if type(header_iterable) is not list:
         header_iterable = check_iterable(header_iterable, "headers", "dictionaries, or None")
+    # A generator may refill one dictionary, so each is copied before the next is read.
     built = [None if header is None and key is None else build_header(header, key) for header in header_iterable]
     if len(built) != count:
         raise InvalidArgument(f"{len(built)} headers for {count} bodies", "give one, or None, for each body")
@@ -80,11 +82,12 @@ def copy_nested(value: Any) -> Any:
 
 
 def _check_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a copy of the user's headers. Raises InvalidArgument for a bad key, or a value that cannot be packed."""
     # Validate in the client. The broker would report an invalid header only later, and would refuse the whole batch.
     if type(headers) is not dict and not isinstance(headers, Mapping):
         raise InvalidArgument(f"headers are of type {type(headers).__name__}", "give a dictionary with string keys")
     header = dict(headers)
-    is_flat = True
+    is_flat = True  # If all values are immutable, the shallow copy is enough.
     for name, value in header.items():
         if type(value) not in _IMMUTABLE:
             is_flat = False
@@ -94,7 +97,7 @@ def _check_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
             )
 
     try:
-        msgpack.packb(header)
+        msgpack.packb(header)  # This only tests that the header can be packed.
         return header if is_flat else copy_nested(header)  # The header is packed again when its batch leaves.
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise InvalidArgument(

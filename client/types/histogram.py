@@ -45,6 +45,7 @@ class Histogram:
         low = 0.0
         for bound, count in zip(self.bounds, self.counts, strict=False):
             if count and count_below + count >= target_count:
+                # The quantile is in this bucket. Interpolate linearly between its bounds.
                 return low + (bound - low) * (target_count - count_below) / count
             count_below = count_below + count
             low = bound
@@ -71,7 +72,7 @@ class Histogram:
         """
         old = before._counts_by_bound()
         new = self._counts_by_bound()
-        if any(count > new.get(bound, 0) for bound, count in old.items()):
+        if any(count > new.get(bound, 0) for bound, count in old.items()):  # Only a restart lowers a count.
             return self
         counts = tuple(count - old.get(bound, 0) for bound, count in new.items())
         return Histogram(self.bounds, counts, self.sum - before.sum)

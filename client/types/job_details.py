@@ -95,11 +95,19 @@ class JobRun:
         run = Run._make(fields)
         (pool, host) = pool_of(owner)
         return cls(
-            attempt, status, pool, run.host or host, tuple(run.ranks), run.began_us / 1e6,
-            None if status == JobStatus.RUNNING else (run.began_us + run.took_us) / 1e6, run.took_us / 1e6,
-            None if run.cpu_us is None else run.cpu_us / 1e6, run.memory_bytes, run.sharing == SHARED,
-            0 < run.asked_bytes < (run.memory_bytes or 0),
-        )  # fmt: skip
+            attempt,
+            status,
+            pool,
+            run.host or host,
+            tuple(run.ranks),
+            run.began_us / 1e6,  # started_at
+            None if status == JobStatus.RUNNING else (run.began_us + run.took_us) / 1e6,  # ended_at
+            run.took_us / 1e6,  # seconds
+            None if run.cpu_us is None else run.cpu_us / 1e6,  # cpu_seconds
+            run.memory_bytes,
+            run.sharing == SHARED,  # shared
+            0 < run.asked_bytes < (run.memory_bytes or 0),  # over_memory
+        )
 
 
 def host_of(owner: str | None) -> str | None:
@@ -212,6 +220,7 @@ class JobDetails:
         id = f"{queue}/{body['offset']}"
         if body["status"] == JobStatus.UNKNOWN:
             raise NotFound(f"job {id} does not exist")
+        # For these fields, the broker sends 0 or "" in place of None.
         optional_fields = (
             "submitter", "submitted_ms", "leased_ms", "started_ms", "ended_ms", "reason", "retried_as", "owner", "text",
         )  # fmt: skip
@@ -226,7 +235,7 @@ class JobDetails:
             progress=body["progress"],
             lines=tuple(_decode_line(line) for line in body["lines"]),
             dropped=body["dropped"],
-            # Older brokers send no names.
+            # Hide the values that Penstock saves for itself. Older brokers send no names.
             saved=tuple(name for name in body.get("saved", ()) if name not in (SAVED_TYPES, INPUTS)),
             error=_decode_error(body["error"]),
             parents=tuple(array_id(parent, [(first, count)]) for parent, first, count in body["parents"]),
@@ -258,6 +267,7 @@ def value_of(data: bytes | None) -> Any:
     try:
         return None if data is None else values.unpack(data)
     except ProtocolError as error:
+        # The body is valid, but decoding it needs a package that is not installed.
         if isinstance(error.__cause__, ImportError):
             from ...common.warnings import warn_once  # Imported late to keep startup fast.
 
@@ -269,6 +279,7 @@ def mask_environment(task: str | None, arguments: Any) -> Any:
     """Return a job's arguments for display. In a job that runs a command, environment variable values are masked."""
     if task != COMMAND or not isinstance(arguments, dict):
         return arguments
+    # Only the job's index stays visible. "env" and "inherited" are the two dictionaries of variables.
     masked_fields = {
         name: {variable: value if variable == INDEX_VARIABLE else MASK for variable, value in variables.items()}
         for name in ("env", "inherited")

@@ -56,6 +56,7 @@ def fit_error(error: Mapping[str, Any]) -> dict[str, Any]:
     fields = dict(error)
     if isinstance(fields["message"], str):
         fields["message"] = cut_middle(fields["message"], MESSAGE_MAX)
+    # The traceback gets the space that the message, the packed arguments and the pickle leave.
     used_bytes = sum(len(data) for name in ("arguments", "pickle") if isinstance(data := fields.get(name), bytes))
     if isinstance(fields.get("traceback"), str):  # The error of a command has no traceback.
         fields["traceback"] = cut_middle(
@@ -70,12 +71,13 @@ def arguments_of(error: BaseException) -> bytes | None:
     if getattr(builtins, error_type.__name__, None) is not error_type or not isinstance(error, Exception):
         return None
 
+    # Try ever simpler versions of the arguments, until one is small enough and usable.
     for get_arguments in (_full_arguments, _short_arguments, _text_as_arguments):
         try:
             arguments = get_arguments(error)
             data = values.pack(arguments)
             if len(data) <= ARGUMENTS_MAX:
-                error_type(*arguments)
+                error_type(*arguments)  # This only tests that the exception can be rebuilt.
                 return data
         except Exception:  # this version of the arguments cannot be packed or rebuild the exception; try a simpler one
             continue
@@ -134,7 +136,8 @@ def pickle_of(error: BaseException) -> bytes | None:
 def rebuild_exception(data: bytes | None, pickled: bool = False) -> Exception | None:
     """Rebuild the built-in exception that a job raised. Return None for other exceptions or an unknown error.
 
-    With `pickled`, rebuild any exception that came with a pickle. Unpickling can run arbitrary code.
+    With `pickled`, rebuild any exception that came with a pickle. If unpickling fails, its own exception is returned.
+    Unpickling can run arbitrary code.
     """
     error = values.unpack(data) if data else None
     if pickled and isinstance(error, Mapping) and isinstance(error.get("pickle"), bytes):
@@ -201,9 +204,11 @@ def reason_of(error: BaseException | Mapping[str, Any] | str) -> str:
     error_type = str(error.get("type") or "")
     message = str(error.get("message") or "")
     reason = f"{error_type}: {message}" if error_type and message else error_type or message
+    # A pool appends the remark SHARED_CALL to some errors.
     if reason.endswith(SHARED_CALL):  # The broker looks for this remark, so it must survive all shortening.
         start = cut_middle(reason.removesuffix(SHARED_CALL), MESSAGE_MAX)
         return start[: REASON_KEPT_MAX - len(SHARED_CALL)] + SHARED_CALL
+    # A character has at most 4 bytes, so `cut_middle` serves mainly to escape what is not valid UTF-8.
     return cut_middle(reason[:REASON_KEPT_MAX], 4 * REASON_KEPT_MAX)
 
 

@@ -41,6 +41,7 @@ def parse_array_id(text: str) -> tuple[str, list[Span]]:
     spans: list[Span] = []
     for part in parts.split(","):
         match = _PART.fullmatch(part)
+        # A malformed part becomes (0, -1), which the next check refuses. A single offset is both first and last.
         first, last = (0, -1) if match is None else (int(match[1]), int(match[2] or match[1]))
         if not queue or last < first or last >= OFFSET_MAX:
             raise InvalidArgument(f"{text!r} is not a job id", 'one looks like "forecast/42" or "forecast/0-499"')
@@ -69,7 +70,7 @@ def merge_spans(spans: Iterable[Span]) -> list[Span]:
     """Return the (first offset, count) ranges sorted, with overlapping and adjacent ranges merged."""
     merged: list[Span] = []
     for first, count in sorted(spans):
-        end = sum(merged[-1]) if merged else 0
+        end = sum(merged[-1]) if merged else 0  # The end of the previous range: its first offset plus its count.
         if first > end or not merged:
             merged.append((first, count))
         elif first + count > end:

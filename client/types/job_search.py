@@ -134,9 +134,11 @@ class JobRow:
         Without a run record, they are derived from the lease, and an unfinished attempt lasts until `now`.
         """
         if self.run is not None:
+            # The duration of a run that has not ended is returned only if the caller gives `now`.
             return self.run.started_at, self.run.seconds if self.run.ended_at or now else None
         if self.leased_at is None:
             return None, None
+        # `began_ms` chooses between the time of the lease and the reported start. It works in milliseconds.
         start = began_ms(1000 * self.leased_at, 1000 * (self.started_at or 0)) / 1000
         end = self.ended_at or now
         return start, None if end is None else max(0.0, end - start)
@@ -151,6 +153,7 @@ class JobRow:
             status=body["status"],
             attempt=body["attempt"],
             failures=body["failures"],
+            # Times become seconds, and empty values become None. A `progress` of 0 is kept.
             **{f"{name}_at": body[f"{name}_ms"] / 1000 if body.get(f"{name}_ms") else None for name in time_fields},
             **{name: body.get(name) or None for name in copied_fields if name != "progress"},
             progress=body.get("progress"),

@@ -263,6 +263,7 @@ def pack_batch(options: Mapping[str, Any], count: int, accepted: Collection[str]
     """Pack the options of a batch of `count` messages into request arguments. Raises InvalidArgument."""
     args: dict[str, Any] = {}
     options = read_due(options)
+    # Pack the options that have one value per message, such as `ids`, with the rules of their singular forms.
     for name, singular in SINGULAR_OPTIONS.items():
         if options.get(name) is not None:
             values = check_list(options[name], name, "one for each")
@@ -274,6 +275,7 @@ def pack_batch(options: Mapping[str, Any], count: int, accepted: Collection[str]
     if len(time_options) > 1:
         raise InvalidArgument(f"{time_options[0]} and {time_options[1]} are both given", "give one of them")
 
+    # The other options apply to the whole batch.
     shared = {name: value for name, value in options.items() if name not in SINGULAR_OPTIONS}
     return args | _pack(shared, accepted)
 
@@ -290,7 +292,7 @@ def _pack(options: Mapping[str, Any], accepted: Collection[str]) -> dict[str, An
         if name == "after":
             args |= after_args(value)
         elif (packed := option.item_kind.pack(value, name)) is None or packed != option.default:
-            args[option.name] = packed
+            args[option.name] = packed  # an explicit None, such as "no limit", is always sent
 
     if options.get("delay") is not None and options.get("due") is not None:
         raise InvalidArgument("delay and due are both given", "give one of them")
@@ -300,19 +302,27 @@ def _pack(options: Mapping[str, Any], accepted: Collection[str]) -> dict[str, An
 
 
 def parents_of(value: After | None, name: str = "after") -> list[Parent]:
-    """Return the jobs and arrays in the option `after`. Raises InvalidArgument."""
+    """Return the jobs and arrays in the option `after` as `Parent` objects. Raises InvalidArgument.
+
+    `value` is None, one parent, or an iterable of parents. A parent is an id, or an object with `job_id` (such as a
+    future) or `id`. `name` is the option's name in errors.
+    """
     is_single = isinstance(value, str) or hasattr(type(value), "job_id") or hasattr(value, "id")
-    parents: Any = [value] if is_single else () if value is None else value
+    if is_single:
+        parents: Any = [value]
+    else:
+        parents = () if value is None else value
     valid_parents: list[Parent] = []
     if not isinstance(parents, Iterable):
         raise InvalidArgument(f"{name} is {shown(value)}", "give jobs, or ids of jobs")
 
     for parent in parents:
-        if hasattr(type(parent), "_as_parent"):
+        if hasattr(type(parent), "_as_parent"):  # Such an object also knows which of the queues of that name it means.
             parent = parent._as_parent()
         elif not isinstance(parent, Parent):
             attribute = "job_id" if hasattr(type(parent), "job_id") else "id"
-            if not isinstance(id := parent if isinstance(parent, str) else getattr(parent, attribute, None), str):
+            id = parent if isinstance(parent, str) else getattr(parent, attribute, None)
+            if not isinstance(id, str):
                 raise InvalidArgument(f"{name} has {shown(parent)}", "give jobs, or ids of jobs")
             parent = Parent(id, None)
         if parent.id:  # An empty job array has nothing to wait for.
@@ -321,17 +331,22 @@ def parents_of(value: After | None, name: str = "after") -> list[Parent]:
 
 
 def after_args(value: After, what: str = "after") -> dict[str, Any]:
-    """Return the request arguments that name these parents, or {} if there are none. Raises InvalidArgument."""
-    packed: list[list[Any]] = []
-    incarnations: dict[tuple[str, str], None] = {}
+    """Return the request arguments that name these parents, or {} if there are none. Raises InvalidArgument.
+
+    An incarnation is a string that tells a queue from an earlier queue with the same name.
+    """
+    packed: list[list[Any]] = []  # [queue, first offset, count] for each range of parents
+    incarnations: dict[tuple[str, str], None] = {}  # an ordered set of (queue, incarnation)
     for id, incarnation in parents_of(value, what):
         queue, spans = parse_array_id(id)
         if incarnation is not None:
             incarnations[queue, incarnation] = None
         for first, count in spans:
+            # Extend the previous range if this range continues it.
             if packed and packed[-1][0] == queue and packed[-1][1] + packed[-1][2] == first:
                 packed[-1][2] += count
             else:
                 packed.append([queue, first, count])
 
+    # Leave out the arguments that are empty.
     return {name: items for name, items in (("after", packed), (INCARNATIONS, (*incarnations,))) if items}

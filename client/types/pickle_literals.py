@@ -18,7 +18,10 @@ _LIBRARIES: Final = sys.stdlib_module_names | {"numpy", "pandas", "polars", "sci
 
 
 class _Object:
-    """Stands for anything but a literal, a tuple, a list or a dictionary. `parts` has the operands of its opcode."""
+    """Stands for anything but a literal, a tuple, a list or a dictionary. `parts` has the operands of its opcode.
+
+    A class is an `_Object` whose parts are its module and its name. `state` is the pickled state of an instance.
+    """
 
     __match_args__ = ("parts", "state")
 
@@ -34,10 +37,12 @@ class _Instance(_Object):
 def fields_of(value: Any) -> dict[Any, Any] | None:
     """Return the fields of a dataclass that `literal_of` has found, or None for other values."""
     match value:
+        # Ignore the instances of a library's classes. The first part of an instance is its class: [module, name].
         case _Instance([_Object([str(module), _]), _]) if module.partition(".")[0] in _LIBRARIES:
             return None
         case _Instance(_, list(items)):  # A frozen dataclass with slots does not record the names of its fields.
             return dict(enumerate(items))
+        # The state is a dictionary of fields, or a pair of the instance's dictionary (or None) and its slots.
         case _Instance(_, {"__dict__": dict(fields)} | dict(fields) | (None, dict(fields))):
             return fields
         case _Instance(_, (dict(fields), dict(slots))):
@@ -50,12 +55,16 @@ def literal_of(data: bytes, opcodes_max: int | None = OPCODES_MAX) -> Any:
 
     The time is proportional to the number of opcodes that are read. `None` means that there is no limit.
     """
+    # Imitate the pickle machine. `memo` has the values that may be referred to again, and `marks` has the stack
+    # positions at which lists of operands start.
     stack = list[Any]()
     memo = list[Any]()
     marks = list[int]()
     try:
         for opcode, argument, _ in islice(genops(data), opcodes_max):
             name = opcode.name
+            # Pop the operands. An opcode takes a fixed number of them, or everything above the last mark plus the
+            # operands that `stack_before` lists below the mark.
             operand_types = opcode.stack_before
             start = (
                 marks.pop() - operand_types.index(markobject)
@@ -78,16 +87,17 @@ def literal_of(data: bytes, opcodes_max: int | None = OPCODES_MAX) -> Any:
                 stack.append(argument if name in _LITERALS else _apply_opcode(name, operands))
     except (ValueError, LookupError, TypeError, AttributeError, struct.error):
         return ...
-    return ...
+    return ...  # The limit was reached before STOP.
 
 
 def _apply_opcode(name: str, operands: list[Any]) -> Any:
+    """Return the value that a pickle opcode makes from its operands, or an `_Object` as a placeholder."""
     match name, operands:
         case "NEWTRUE" | "NEWFALSE", _:
             return name == "NEWTRUE"
         case "EMPTY_TUPLE" | "TUPLE" | "TUPLE1" | "TUPLE2" | "TUPLE3", _:
             return (*operands,)
-        case "NEWOBJ", [_, ()]:
+        case "NEWOBJ", [_, ()]:  # A class is instantiated without arguments.
             return _Instance(operands)
         case "EMPTY_LIST", _:
             return []
@@ -97,6 +107,7 @@ def _apply_opcode(name: str, operands: list[Any]) -> Any:
         case "EMPTY_DICT", _:
             return {}
         case "SETITEM" | "SETITEMS", [dict(target), *items]:
+            # The items alternate between keys and values.
             for key, value in zip(items[::2], items[1::2], strict=True):
                 if isinstance(key, str | int | float):
                     target[key] = value
@@ -106,6 +117,8 @@ def _apply_opcode(name: str, operands: list[Any]) -> Any:
         case "BUILD", [target, state]:
             target.state = state
             return target
+        # Decode a NumPy scalar, which is pickled as the call `scalar(dtype, raw)`. `kind` is the dtype's code, such as
+        # "f8", and `state[1]` is its byte order.
         case "REDUCE", [
             _Object(["numpy.core.multiarray" | "numpy._core.multiarray", "scalar"]),
             (_Object([_, (str(kind), *_)], tuple(state)), bytes(raw)),

@@ -19,8 +19,11 @@ def hints_of(owner: Any, include_extras: bool = False) -> dict[str, Any]:
     with suppress(Exception):  # An annotation may be any expression, or even prose.
         return typing.get_type_hints(owner, include_extras=include_extras)
 
+    # At least one annotation has failed, so resolve them one by one, each in the globals of the function or base class
+    # that declares it. `holder` is a stand-in object with only that annotation.
     hints: dict[str, Any] = {}
-    for source in reversed(owner.__mro__) if isinstance(owner, type) else [inspect.unwrap(owner)]:
+    sources = reversed(owner.__mro__) if isinstance(owner, type) else [inspect.unwrap(owner)]
+    for source in sources:
         namespace = getattr(source, "__globals__", None) or vars(sys.modules.get(source.__module__, types))
         for name, annotation in _read_annotations(source).items():
             holder = types.SimpleNamespace(__annotations__={name: annotation})
@@ -66,6 +69,7 @@ def resolve_alias(annotation: Any) -> Any:
     """Return the type behind an alias whose value has names in quotes. Return None for any other annotation."""
     if not _is_alias(annotation):
         return None
+    # `typing` resolves quoted names only in annotations, so wrap the alias's value in a stand-in object.
     holder = types.SimpleNamespace(__annotations__={"value": annotation.__value__})
     namespace = vars(sys.modules.get(annotation.__module__, types)) | {annotation.__name__: annotation}
     with suppress(Exception):
@@ -105,13 +109,14 @@ def fill_in(hint: Any, variables: Mapping[Any, Any]) -> Any:
 
 
 def replace_self(hint: Any, owner: Any) -> Any:
-    """Replace `Self` in the annotation of a field of the class `owner`."""
+    """Return `hint`, the annotation of a field, with each `Self` in it replaced by the class `owner`."""
     if hint is typing.Self:
         return owner
     arguments = typing.get_args(hint)
     replaced = tuple(replace_self(argument, owner) for argument in arguments)
     if all(new is old for new, old in zip(replaced, arguments, strict=True)):
         return hint
+    # Build the annotation again with the new arguments. The origin of `A | B` cannot be subscripted, but `Union` can.
     origin: Any = typing.Union if typing.get_origin(hint) in UNIONS else typing.get_origin(hint)
     return origin[replaced if len(replaced) > 1 else replaced[0]]
 
@@ -120,13 +125,14 @@ def find_required_keys(typed_dict: Any) -> frozenset[str]:
     """Return the keys that a TypedDict needs. Python does not see `NotRequired` in an annotation that is a string."""
     required_keys = set(typed_dict.__required_keys__)
     for name, hint in hints_of(typed_dict, include_extras=True).items():
+        # Look through `Annotated[...]` and `ReadOnly[...]`.
         while (origin := typing.get_origin(hint)) is typing.Annotated or getattr(origin, "_name", None) == "ReadOnly":
             hint = typing.get_args(hint)[0]
         if origin is typing.NotRequired:
             required_keys.discard(name)
-        elif origin is typing.Required and not typing.is_typeddict(
-            typed_dict
-        ):  # Released checks must not get stricter.
+        elif origin is typing.Required and not typing.is_typeddict(typed_dict):
+            # This applies only to the TypedDicts of `typing_extensions`. Earlier releases have checked those of
+            # `typing`, and their checks must not get stricter.
             required_keys.add(name)
     return frozenset(required_keys)
 

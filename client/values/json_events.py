@@ -43,7 +43,10 @@ def encode_event(value: Any) -> bytes:
 
 
 def to_json(value: Any) -> Any:
-    """Convert an object that `json.dumps` does not know. Raises TypeError or ValueError."""
+    """Convert an object that `json.dumps` does not know. Raises TypeError or ValueError.
+
+    For a dataclass or model, warn once per class if its own class would not read the JSON back as an equal value.
+    """
     cls = type(value)
     plain = _find_conversion(cls)(value, cls)
     if not _is_record(cls) or analyse(cls).arrives_unchanged(value):
@@ -84,6 +87,10 @@ def _convert(value: Any, event: type) -> Any:
 
 @cache_by_class
 def _find_conversion(cls: Any) -> Callable[[Any, type], Any]:
+    """Return the function that converts values of this class to JSON values.
+
+    It takes the value and the event's class.
+    """
     if is_model(cls):
         return _convert_model
     if dataclasses.is_dataclass(cls):
@@ -111,6 +118,7 @@ def _convert_dataclass(names: tuple[str, ...], record: Any, event: type) -> dict
 
 
 def _convert_model(model: Any, event: type) -> Any:
+    """Return a pydantic model as JSON values. Warn about time zone names and computed fields, which are not sent."""
     for part in _walk(model):
         if isinstance(part, datetime | time):
             _check_zone(part, event)
@@ -123,6 +131,10 @@ def _convert_model(model: Any, event: type) -> Any:
 
 
 def _convert_other(value: Any, event: type) -> Any:
+    """Convert a time to an ISO string and a duration to seconds, and keep a scalar.
+
+    Raises TypeError for other values.
+    """
     if isinstance(value, datetime | time):
         _check_zone(value, event)
     if isinstance(value, date | time):

@@ -19,7 +19,11 @@ _SCALARS: Final = frozenset({type(None), bool, int, float, complex, str, bytes})
 
 
 def warn_of_lost_attributes(sent: Any, arrived: Any) -> None:
-    """Compare a dataclass with the object that the receiver would build. Private attributes count as caches."""
+    """Warn about each attribute of the dataclass `sent` that is not a field and differs in `arrived`.
+
+    `arrived` is the object that the receiver would build. Private attributes count as caches, and are ignored. An
+    attribute that differs is examined only once per class.
+    """
     cls: Any = type(sent)
     checked_names = _get_checked_names(cls)
     for name, value in [*getattr(sent, "__dict__", {}).items()]:
@@ -38,13 +42,20 @@ def _get_checked_names(cls: type) -> set[str]:
 
 
 def _differs(first: Any, second: Any, depth: int = 3) -> bool:
-    """Return whether two values clearly differ. Objects of other types than these may not be comparable."""
+    """Return whether two values clearly differ.
+
+    Only None, scalars, NumPy arrays and built-in containers (down to `depth` levels) are compared. Other objects may
+    not be comparable, so they count as equal.
+    """
     cls = type(first)
     if first is None or second is None:
         return first is not second
     if cls is type(second) and cls is getattr(sys.modules.get("numpy"), "ndarray", None):
+        # The bytes of an array of objects are only pointers, so they are not compared.
         return first.shape != second.shape or not (first.dtype.hasobject or first.tobytes() == second.tobytes())
+
     if cls is type(second) and isinstance(first, list | tuple | dict | set | frozenset):
+        # For sets, and at the depth limit, compare only the lengths.
         if len(first) != len(second) or not depth or isinstance(first, set | frozenset):
             return len(first) != len(second)
         pairs = zip(
@@ -52,7 +63,8 @@ def _differs(first: Any, second: Any, depth: int = 3) -> bool:
             strict=True,
         )
         return any(_differs(first_item, second_item, depth - 1) for first_item, second_item in islice(pairs, ITEMS_MAX))
-    return {cls, type(second)} <= _SCALARS and first != second and first == first
+
+    return {cls, type(second)} <= _SCALARS and first != second and first == first  # The last test excludes NaN.
 
 
 def _is_new_each_time(sent: Any, arrived: Any, name: str) -> bool:

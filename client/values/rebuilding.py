@@ -38,7 +38,8 @@ def convert_checked(
 ) -> tuple[Any, Reading]:
     """Convert a value to types that msgpack can serialize, and return it with the first reading that rebuilds it.
 
-    With `only_set`, a model's unset fields are left out if possible. Raises InvalidArgument if no reading works.
+    A `Reading` is a set of options with which the receiver converts the plain value back. With `only_set`, a pydantic
+    model's unset fields are left out if possible. Raises InvalidArgument if no reading works.
     """
     with suppress(RecursionError):  # The error below explains it.
         if converter.arrives_unchanged(value):
@@ -59,6 +60,10 @@ def convert_checked(
 
 
 def _convert_checked(value: Any, converter: Converter, label: str, reading: Reading, fields: Fields) -> Any:
+    """Return the plain form of a value, after checking that the receiver would rebuild an equal value from it.
+
+    `fields` selects which fields of pydantic models are included. Raises InvalidArgument if the check fails.
+    """
     try:
         plain = to_plain(value, fields)
         change = difference(value, converter.rebuild(plain, label, reading), label)

@@ -34,14 +34,17 @@ class SavedTypes:
         self._classes: dict[str, Any] = {_name_of(cls): cls for cls in _CONTAINERS}
 
     def pack(self, value: Any) -> tuple[bytes, Any]:
-        """Return a value's plain bytes and its entry for `add`, or None if it needs none. Raises InvalidArgument.
+        """Return a value's plain bytes and its entry for `add`. Raises InvalidArgument.
 
-        The entry says whether the plain value may stand in for the value, as a string may for a `StrEnum`.
+        The entry is None if the value needs no shape, and otherwise [shape, flag]. The flag says whether the plain
+        value may stand in for the value, as a string may for a `StrEnum`.
         """
         try:
             try:
+                # Most values can be packed as they are.
                 return pack(value), (shape := self._shape_of(False, value)) and [shape, True]
             except InvalidArgument:
+                # The value needs a conversion, so check below that its shape rebuilds it.
                 data = pack(plain := to_plain(value))
                 shape = self._shape_of(True, value)
             if change := difference(value, self._rebuild(plain, shape), "the value"):
@@ -77,16 +80,18 @@ class SavedTypes:
         if (cls := type(value)) in SCALARS:
             return None
         shape_of = partial(self._shape_of, has_lists)
-        if cls not in _CONTAINERS and is_converted(cls):
+        if cls not in _CONTAINERS and is_converted(cls):  # For example, a dataclass, an enum or a path.
             self._classes[_name_of(cls)] = cls
             return [_name_of(cls), [*map(shape_of, fields_of(value).items())] if is_dataclass(cls) else []]
 
+        # A container needs a shape only if one of its parts has one, or if it is a set that may become a list.
         base = next((container for container in _CONTAINERS if isinstance(value, container)), None)
         if base is None or SCALARS.issuperset(map(type, value.items() if base is dict else value)):
             return None
         shapes = [*map(shape_of, _parts_of(value, base))]
         if not any(shapes) and not (has_lists and base in (set, frozenset)):
             return None
+        # If all parts have the same shape, list it only once.
         return [_name_of(base), shapes[:1] if shapes.count(shapes[0]) == len(shapes) else shapes]
 
     def _rebuild(self, plain: Any, shape: Any) -> Any:
@@ -113,15 +118,21 @@ def _name_of(cls: type) -> str:
 
 
 def _find_class(name: str) -> type:
-    """Find a class in its module, or else take the newest class of that name, which may be local or unpickled."""
+    """Return the class "module:qualified name", without importing anything. Raises InvalidArgument.
+
+    Look in the module first. Otherwise take the newest class of that name, which may be local or unpickled. Only
+    classes whose values Penstock converts are accepted.
+    """
     module, _, path = name.partition(":")
     cls: Any = getattr(sys.modules.get(module), "__dict__", {}).get(path)
     if isinstance(cls, type) and is_converted(cls):
         return cls
 
+    # Walk through all classes of this process, starting from `object`.
     classes: list[type] = [object]
     while classes:
-        classes += type.__subclasses__(candidate := classes.pop())
+        candidate = classes.pop()
+        classes += type.__subclasses__(candidate)
         if candidate.__qualname__ == path and candidate.__module__ == module and is_converted(candidate):
             return candidate
     raise InvalidArgument(f"the saved value has the unknown class {name}", f"import {module} before you read the value")

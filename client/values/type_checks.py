@@ -28,6 +28,7 @@ def check_of(annotation: Any) -> Check | None:
         return check_of(arguments[0])
     if origin in (dict, Mapping):
         return _map_of(*map(check_of, arguments if len(arguments) == 2 else (Any, Any)))
+    # This is a tuple of fixed length, such as `tuple[int, str]`, and not `tuple[int, ...]` or a bare `Tuple`.
     if origin is tuple and arguments[1:] != (...,) and annotation is not typing.Tuple:  # noqa: UP006
         return _tuple_of([check_of(argument) for argument in arguments])
     if origin in _LISTS or origin in _SETS:

@@ -35,7 +35,10 @@ if TYPE_CHECKING:
 
 
 def fetch_bundle(origin: JobOrigin, reference: Reference, job: JobMetadata | None = None) -> Bundle:
-    """Download the bundle of a job, and verify it. Raises InvalidArgument or PermissionDenied."""
+    """Download the bundle of a job, and verify it. Raises InvalidArgument or PermissionDenied.
+
+    `origin` gives access to the job's broker, and `reference` has the bundle's digest and its expected version.
+    """
     from ...capture.code.bundle import Bundle  # Plain tasks never need this module.
 
     parts: list[bytes] = []
@@ -58,6 +61,9 @@ def enter(bundle: Bundle, cache: Path, pool_finder: FrozenModules | None) -> Pat
     finder = FrozenModules({}, False)
     # If the pool itself has all the needed modules, the call keeps the pool's working directory and data files.
     keeps_directory = not bundle.is_isolated and all(finder.usual_spec(name) is not None for name in bundle.needed)
+
+    # `local_path` maps a path on the submitter's host to a path on this host. It stays `str`, which changes nothing,
+    # unless the bundle has to be unpacked.
     local_path: Callable[[str], str] = str
     if not _is_on_this_host(bundle):
         tree = _unpack(bundle, cache)
@@ -66,12 +72,14 @@ def enter(bundle: Bundle, cache: Path, pool_finder: FrozenModules | None) -> Pat
     if keeps_directory and local_path is not str:
         sources |= _with_pool_paths(bundle.modules, finder)
 
+    # Forget all earlier versions of the bundle's packages, and import them from the bundle's sources from now on.
     for registry in (sys.modules, modules.frozen, {} if pool_finder is None else pool_finder.sources):
         for name in [name for name in registry if name.partition(".")[0] in top_packages]:
             del registry[name]
     sys.meta_path.insert(0, FrozenModules(sources, False))
     modules.frozen.update(sources)
 
+    # Take over the program's import path, working directory, environment and other settings.
     directories = [path for path in map(local_path, bundle.path) if os.path.isdir(path)]
     sys.path[:] = dict.fromkeys([*sys.path, *directories] if keeps_directory else [*directories, *sys.path])
     if not keeps_directory:
@@ -84,7 +92,7 @@ def enter(bundle: Bundle, cache: Path, pool_finder: FrozenModules | None) -> Pat
         os.environ.update(json.loads(Path(bundle.variables_file).read_text()))
 
     sys.argv[:] = bundle.argv or sys.argv[:1]
-    time.tzset()
+    time.tzset()  # The variable TZ may have changed.
     if 0 < bundle.log_level < logging.getLogger().level:
         logging.getLogger().setLevel(bundle.log_level)
     return None if local_path is str else tree
@@ -129,6 +137,7 @@ def import_bundled_task(target: Any) -> Task[..., Any]:
 
 def _is_on_this_host(bundle: Bundle) -> bool:
     """Return whether this host has the submitting program's directory, with the bundle's modules and data files."""
+    # `is_shared` means that this host sees the very same directory: it has the same inode, on the same disk.
     try:
         is_shared = os.stat(bundle.directory).st_ino == bundle.inode and os.access(bundle.directory, os.X_OK)
         is_shared = is_shared and (bundle.is_local or not bundle.disk or is_same_disk(bundle.directory, bundle.disk))
@@ -138,6 +147,8 @@ def _is_on_this_host(bundle: Bundle) -> bool:
     except OSError:
         return False
 
+    # In the same directory, one existing source file is enough. Otherwise all source files must exist, and all data
+    # files must have the same contents.
     paths = [source.path for source in (*bundle.modules.values(), bundle.script) if source is not None]
     if is_shared and (not paths or any(map(os.path.exists, paths))):
         return True
@@ -150,6 +161,7 @@ def _unpack(bundle: Bundle, cache: Path) -> Path:
     if tree.is_dir():
         return tree
 
+    # Write into a draft directory and rename it, so that other processes never see an incomplete tree.
     cache.mkdir(parents=True, exist_ok=True)
     draft = Path(tempfile.mkdtemp(dir=cache))
     try:
@@ -160,7 +172,7 @@ def _unpack(bundle: Bundle, cache: Path) -> Path:
             file.write_bytes(data)
         draft.rename(tree)
     except OSError:
-        if not tree.is_dir():
+        if not tree.is_dir():  # Otherwise another process has finished first.
             raise
     finally:
         shutil.rmtree(draft, ignore_errors=True)
@@ -181,10 +193,12 @@ def _resolve_below(tree: Path, path: str) -> Path:
 def _with_pool_paths(sources: Sources, finder: FrozenModules) -> Sources:
     """Return the modules in `sources` that the pool also has, with their paths changed to the pool's files."""
     relocated = {}
+    # Find where the pool would import each top-level package from.
     specs = {top: finder.usual_spec(top) for top in {name.partition(".")[0] for name in sources}}
     for name, source in sources.items():
         top, *_ = parts = name.split(".")
         if (spec := specs[top]) is not None and spec.has_location and spec.origin:
+            # `root_of` returns the directory that contains the top-level package.
             stem = os.path.join(root_of(top, spec.origin), *parts)
             relocated[name] = source._replace(
                 path=os.path.join(stem, "__init__.py") if source.is_package else f"{stem}.py"

@@ -2,6 +2,9 @@
 
 The parameters of the functions `load_...` are the fields of a job's body. A pool refuses a job with another field, so a
 newer program cannot have an option ignored.
+
+A *block* is a job that contains several calls. If a call is *final*, its exception rules out a retry. A *bundle* is a
+copy of the submitting program's code, and `programs.entered` is set once this process has loaded one.
 """
 
 from __future__ import annotations
@@ -48,12 +51,17 @@ class CallLoader:
         return self._load(arguments_of(body))
 
     def load_batch(self, jobs: list[dict[str, Any]], spare: tuple[Running, bytes] | None = None) -> LoadedCall:
-        """Load calls of one MPI batch task. A rank without jobs takes the function from the `spare` job."""
+        """Load this rank's jobs of an MPI batch task as one call, whose only argument is the list of their arguments.
+
+        `jobs` has the fields of each job's body. A rank without jobs takes the function from the `spare` job, which is
+        given with its packed body, and calls it with an empty list.
+        """
         running = running_call()
         calls = list[LoadedCall]()
         assert running is not None
         assert spare is not None
 
+        # Load each job while it is the current job. A stub is a body that only refers to a stored value.
         job_fields = [
             (Running(running.origin, (metadata,)), fields)
             for metadata, fields in zip(running.metadata, jobs, strict=True)
@@ -66,6 +74,7 @@ class CallLoader:
                 calls.append(self._load(fields))
 
         first = calls[0]
+        # Each loaded call has the arguments `([job_arguments],)`. The slice leaves out the spare job.
         arguments = [call.args[0][0] for call in calls[: len(jobs)]]
         finals = [call.is_final() for call in calls]
         return LoadedCall(first.function, (arguments,), {}, encoder_of_calls(True), True, is_batch=True, finals=finals)
@@ -98,6 +107,11 @@ def make_named_loader(find: Callable[[str], Callable[..., Any]]) -> Callable[...
         function: str, args: Sequence[Any] = (), kwargs: Mapping[str, Any] | None = None, final: bool = False,
         block: bool = False,
     ) -> LoadedCall:  # fmt: skip
+        """Load a call of the function "module:name", and warn if the pool's code or state differs from the program's.
+
+        With `block`, the last item of `args` has the packed arguments of each call. The other items and `kwargs` are
+        shared by all calls, as with `functools.partial`.
+        """
         module = function.partition(":")[0]
         programs.start_comparing(module)
         # A bundle brings its code along, so all pools have the same version of it.
@@ -106,12 +120,13 @@ def make_named_loader(find: Callable[[str], Callable[..., Any]]) -> Callable[...
             callee = find(function)
         except InvalidArgument as error:
             if package:
-                mark_refusal(error, FUNCTION, [package])
+                mark_refusal(error, FUNCTION, [package])  # A pool with another version may have the function.
             raise
 
         running = running_call()
         encoder = encoder_of_calls(False)
         kwargs = kwargs or {}
+        # A result that may be reused must come from the same code as the submitter has.
         if running is not None and REUSE in running.headers:
             from .reuse_check import mark_other_code  # imported here because few pools need it
 
@@ -153,6 +168,11 @@ def load_bundled(
 
 
 def _unpickle(load: Callable[[], tuple[Any, Any, Any]], final: bool, pickled_results: bool) -> LoadedCall:
+    """Build a call from the (function, args, kwargs) that `load` unpickles, with the results of parents filled in.
+
+    Raises FinalError for a failure that a retry cannot fix. Warns if the pool's code or state differs from the
+    program's.
+    """
     programs.start_comparing()
     try:
         function, args, kwargs = load()
@@ -166,6 +186,7 @@ def _unpickle(load: Callable[[], tuple[Any, Any, Any]], final: bool, pickled_res
 
     programs.compare_state()
     call = LoadedCall(function, args, kwargs, encoder_of_calls(pickled_results), finals=(final,))
+    # The header AS_TASK marks a function that belongs to a task. Its value says whether that is a batch task.
     if (running := running_call()) is not None and AS_TASK in running.headers:
         call.is_task = True
         if running.headers[AS_TASK] and not args:  # This is one job of a batch task, and not a direct call.
@@ -176,11 +197,14 @@ def _unpickle(load: Callable[[], tuple[Any, Any, Any]], final: bool, pickled_res
 
 
 def _unpickle_block(pickled_results: bool, function: Any, arguments: Any, namespace: str) -> tuple[Any, Any, Any]:
-    """Load a block of pickled calls, and return the call that runs it."""
+    """Load a block of pickled calls, and return the (function, args, kwargs) of the call that runs the block."""
     loaded, (items,), _ = programs.load(function, arguments, namespace)
+    # The calls can share one unpickled function if they cannot change it. Otherwise each call unpickles its own.
     shared_function = loaded if _is_unchanging(loaded) else None
 
     def load(item: Any) -> Call:
+        # An item is a pickle of (args, kwargs), a plain tuple of args, or already in the form [pickle, buffers, parts]
+        # that `programs.load` takes.
         if shared_function is not None and type(item) is bytes:
             return shared_function, *pickle.loads(item)
         data = pickle.dumps((item, {})) if type(item) is tuple else item
@@ -198,6 +222,7 @@ def _is_unchanging(function: Any) -> bool:
     if type(function) is FunctionType:
         bound_values = [*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()]
         return not function.__closure__ and _IMMUTABLE.issuperset(map(type, bound_values))
+    # Classes are accepted, and so are built-in functions, whose `__self__` is their module.
     return isinstance(function, type) or isinstance(getattr(function, "__self__", None), ModuleType)
 
 

@@ -1,4 +1,8 @@
-"""Records the inputs of one call whose result may be reused, and stores the record with its jobs."""
+"""Records the inputs of one call whose result may be reused, and stores the record with its jobs.
+
+Inputs are the files, environment variables and other things that the call has used. A recording collects them in its
+`footprint`. Doubts are warnings that are stored with the result.
+"""
 
 from __future__ import annotations
 
@@ -59,17 +63,19 @@ class RecordedCall:
         self._recorder.close(self._recording)
 
     def begin(self, function: Any, arguments: Sequence[Any], package: str = "") -> None:
-        """Note the user's function and its arguments. `package` is the package of a task."""
+        """Start to record a call of the user's function with these arguments. `package` is the package of a task."""
         recorder = self._recorder
         running = self._running
         if package:
             task_packages.add(package)
+        # The directory of the loaded code bundle is the project's directory.
         if not recorder.project and (entered := programs.entered) is not None:
             recorder.project = entered.bundle.directory
             recorder.is_portable = entered.bundle.is_isolated
 
         recorder.begin(self._recording, (function, programs.initializer), arguments)
         running.record_so_far = self._record_so_far
+        # A job that continues from saved values also depends on the inputs of its earlier attempts.
         if True in map(_MAY_HAVE_SAVED, running.metadata):
             for earlier in filter(None, [job._saved.read_earlier_inputs() for job in running.jobs()]):
                 recorder.resume(self._recording, earlier)
@@ -107,6 +113,10 @@ class RecordedCall:
                 job._saved.save_inputs(record, is_final=True)
 
     def _record_so_far(self, comm: Any = None) -> bytes:
+        """Return the packed record of the inputs up to now, which is stored with a value that the job saves.
+
+        With the MPI communicator `comm`, only add the other ranks' inputs to this rank's recording, and return b"".
+        """
         if comm is not None:
             local_record = self._record_so_far()
             for other_record in {*comm.allgather(local_record)} - {local_record, b""}:
@@ -121,13 +131,14 @@ class RecordedCall:
     def finish(self) -> bytes:
         """Return the packed record of a call that has returned, or b"" if it has used nothing."""
         self._record_doubts()
+        # A signal may have cut the call short. An input of unknown state keeps the result from being reused.
         if self._running.is_distrusted:
             self._recording.earlier_inputs = {
                 **(self._recording.earlier_inputs or {}),
                 (READ, "a signal during the call"): UNKNOWN,
             }
         if self._recording.footprint is not None:
-            self._recording.footprint.on_creation = object
+            self._recording.footprint.on_creation = object  # Calling `object` does nothing, so this removes the hook.
         return self._recorder.record(self._recording)
 
     def _renew_saved_record(self) -> None:

@@ -43,10 +43,12 @@ class Output:
         if self._keeps_all and self._size > 2 * EXCERPT_BYTES and not self._lost_reason:
             self._spool(data)
 
+        # Fill the head of the excerpt first. The tail keeps the latest of the remaining bytes.
         free_bytes = EXCERPT_BYTES - len(self._head)
         self._head += data[:free_bytes]
         self._tail = (self._tail + data[free_bytes:])[-EXCERPT_BYTES:]
 
+        # Log the complete lines. An incomplete line is logged too at EOF, or if it is too long.
         self._partial_line += data
         end = max(self._partial_line.rfind(b"\n"), self._partial_line.rfind(b"\r")) + 1  # progress bars use only \r
         if not data or len(self._partial_line) - end > LINE_MAX:
@@ -79,6 +81,7 @@ class Output:
 
         A failure must not fail the job. The reader reports it, with the reason if that could be saved.
         """
+        # Nothing needs saving if the result has the whole text, or if the job has failed and its error has room for it.
         if not self._keeps_all or not (is_excerpt(self.text) or (has_failed and self._size > OUTPUT_MAX)):
             return
         from ...client.connection.operations import save_value  # Imported late to keep startup fast.
@@ -91,9 +94,13 @@ class Output:
         blocks: Any = [self._head + self._tail] if self._file is None else _Blocks(self._file, self._size)
         with suppress(PenstockError):
             connection = origin.get_client(min(SAVE_TIMEOUT_S, max(0.1, end_s - time.monotonic())))._connection
+            # The saved value is a msgpack array of two items (0x92): the checksum of the excerpt, and then the output
+            # or the reason why it was lost.
             prefix = b"\x92" + pack(checksum_excerpt(self.text))
             value = None
             try:
+                # Small output goes into the value itself; the 5 bytes are for its msgpack header. Large output is
+                # stored separately, and the value is a stub that refers to it.
                 if (
                     not self._lost_reason
                     and self._size < min(SAVED_BYTES, stub_threshold(connection)) - len(prefix) - 5

@@ -21,10 +21,12 @@ LEVELS: Final = 8
 
 def warn_of_communicators(running: Running, comm: Any, function: Any, arguments: list[Any]) -> None:
     """Warn about an unpickled argument or method whose object holds a communicator. A bare communicator is safe."""
-    if comm.Get_rank() or comm.Get_size() == 1:
+    if comm.Get_rank() or comm.Get_size() == 1:  # Only rank 0 warns, and only in a call with several ranks.
         return
+
     while type(function) is partial:
         function, arguments = function.func, [*arguments, *function.args, *function.keywords.values()]
+    # For a bound method, examine the object to which it is bound.
     values = (argument.__self__ if type(argument) is MethodType else argument for argument in (function, *arguments))
     for name in {type(value).__name__ for value in values if _holds_communicator(value)}:
         running.log([
@@ -35,13 +37,16 @@ def warn_of_communicators(running: Running, comm: Any, function: Any, arguments:
 
 
 def _holds_communicator(value: object) -> bool:
+    """Return whether an object refers to a communicator with several ranks, through at most LEVELS references."""
     comm_class = sys.modules["mpi4py.MPI"].Comm
     level = [value]
     for _ in range(LEVELS):
+        # Search level by level, without duplicates. Do not look inside classes, modules, functions or communicators.
         objects = {
             id(item): item for item in level if not issubclass(type(item), (type, ModuleType, FunctionType, comm_class))
         }
         level = gc.get_referents(*objects.values())[:SEARCHED_MAX]
+        # A null communicator is false, and has no size.
         if any(issubclass(type(item), comm_class) and item and item.Get_size() > 1 for item in level):  # type: ignore[attr-defined]
             return True
     return False

@@ -49,6 +49,7 @@ class AllowedModules:
                 missing_module_hint() if isinstance(error, ModuleNotFoundError) else "",
             ) from error
 
+        # Follow a path such as "Class.method". Only the attributes of the module itself and of classes are looked up.
         target: Any = module
         for part in path.split("."):
             target = getattr(target, part, None) if target is module or isinstance(target, type) else None
@@ -86,10 +87,11 @@ class AllowedModules:
 
 
 def function_tasks(queue: str, allow: Sequence[str]) -> dict[str, Task[..., Any]]:
-    """Return the built-in tasks that call functions from the allowed modules, or none if `allow` is empty."""
+    """Return the built-in tasks that call functions from the allowed modules, by name, or {} if `allow` is empty."""
     if not allow:
         return {}
     loaders: dict[str, Callable[..., LoadedCall]] = {FUNCTION: make_named_loader(AllowedModules(allow).find)}
+    # A pickle or a code bundle can contain any code, so these tasks exist only if all modules are allowed.
     if EVERYTHING in allow:
         loaders |= {
             PICKLED: load_pickled,
@@ -97,7 +99,10 @@ def function_tasks(queue: str, allow: Sequence[str]) -> dict[str, Task[..., Any]
             VERSIONED_CALL: load_bundled,
             BUNDLED: _refuse_without_bundle,
         }
+
+    # The third argument says whether the task's calls are pickled.
     tasks = [BuiltInTask(name, load, name != FUNCTION, queue=queue) for name, load in loaders.items()]
+    # Each task has a twin that runs on MPI ranks, and some have another twin for MPI batches.
     for name, load in loaders.items():
         tasks.append(BuiltInTask(name + ON_RANKS, load, name != FUNCTION, queue=queue, ranks="all"))
         if name in (CALL, VERSIONED_CALL, BUNDLED):
@@ -136,12 +141,17 @@ def check_allowed(names: Sequence[str]) -> None:
 
 
 def find_function_refusal(name: str | None) -> InvalidArgument | None:
-    """Return the error for a function call that this pool does not allow, or None for any other job."""
-    if (name := without_suffix(name)) == FUNCTION:
+    """Return the error that explains why this pool lacks the built-in task `name`, which calls a function.
+
+    Return None if `name` is any other task. The suffix of a task's MPI variant is ignored.
+    """
+    name = without_suffix(name)
+    if name == FUNCTION:
         return InvalidArgument(
             "the job calls a plain function, and this pool runs only its tasks",
             "start a pool with `penstock pool start --allow MODULE`",
         )
+    # The rest of such a name is the submitter's Python version, and VERSIONED_CALL has the pool's version.
     if name is not None and name.startswith(f"{CALL}.") and name != VERSIONED_CALL:
         return make_python_mismatch_error(name.removeprefix(f"{CALL}."), [PYTHON])
     if name in (PICKLED, CALL, VERSIONED_CALL, BUNDLED):

@@ -45,6 +45,7 @@ def find_shadowing_error(name: str) -> InvalidArgument | None:
     if user_file is None or loaded is None:
         return None
 
+    # Nothing is shadowed if the loaded module is the user's package or the user's file.
     file = getattr(loaded, "__file__", None)
     directories = getattr(loaded, "__path__", ())
     if any(Path(directory).resolve() == Path(top).resolve() for directory in directories) or (
@@ -60,14 +61,15 @@ def find_shadowing_error(name: str) -> InvalidArgument | None:
 
 
 def _choose_hint(module_name: str, error: BaseException) -> str:
-    if module_name.endswith(".py"):
+    """Return advice on how to fix the `error` that importing the tasks module has raised."""
+    if module_name.endswith(".py"):  # The user has given a path instead of a module name.
         parts = Path(module_name).with_suffix("").parts
         return f"give the name of the module: {'.'.join(parts) if all(map(str.isidentifier, parts)) else parts[-1]}"
     if isinstance(error, (Timeout, NoQuorum)):
         return f"put what needs a broker under {MAIN_GUARD}: the pool imports the module before it runs jobs"
     if not isinstance(error, ModuleNotFoundError):
         return f"`python -c 'import {module_name}'` must work"
-    if error.name != module_name.partition(".")[0]:
+    if error.name != module_name.partition(".")[0]:  # The tasks module exists, but something that it imports does not.
         return missing_module_hint()
     return "go to the directory in which it lies, or add that directory to PYTHONPATH"
 

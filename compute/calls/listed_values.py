@@ -1,4 +1,8 @@
-"""Fetches the bundle and the large arguments that an executor has stored for a job."""
+"""Fetches the bundle and the large arguments that an executor has stored for a job.
+
+`origin` gives access to the job's broker, and `reference` names the job's code bundle and the owner of the values. A
+private executor keeps its values in files instead of the broker, and their owner is then FILES.
+"""
 
 from __future__ import annotations
 
@@ -30,15 +34,17 @@ def buffer_of(
     origin: JobOrigin, reference: Reference, job: JobMetadata | None, name: str, directory: Path | None
 ) -> Any:
     """Return a stored argument as a private buffer that the call may change. It is cached in `directory`, if any."""
-    is_shared = name in _seen
+    is_shared = name in _seen  # A value that this process needs twice is probably shared by many calls.
     if len(_seen) >= SEEN_MAX:
         _seen.clear()
     _seen.add(name)
 
+    # Use the executor's own file if there is one, or else the cache. If the disk is full, download into memory.
     if (path := _path_of(origin, reference, name)) is not None:
         return load_private_buffer(path, is_shared)
     fetch = partial(download, origin, reference, job, name)
     if directory is not None:
+        # The cache must not delete the other values that this job needs.
         needed = () if job is None else {*map(name_of, read_header_ids(job.headers))}
         try:
             return ValueCache(directory, origin.pool_directory, needed).buffer_of(name, is_shared, fetch)
@@ -46,7 +52,8 @@ def buffer_of(
             if error.errno not in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
                 raise
             _warn_once(origin.pool_directory or str(directory))
-    fetch((data := bytearray()).extend)
+    data = bytearray()
+    fetch(data.extend)
     return data
 
 
@@ -82,6 +89,7 @@ def download(
         write(part)
 
     try:
+        # The first part comes with the total size. Then read the rest, starting after the first part.
         size, (first,) = connection.run(parts.read_next_parts(job.queue, job.offset, id, 0, None))
         announce(size)
         write_part(first)

@@ -25,12 +25,17 @@ class LostFiles:
         self._warned: set[str] = set()
 
     def warn(self, running: Running) -> None:
-        """Add a warning to the log of a call that has ended, if there are such files. Each program gets only one."""
+        """Add a warning to the log of a call that has ended, if files in the tree were created or changed.
+
+        Each submitting program gets only one warning.
+        """
+        # Skip the search if nothing has changed since the last search that found nothing.
         if self._clean and all(_read_ctime_ns(path) == at_ns for path, at_ns in self._clean.items()):
             return
         if (reference := reference_in(running.headers)) is None or reference.program in self._warned:
             return
 
+        # Collect the change time of each directory and file.
         directories = dict[str, int]()
         files = dict[str, int]()
         self._clean = {}
@@ -47,6 +52,7 @@ class LostFiles:
                 "or write to an absolute path on a shared disk"
             ])  # fmt: skip
         elif max(directories.values(), default=0) + TICK_NS < time.time_ns():
+            # The change times are old enough to reveal any later change, so remember them.
             self._clean = directories | {path: at_ns for path, at_ns in files.items() if not path.endswith(".py")}
 
 

@@ -35,7 +35,11 @@ def find_confinement(path: str, job: CurrentJob, running: Running) -> Confined |
 
 
 def _is_of_admin(client: Client, id: str) -> bool:
-    """Ask the broker, which keeps the user through retries, moves and schedules. An ended job is not trusted."""
+    """Return whether the job with this id was submitted by an admin, or without a user.
+
+    The broker is asked, because it keeps the user through retries, moves and schedules. The result is False if the job
+    is not leased or running any more, or if its user was removed.
+    """
     from ...client.connection.operations import ask
 
     queue, _, offset = id.rpartition("/")

@@ -41,10 +41,14 @@ class ParentValues:
     """The results of one job's parents. A future that a pickled call has twice is one object, as in a plain call."""
 
     def __init__(self, origin: JobOrigin, headers: Headers, references: list[ParentValue]) -> None:
+        """Fetch the outcomes of all parents that the `references` in the job's arguments stand for."""
+        # `_parents` has (queue, first offset, count) ranges. In the flat list of all parents, `_starts` has the
+        # position at which each range starts, followed by the total number.
         self._origin, self._parents = origin, client_header(headers, AFTER) or ()
         self._starts = [*accumulate((count for _, _, count in self._parents), initial=0)]
         self._outcomes: dict[Job, JobOutcome] = {}
         self._values: dict[int, Any] = {}  # by the `id` of their references
+
         needed_jobs = sorted({job for reference in references for job in self._list_jobs(reference)})
         try:
             for queue, jobs in groupby(needed_jobs, lambda job: job[0]):
@@ -55,6 +59,7 @@ class ParentValues:
             raise InvalidArgument(f"the pool cannot read the result of a parent: {error.message}", error.hint) from None
 
     def _list_jobs(self, reference: ParentValue) -> Iterator[Job]:
+        """Yield the (queue, offset) of each parent that a reference stands for. `place` counts from the last parent."""
         first = self._starts[-1] + reference.place
         count = 1 if reference.number is None else reference.number
         if count and not 0 <= first <= self._starts[-1] - count:
@@ -64,11 +69,16 @@ class ParentValues:
             yield self._parents[index][0], self._parents[index][1] + position - self._starts[index]
 
     def value(self, reference: ParentValue, is_rebuilt: bool = False) -> Any:
-        """Return what a reference stands for. With `is_rebuilt`, the caller converts it to an annotated type."""
+        """Return the result, or the list of results, that a reference stands for. Each reference is loaded once.
+
+        Raises InvalidArgument if a parent has no result. With `is_rebuilt`, the caller converts the value to an
+        annotated type.
+        """
         if id(reference) not in self._values:
             outcomes = [self._outcomes[job] for job in self._list_jobs(reference)]
             if not reference.is_pickled and outcomes:
                 self._origin.read(lambda client: client._run(_prepare_outcomes(outcomes)))
+            # Raise for the first parent that has an error, if there is one.
             for error in filter(None, (outcome.error for outcome in outcomes)):
                 raise InvalidArgument(f"an argument is the result of a job that has none: {error.message}") from error
             loaded = [*map(self._unpickle if reference.is_pickled else partial(_unpack_value, is_rebuilt), outcomes)]
@@ -76,6 +86,10 @@ class ParentValues:
         return self._values[id(reference)]
 
     def _unpickle(self, outcome: JobOutcome) -> Any:
+        """Unpickle a parent's result.
+
+        A large result is only a stub that refers to a stored value, which is then read.
+        """
         if outcome.data is None or not is_stub(outcome.data):
             return pickle.loads(outcome.value)
         files = files_of(self._origin.client._connection)
@@ -93,9 +107,10 @@ def _fetch_outcomes(queue: QueueRef, offsets: list[int], client: Any) -> list[Jo
 
 
 def _read_outcomes(queue: str, offsets: list[int]) -> Steps[list[JobOutcome]]:
-    """Read the outcomes of finished jobs. Large results stay stubs."""
+    """Read the outcomes of finished jobs. Large results stay stubs, which only refer to the stored values."""
     if len(offsets) <= SINGLE_READS_MAX:
-        yield AllOf(requests := [Request("job_result", {"queue": queue, "offset": offset}) for offset in offsets])
+        requests = [Request("job_result", {"queue": queue, "offset": offset}) for offset in offsets]
+        yield AllOf(requests)
         return [JobOutcome.from_answer(queue, *pair) for pair in zip(offsets, requests, strict=True)]
 
     reading = ArrayReading(queue, spans_of(offsets), Deadline(None))
@@ -137,8 +152,11 @@ def fill_function_arguments(
 def fill_task_arguments(
     arguments: Mapping[str, Any], headers: Headers, signature: Signature | None, origin: JobOrigin | None
 ) -> dict[str, Any]:
-    """Return the arguments of a task that refer to its parents, with the results in place of the references."""
-    parents = _parents_of(arguments, headers, False, origin)
+    """Return those arguments of a task that refer to its parents, with the results in place of the references.
+
+    The other arguments are left out. With a `signature`, the results are converted to the annotated types.
+    """
+    parents = _parents_of(arguments, headers, False, origin)  # False: a task's parents must not be unpickled.
     filled = {}
     for name, value in arguments.items():
         if contains(value, ParentValue):

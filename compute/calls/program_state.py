@@ -1,4 +1,8 @@
-"""Gives a worker process the state of the program that has submitted a call, or warns that its own state differs."""
+"""Gives a worker process the state of the program that has submitted a call, or warns that its own state differs.
+
+The state consists of values such as the globals of modules, `sys.argv` and `os.environ`. A program sends a
+*description* of it, which has either the values themselves or only digests for a comparison.
+"""
 
 from __future__ import annotations
 
@@ -37,34 +41,39 @@ class ProgramStates:
     def __init__(self) -> None:
         self._descriptions: dict[str, dict[str, Any]] = {}
         self._comparisons: dict[str, Comparison] = {}
-        self._receiver: Receiver | None = None
-        self._fetch: Fetch = str
-        self._warned: set[tuple[str, str]] = set()
-        self._draws: Draws | None = None
+        self._receiver: Receiver | None = None  # installs the program's values, once any have been sent
+        self._fetch: Fetch = str  # reads a stored value by name; `str` is a placeholder until `take` sets it
+        self._warned: set[tuple[str, str]] = set()  # the (bundle header, text) of each warning that was logged
+        self._draws: Draws | None = None  # observes the global random number generators, if that is needed
         self._seeded: dict[str, int] = {}  # when the program has seeded each global generator
         self._watched_s: dict[str, float] = {}  # by the name of a function
 
     def take(
         self, running: Running, header: str, space: Namespace, fetch: Fetch, keep_state: Callable[[], None]
     ) -> dict[str, str] | None:
-        """Take the program's values, if it has sent them. Only a process that serves this one program may call this.
+        """Install the program's values, if it has sent them. Only a process that serves this one program may call this.
 
-        Return the dictionary that collects the values that could not be taken, or None if no values were sent.
+        Return the dictionary that collects the values that could not be installed, or None if no values were sent.
+        `keep_state` is called so that the new environment is not reset after the job.
         """
+        # The header is either the path of a file, or just the hash of a value that the broker stores.
         directory, digest = os.path.split(header)
         self._fetch = (lambda name: _read_file(Path(directory, name))) if directory else fetch
         if directory and not os.path.isdir(directory):
             log.warning("this call runs without sys.argv and without its program's changes to modules and os.environ")
         elif "values" in (description := self._load_description(header, lambda: self._fetch(digest))):
             self._receiver = self._receiver or Receiver(space, lambda name: self._fetch(name), directory)
+            # Unseeded random numbers matter if results are reused, or if the call runs on MPI ranks.
             if "seeded" in description and (description["reuses"] or is_on_ranks()):
                 self._draws = self._draws or Draws()
                 self._seeded = description["seeded"]
                 self._watched_s = {}
                 self._draws.begin()
+
             self._receiver.take(description)
             if self._draws is not None:
                 self._draws.record_import_seeds()
+
             while self._receiver.warnings:
                 self._warn_once(running, text := self._receiver.warnings.pop(0))
                 process_doubts[text] = None
@@ -72,27 +81,32 @@ class ProgramStates:
         return None if self._receiver is None else self._receiver.failures
 
     def watch_draws(self, running: Running, name: str, has_initializer: bool) -> Callable[[], list[tuple[str, int]]]:
-        """Return a function to call after the running call.
+        """Start to watch which global random number generators a call of the function `name` uses without a seed.
 
-        It returns the result of `Draws.find_unseeded`, and may warn.
+        Return a function to call after the call. It may warn, and returns (package, when) for each such generator,
+        where `when` tells when this worker has seeded it. The list is empty if the call is not watched.
         """
         # A call that continues from a checkpoint may restore the state of a generator instead of seeding it.
         draws = None if any(job.may_have_saved for job in running.metadata) else self._draws
         now_s = time.monotonic()
         if draws is None or now_s < self._watched_s.get(name, 0) + WATCH_S:
-            return list
+            return list  # Calling `list` returns an empty list.
         self._watched_s[name] = now_s
         draws.begin()
 
         def finish() -> list[tuple[str, int]]:
+            """Return (package, when) for each generator that the call has used without a seed, and warn of risks."""
+            # If the executor has an initializer, report only the generators that were never seeded.
             unseeded = [
                 (package, when) for package, when in draws.find_unseeded() if when == NEVER or not has_initializer
             ]
             for package, when in unseeded:
+                # NEVER < ON_IMPORT < LATER, so this means that the program has set a seed that the worker lacks.
                 if self._seeded.get(package, NEVER) > when:
                     self._warn_once(running, seed_warning(name, package))
-                elif when != NEVER and is_on_ranks():
-                    self._warn_once(running, text := repetition_warning(f"the global generator of {package}"))
+                elif when != NEVER and is_on_ranks():  # Each new group of MPI ranks starts from the same seed.
+                    text = repetition_warning(f"the global generator of {package}")
+                    self._warn_once(running, text)
                     running.doubts += (text,)
             return unseeded
 
@@ -104,6 +118,7 @@ class ProgramStates:
 
     def check(self, running: Running, header: str, fetch: Fetch, may_see_libraries: bool) -> bool:
         """Return whether all values equal the program's. If not, warn, and keep the job's result from being reused."""
+        # If the program has sent its values, only those that could not be installed differ. Otherwise compare digests.
         if self._receiver is not None:
             names = self._receiver.failures
             for name, reason in [*names.items()]:
@@ -123,8 +138,14 @@ class ProgramStates:
         return not names
 
     def _compare(self, running: Running, header: str, fetch: Fetch, may_see_libraries: bool) -> list[str]:
+        """Return the names of the values that differ between this process and the description that `header` names.
+
+        The comparison is kept, and each call extends it to newly imported modules. If the description cannot be read,
+        nothing is compared.
+        """
         if header not in self._comparisons:
             try:
+                # Only a hash names a description that the broker stores. The path of a file is ignored.
                 description = self._load_description(header, lambda: fetch(header)) if header.isalnum() else {}
             except (InvalidArgument, PermissionDenied) as error:
                 self._warn_once(running, f"the pool cannot compare its values with the program's: {error.message}")

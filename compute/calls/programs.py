@@ -80,7 +80,9 @@ class Programs:
     def start_comparing(self, module: str = "") -> None:
         """Start comparing the submitter's code and library versions with the pool's, once per submitting program.
 
-        `module` is the module of the function that the current job calls.
+        `module` is the module of the function that the current job calls. If this process has loaded the program's code
+        bundle, only the libraries can differ, and `compare_libraries` checks them later. Otherwise the source files are
+        compared now.
         """
         running = running_call()
         header = running.headers.get(BUNDLE) if running is not None and self.is_pool else None
@@ -92,7 +94,7 @@ class Programs:
         self._compared_headers.add(header)
         if self.entered is not None:
             self._libraries = dict(self.entered.bundle.libraries)
-            self._module_count = 0
+            self._module_count = 0  # This makes the next `compare_libraries` run.
         elif (reference := reference_in(running.headers)) is not None:
             _compare_files(running, reference, module)
 
@@ -108,11 +110,11 @@ class Programs:
             return
         running = running_call()
         if running is not None and self.is_pool and type(header := running.headers.get(STATE)) is str:
-            # Only an import can add values to a comparison.
-            mark = header, len(sys.modules), self.entered
-            if mark != self._last_agreement or self._failures:
+            # Skip the check if the last one agreed in the same circumstances. Only an import can add values to it.
+            circumstances = header, len(sys.modules), self.entered
+            if circumstances != self._last_agreement or self._failures:
                 agrees = self._states.check(running, header, partial(self._fetch, running), self.entered is not None)
-                self._last_agreement = mark if agrees else None
+                self._last_agreement = circumstances if agrees else None
 
     def watch_draws(self, running: Running | None, function: Any) -> Callable[[], list[tuple[str, int]]]:
         """Call `ProgramStates.watch_draws` if this worker gets the values of its program."""
@@ -124,6 +126,7 @@ class Programs:
 
     def compare_libraries(self) -> None:
         """Write a warning to the job's log for each imported library whose version differs from the submitter's."""
+        # There is only something to do if libraries are left to compare, and modules were imported since the last time.
         if not self._libraries or self._module_count == len(sys.modules) or (running := running_call()) is None:
             return
         from ...capture.code.surroundings import library_versions
@@ -139,8 +142,9 @@ class Programs:
                 )
 
     def load(self, function: Sequence[Any], arguments: Sequence[Any], namespace: str) -> tuple[Any, Any, Any]:
-        """Unpickle an executor call, and return (function, args, kwargs).
+        """Unpickle an executor call, and return (function, args, kwargs). Raises InitializerFailed.
 
+        `function` and `arguments` are packed pickles, and `namespace` names the submitting program's global variables.
         The executor's initializer runs first, unless it has already run in this process.
         """
         running = running_call()
@@ -151,10 +155,12 @@ class Programs:
 
         header = running.headers.get(BUNDLE)
         state = running.headers.get(STATE)
+        # A process that serves only this program (`only_for`) takes over the program's state whenever it has changed.
         if state != self._state and type(state) is str and self.entered is not None and self.entered.bundle.only_for:
             self._failures = self._states.take(running, state, space, fetch, self.entered.keep_state)
             self._state = state
 
+        # Run the initializer once per bundle. If it has failed, all later calls fail too.
         if type(header) is str:
             if header not in self._initializer_errors:
                 self._initializer_errors[header] = self._initialize(running, space, fetch)
@@ -165,6 +171,10 @@ class Programs:
         return space.load(function, fetch), args, kwargs
 
     def _get_namespace(self, name: str) -> Namespace:
+        """Return the namespace with a program's global variables, creating it if necessary.
+
+        If a bundle is loaded, the namespace also becomes the module `__main__`.
+        """
         space = self._namespaces.pop(name, None)
         if space is None:
             from ...capture.objects.unpickling import Namespace
@@ -173,9 +183,10 @@ class Programs:
             if self.entered is not None and (path := script_path_of(self.entered.bundle, self.entered.cache)):
                 space.module.__file__ = path
                 if may_import_script(self.entered.bundle, path):
+                    # Without a spec, the processes that `multiprocessing` spawns import the script from `__file__`.
                     space.module.__spec__ = None
             if len(self._namespaces) >= NAMESPACES_MAX:
-                del self._namespaces[next(iter(self._namespaces))]
+                del self._namespaces[next(iter(self._namespaces))]  # Drop the least recently used namespace.
 
         self._namespaces[name] = space
         if self.entered is not None:
@@ -183,12 +194,15 @@ class Programs:
         return space
 
     def _initialize(self, running: Running, space: Namespace, fetch: Fetch) -> BaseException | None:
+        """Run the executor's initializer if there is one, and return the exception that it raised, or None."""
         if self.entered is not None:
             packed = self.entered.bundle.initializer
         else:
+            # Without a loaded bundle, the initializer runs only in `penstock.testing`, and not in a pool.
             reference = reference_in(running.headers)
             packed = b"" if reference is None or self.is_pool else _bundle_of(running, reference).initializer
         if not packed:
+            # The caller adds an entry for each bundle, so keep the dictionary bounded.
             if len(self._initializer_errors) >= PROGRAMS_MAX:
                 self._initializer_errors.clear()
             return None
@@ -239,6 +253,7 @@ def _compare_files(running: Running, reference: Reference, module: str) -> None:
     names = [
         name
         for name in sorted(pool_modules.keys() & program_modules.keys())
+        # The bundle has either the text of a module or only its digest.
         if program_modules[name].text not in (pool_modules[name].text, digest_of(pool_modules[name].text).encode())
     ]
     if names:

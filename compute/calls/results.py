@@ -32,10 +32,13 @@ class Encoder:
     is_pickled = False  # A pickle has the record of its call's inputs at its end. Other records are saved values.
 
     def __init__(self, task: Task[..., Any] | None = None) -> None:
+        """Create an encoder for the results of `task`, or for the calls of an executor if `task` is None."""
         self._task = task
-        self._may_warn = task is not None
-        self._packer: ResultPacker | None = None
-        self.marks_classes = False  # Whether a result that needs no conversion may still need a mark.
+        self._may_warn = task is not None  # Whether the warning about enum results is still to be considered.
+        self._packer: ResultPacker | None = None  # Converts results of the annotated return type.
+        # Whether a result that needs no conversion may still need a mark, which tells the receiver to restore a class
+        # such as a named tuple.
+        self.marks_classes = False
         if task is not None and task._returns is not None:
             from ..tasks import typed_results  # Most tasks return plain values.
 
@@ -43,10 +46,14 @@ class Encoder:
             self.marks_classes = task._returns.names_lost_class
 
     def pack(self, result: Any, record: bytes = b"") -> bytes | InPieces:
-        """Serialize a result. Raises ResultError."""
+        """Serialize a result. Raises ResultError.
+
+        A large result may be returned as `InPieces`, which is packed but not joined. `record` has the inputs of the
+        call, and only `PicklingEncoder` uses it.
+        """
         if type(result) is InPieces:
             return result
-        if type(type(result)) is EnumType and self._may_warn and self._task is not None:
+        if type(type(result)) is EnumType and self._may_warn and self._task is not None:  # A member of an enum.
             self._may_warn = False
             _warn_of_enum(self._task, result)
 
@@ -57,6 +64,7 @@ class Encoder:
                     return self._packer.mark_lost_classes(data, result)
                 return data
             except InvalidArgument:
+                # The result is not a plain value. It can be converted only if it fits the task's return annotation.
                 if self._task is None:
                     raise
                 if self._packer is not None:
@@ -124,13 +132,18 @@ def encoder_of_calls(is_pickled: bool) -> Encoder:
 
 
 def inline_or_store(data: bytes | InPieces, origin: JobOrigin, job: JobMetadata) -> bytes:
-    """Return a packed result in its inline form, or store it and return its stub. Raises ResultError."""
+    """Return a packed result as bytes, or store a large result and return a stub that refers to it.
+
+    Raises ResultError if the result is too large for the broker, or if the storage is full.
+    """
     buffers, head, tail = data if isinstance(data, InPieces) else InPieces([data])
     size = len(head) + sum(map(len, buffers)) + len(tail)
     limit = origin.result_max
-    setting = "max_message"
+    setting = "max_message"  # The option that the error tells the user to raise.
 
     try:
+        # The last argument says whether the result could still be sent inline. If nothing is stored, it is sent that
+        # way.
         if size > origin.inline_max and (ref := origin.store(job, buffers, size <= limit)):
             return pack_stub([head, ref, tail])
     except TooLarge:
@@ -160,23 +173,30 @@ def _pickle_result(result: Any) -> list[Any]:
         return _load_result_pickler()(result)
     except Exception as error:  # The future raises pickle's own error, as with `ProcessPoolExecutor`.
         error.add_note(DID_RUN)
-        _attach_pickle(error, failure := unsendable(error), running_call())
+        failure = unsendable(error)
+        _attach_pickle(error, failure, running_call())
         raise failure from error
     except BaseException as error:
         raise unsendable(error) from error
 
 
 def _attach_pickle(error: Exception, carrier: Exception, running: Running | None) -> None:
-    """Send an exception as a pickle along with `carrier`. If it cannot be pickled, only its text is sent."""
+    """Attach a pickle of `error` to `carrier`, the exception that fails the job.
+
+    A pickle that is too large for an error is saved with the job instead. If the exception cannot be pickled, only its
+    text is sent.
+    """
     with suppress(Exception):
         data = _pickle_error(error)
         if len(data) <= ARGUMENTS_MAX or running is None or running.call is not None:
-            keep_pickle(carrier, data, has_room=running is not None)  # A block has its errors in its result.
+            # `running.call` is set in a block of calls. A block has its errors in its result, so any size fits.
+            keep_pickle(carrier, data, has_room=running is not None)
             return
 
         # Older programs, and all programs if the exception cannot be saved, get a shortened exception.
         arguments = arguments_of(error)
         short_pickle = _dumps(type(error)(*unpack(arguments)) if arguments else WithoutInit(error, is_short=True))
+        # The name after the pickle tells newer programs to read the saved value.
         keep_pickle(
             carrier, (short_pickle if len(short_pickle) < ARGUMENTS_MAX - 100 else _dumps(None)) + SAVED_ERROR.encode()
         )

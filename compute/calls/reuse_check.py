@@ -21,7 +21,11 @@ _local_digests: dict[Any, str] = {}
 
 
 def mark_other_code(function: Task[..., Any] | Callable[..., Any]) -> None:
-    """Mark each job of the running call that expects another fingerprint than this task or function has."""
+    """Mark each job of the running call whose submitter has other code for this task or function than the pool.
+
+    The header REUSE has the digest of the submitter's code. The mark is the saved value OTHER_CODE, which keeps the
+    job's result from being reused.
+    """
     running = running_call()
     assert running is not None
     for job in running.metadata:
@@ -36,6 +40,7 @@ def mark_other_code(function: Task[..., Any] | Callable[..., Any]) -> None:
 
 
 def _digest_of(function: Task[..., Any] | Callable[..., Any]) -> str:
+    """Return the cached digest of the code and globals of a task or function, or "" if it has no reliable digest."""
     if function not in _local_digests:
         try:
             _local_digests[function] = reuse_header_of(

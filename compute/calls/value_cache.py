@@ -49,15 +49,17 @@ class ValueCache(NamedTuple):
                 fcntl.flock(lock, fcntl.LOCK_EX)
                 for draft in self.directory.parent.glob("draft-*"):  # Its process was killed.
                     draft.unlink()
+            # Another process may have downloaded the value while this process waited for the lock.
             with suppress(FileNotFoundError):
                 return self._open(name, is_shared)
 
+            # Download into a draft and rename it, so that other processes never see an incomplete value.
             draft = self.directory.parent / f"draft-{os.urandom(8).hex()}"
             try:
                 with draft.open("wb") as file:
                     fetch(file.write, self._free_space)
                 buffer = load_private_buffer(draft, is_shared=True)
-                draft.rename(self.directory / (name + SHARED_SUFFIX * is_shared))
+                draft.rename(self.directory / (name + SHARED_SUFFIX * is_shared))  # The suffix only if shared.
             finally:
                 draft.unlink(missing_ok=True)
             return buffer
@@ -75,6 +77,7 @@ class ValueCache(NamedTuple):
     def _free_space(self, size: int) -> None:
         """Delete the least recently used values that exceed the limits. Raises OSError if `size` bytes do not fit."""
         entries = self._list_unneeded()
+        # Each entry is (time of the last use, size, path). Find what would be left if all of them were deleted.
         available_bytes = (
             shutil.disk_usage(self.directory).free + sum(entry[1] for entry in entries) - SPARE_BYTES - size
         )
@@ -83,6 +86,8 @@ class ValueCache(NamedTuple):
 
         budget_bytes = min(CACHE_BYTES, available_bytes // DISK_SHARE)
         oldest_s = time.time() - UNUSED_S
+        # Keep values while the budget lasts: first the shared values, then the others, each from the most recently used
+        # on.
         for used_s, length, path in sorted(entries, key=lambda entry: (entry[2].suffix != SHARED_SUFFIX, -entry[0])):
             budget_bytes = budget_bytes if path.suffix == SHARED_SUFFIX else min(budget_bytes, SINGLE_BYTES)
             if length <= budget_bytes and used_s >= oldest_s:
@@ -102,5 +107,6 @@ class ValueCache(NamedTuple):
                 for path in directory.iterdir():
                     if directory != self.directory or path.stem not in self.needed:
                         with suppress(FileNotFoundError):
-                            entries.append(((status := path.stat()).st_mtime, status.st_size, path))
+                            status = path.stat()
+                            entries.append((status.st_mtime, status.st_size, path))
         return entries

@@ -1,4 +1,7 @@
-"""Finds the code for a job that is being debugged, and restores the process afterwards."""
+"""Finds the code for a job that is being debugged, and restores the process afterwards.
+
+A bundle is the copy of the submitting program's modules, directory and environment that comes with a job.
+"""
 
 from __future__ import annotations
 
@@ -39,11 +42,12 @@ def use_bundle(bundle: Bundle, digest: str, is_current: bool) -> Iterator[None]:
     if is_current:
         sources = {name: source.read_again() for name, source in bundle.modules.items()}
         bundle = bundle._replace(modules={name: source for name, source in sources.items() if source is not None})
-    if not os.path.exists(bundle.variables_file):  # A study does not keep the values of variables.
+    if not os.path.exists(bundle.variables_file):  # This file with the environment is temporary, and may be gone.
         bundle = bundle._replace(variables_file="")
 
     top_modules = {name.partition(".")[0] for name in bundle.modules} | {"__main__"}
     with TemporaryDirectory(prefix="penstock-debug-") as cache, _restore_process(top_modules), remembering_tasks():
+        # Start without hooks, and load the bundle as a worker process would. There is no pool code to replace (None).
         hooks.registered.clear()
         enter(bundle, Path(cache), None)
         programs.entered = Entered(digest, bundle, Path(cache), lambda: None)
@@ -52,7 +56,10 @@ def use_bundle(bundle: Bundle, digest: str, is_current: bool) -> Iterator[None]:
 
 @contextmanager
 def _restore_process(top_modules: set[str]) -> Iterator[None]:
-    """Undo what entering a bundle changes. `top_modules` has the top-level modules that the bundle replaces."""
+    """Save the state of the process that loading a bundle changes, and restore it after the `with` block.
+
+    `top_modules` has the top-level modules that the bundle replaces.
+    """
     lists: list[list[Any]] = [sys.path, sys.meta_path, sys.argv, hooks.registered]
     copies = [*map(list, lists)]
     directory = os.getcwd()
@@ -62,6 +69,7 @@ def _restore_process(top_modules: set[str]) -> Iterator[None]:
     saved_state = dict(vars(programs))
     saved_modules = {name: module for name, module in sys.modules.items() if name.partition(".")[0] in top_modules}
 
+    # Reset the global `programs` in place to the attributes of a new instance.
     vars(programs).update(vars(type(programs)()))
     try:
         yield
@@ -91,18 +99,21 @@ def find_local_task(
     (`pool_modules`), or that is in the current directory and defines a function with the task's name.
     """
     if module is None and name is not None and (task := find_task(queue, name)):
+        # The task is already imported. Prefer the name that a pool uses, which may list several modules with commas.
         return task, next(
             (candidate for candidate in pool_modules if sys.modules.keys() & candidate.split(",")), task.__module__
         )
 
     add_cwd_to_path()
-    problem = ""
-    for candidate in (
+    problem = ""  # The first error, which the final error quotes.
+    candidates = (
         [module] if module is not None else dict.fromkeys([*pool_modules, *_find_defining_modules(name or queue)])
-    ):
+    )
+    for candidate in candidates:
         try:
             with refusing_jobs(candidate):
                 tasks = choose_tasks(load_tasks(candidate, [queue]).values(), queue, candidate)
+            # The job may name its task by the full name, by the short name, or not at all.
             short_name = next((task.name for task in tasks.values() if name and full_name(task) == name), name)
             if (task_name := short_name or default_task(tasks)) not in tasks:
                 raise InvalidArgument(f"{candidate} has no task {name!r} for the queue {queue}")
@@ -128,6 +139,7 @@ def _find_defining_modules(name: str) -> Iterator[str]:
 
 def warn_of_other_code(job: str, version: str | None, module: str, allowed: Sequence[str]) -> None:
     """Warn if the local files differ from those of the pool that ran a job with this code `version`."""
+    # The version depends on the modules that the pool allows, so accept the version both with and without `allowed`.
     if not version:
         log.warning("it is unknown which version of the code ran %s, so the local code may differ", job)
     elif version not in (
@@ -142,9 +154,11 @@ def warn_of_other_code(job: str, version: str | None, module: str, allowed: Sequ
 
 
 def reload_from_script(function: Any, bundle: Bundle | None) -> Callable[..., Any]:
-    """Replace a function of the script, and the script's other definitions, by those in its file now.
+    """Run the definitions in the current file of the submitter's script, and return the new version of `function`.
 
-    The script is not run. Globals keep the values that they had, except those that the file sets to a literal once.
+    The rest of the script is not run. Globals keep the values that they had, except those that the file sets to a
+    literal once. A function from another module is returned unchanged. Raises InvalidArgument if the function belongs
+    to the script but cannot be reloaded.
     """
     if isinstance(function, partial):
         return partial(reload_from_script(function.func, bundle), *function.args, **function.keywords)
@@ -155,6 +169,7 @@ def reload_from_script(function: Any, bundle: Bundle | None) -> Callable[..., An
         if not is_of_script:
             return function  # type: ignore[no-any-return]
         raise InvalidArgument("the job's function is in a notebook, or in a script that is gone", "leave out --current")
+    # A lambda or a nested function cannot be looked up by name.
     if isinstance(function, FunctionType) and is_of_script and not function.__qualname__.isidentifier():
         raise InvalidArgument(
             f"{function.__qualname__} has no name under which the script defines it today",
@@ -168,14 +183,16 @@ def reload_from_script(function: Any, bundle: Bundle | None) -> Callable[..., An
 
 
 def _run_definitions(source: Source, namespace: dict[str, Any]) -> None:
-    """Run the imports, definitions and constant assignments at the top level of a script."""
+    """Run the imports, definitions and constant assignments at the top level of a script in `namespace`.
+
+    Warn about the other globals that the script assigns, which keep their old values.
+    """
     tree = ast.parse(source.text, source.path)
     assignment_counts = Counter(
         child.id for child in ast.walk(tree) if isinstance(child, ast.Name) and isinstance(child.ctx, ast.Store)
     )
-    stale_names = {
-        name for name in assignment_counts if name in namespace
-    }  # the globals that keep the values that the job brought
+    # These globals keep the values that the job brought, unless they get a literal below.
+    stale_names = {name for name in assignment_counts if name in namespace}
     future_imports = [node for node in tree.body if isinstance(node, ast.ImportFrom) and node.module == "__future__"]
 
     for node in tree.body:
@@ -185,6 +202,8 @@ def _run_definitions(source: Source, namespace: dict[str, Any]) -> None:
             ):
                 with suppress(ValueError, TypeError):  # The value is not a literal.
                     literal = ast.literal_eval(value)  # type: ignore[arg-type]
+                    # An existing container is kept, because the script may have changed its contents after the
+                    # assignment.
                     if name not in namespace or not isinstance(literal, list | dict | set):
                         namespace[name] = literal
                         stale_names.discard(name)
@@ -193,6 +212,7 @@ def _run_definitions(source: Source, namespace: dict[str, Any]) -> None:
                 exec(
                     compile(ast.Module([*future_imports, node], []), source.path, "exec", dont_inherit=True), namespace
                 )
+                # Existing instances belong to the old class, so update that class instead of replacing it.
                 if isinstance(old_class, type) and isinstance(node, ast.ClassDef):
                     _update_class(old_class, namespace[node.name])
                     namespace[node.name] = old_class

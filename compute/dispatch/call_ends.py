@@ -1,4 +1,9 @@
-"""Handles the end of every call: charges its time to its queue, and applies the verdict from `verdicts.py`."""
+"""Handles the end of every call: charges its time to its queue, and applies the verdict from `verdicts.py`.
+
+A *chunk* is a range of jobs that were sent to a rank together, and `chunk.chunk` is its number. A *group* describes
+the leased jobs that the chunk comes from. A *fault* is the failure of one job, and a *culprit* is a job that made a
+whole call of a batch task fail. A *sizer* chooses the sizes of a batch task's calls, and is None for other tasks.
+"""
 
 from __future__ import annotations
 
@@ -63,6 +68,7 @@ class CallEnds:
         seconds = end.seconds
         if end.kind is not EndKind.RETURNED:  # This includes the wait for a new process, which failures make necessary.
             seconds = max(seconds, self._scheduler.get_uncounted_s(chunk.chunk, self._jobs.clock.now_s()))
+        # Chunks that ran in the same process share its time equally.
         self._charge(chunk, end.size, seconds / (1 + len(end.earlier)))
         for earlier_chunk in end.earlier:
             shared_s = self._scheduler.get_uncounted_s(earlier_chunk.chunk, self._jobs.clock.now_s())
@@ -98,12 +104,14 @@ class CallEnds:
         self, ended_jobs: Sequence[EndedJob], results: Sequence[bytes | None], faults: Sequence[Fault]
     ) -> None:
         """Charge and settle concurrent jobs, each of which had its own call. `faults` indexes `ended_jobs`."""
+        # Learn from the jobs that have succeeded.
         for job, result in zip(ended_jobs, results, strict=True):
             if result is not None:
                 group = self._in_flight.group(job.batch)
                 self._jobs.time_left.record_run(group.task, job.seconds * self._scheduler.concurrency[group.task])
                 self._jobs.renewals.record_success(group)
 
+        # Charge each chunk for its jobs.
         for chunk, chunk_jobs in groupby(ended_jobs, attrgetter("chunk")):
             times = [job.seconds for job in chunk_jobs]
             self._charge(self._scheduler.assignment(chunk), len(times), sum(times))
@@ -114,6 +122,7 @@ class CallEnds:
         self._jobs.settlement.settle(messages, results, faults, 0)
 
     def _charge(self, chunk: Assignment, count: int, seconds: float) -> None:
+        """Add the time of a call of `count` jobs to its queue's share of the pool, and to the pool's time estimates."""
         now_s = self._jobs.clock.now_s()
         work_s = seconds * len(chunk.ranks)
         queue = self._in_flight.group(chunk.batch).queue
@@ -140,6 +149,7 @@ class CallEnds:
         )
 
     def _accept(self, end: CallEnd, sizer: BatchSizer | None) -> None:
+        """Learn from a call in which each job has its own result or error, and settle its jobs."""
         chunk = end.chunk
         faults = end.faults
         group = self._in_flight.group(end.chunk.batch)
@@ -150,9 +160,11 @@ class CallEnds:
 
         if sizer is not None:
             self._jobs.ahead.lower_estimate(end.seconds * len(chunk.ranks) / end.size)
+            # Track the size of a result. The estimate rises at once, but at most halves with each call.
             if results := [*filter(None, end.results)]:
                 sizer.result_bytes = max(total_inline_size(results) / len(results), sizer.result_bytes / 2)
-            # If the shares differ, the failures may be all jobs of the larger shares.
+            # The size has worked if some job has succeeded. But if the jobs are divided unevenly among processes, the
+            # failures may be all jobs of a process with a larger share, so there must be fewer failures than that.
             if len(faults) < (end.jobs_per_process if end.size % len(chunk.processes) else end.size):
                 sizer.record_success(end.jobs_per_process, end.seconds + end.transfer_s, end.wait_s)
             # MPI ranks that fail together may have just one job each, so that no rank has seen a whole list fail.
@@ -171,12 +183,15 @@ class CallEnds:
             self._jobs.requeue([chunk])
 
     def _settle(self, end: CallEnd, seconds: float, results: Sequence[bytes | None], faults: Sequence[Fault]) -> None:
+        """Record the end of a call with the scheduler, and report the outcomes of its jobs to the broker."""
         group = self._in_flight.group(end.chunk.batch)
+        # If the last attempts of a batch task have failed in a shared call, they run again instead of dying.
         is_last_failure = group.is_last and group.batch_max and faults
         if is_last_failure and (spared := self._choose_spared(end, faults)):
             self._spare(end, spared, seconds, results, faults)
             return
 
+        # Update the records and the estimates.
         culprits = [fault for fault in faults if fault.is_culprit]
         end.record()
         if is_last_failure and not culprits:
@@ -185,6 +200,7 @@ class CallEnds:
             self._scheduler.batches.record_end(end.chunk.chunk, end.size, bool(culprits))
         self._scheduler.record_end(end.chunk.chunk, end.size, seconds)
 
+        # Take the jobs out of the pool, and remember the culprits that will be retried.
         in_delivery_order = self._in_flight.find_delivery_order(end.chunk.batch, end.first, end.size)
         messages = self._in_flight.settle(end.chunk.batch, end.first, end.size)
         for fault in culprits:
@@ -197,7 +213,10 @@ class CallEnds:
         self._jobs.settlement.settle(messages, results, faults, end.first)
 
     def _choose_spared(self, end: CallEnd, faults: Sequence[Fault]) -> list[int]:
-        """Return the indexes of the last attempts whose failures do not count, because they have shared a call."""
+        """Return the indexes of the failed jobs whose last attempt does not count, because they have shared a call.
+
+        Jobs that were interrupted, put back or cancelled are not included.
+        """
         group = self._in_flight.group(end.chunk.batch)
         is_cancelled = self._jobs.settlement.cancelled.holds
         if end.chunk.is_alone:
@@ -218,12 +237,15 @@ class CallEnds:
         in_flight = self._in_flight
         group = in_flight.group(batch)
 
+        # Move the spared jobs into a batch of their own, which the scheduler runs in halves.
         spared_group = group._replace(messages=[in_flight.settle(batch, index, 1)[0] for index in spared])
         self._scheduler.search_among(chunk, in_flight.add(spared_group), len(spared))
-        if unsettled := in_flight.find_unfinished(batch, end.first, end.size):
+        unsettled = in_flight.find_unfinished(batch, end.first, end.size)
+        if unsettled:
             end.record()
         self._scheduler.record_end(chunk, end.size, seconds)
 
+        # Settle each range of the other jobs with its own results and faults.
         fault_by_index = {fault.job_index: fault for fault in faults}
         for first, size in unsettled:
             range_faults = [fault_by_index[index] for index in range(first, first + size) if index in fault_by_index]
@@ -231,7 +253,10 @@ class CallEnds:
             self._jobs.settlement.settle(in_flight.settle(batch, first, size), range_results, range_faults, first)
 
     def _record_failure(self, end: CallEnd, sizer: BatchSizer | None) -> None:
-        """Learn from a batch whose jobs run again, and log its error, which no job records if they then succeed."""
+        """Limit the size of the next calls after a batch has failed and its jobs run again.
+
+        The error is logged, at most once in LOG_INTERVAL_S, because no job records it if the jobs then succeed.
+        """
         if sizer is None or end.kind in (EndKind.CANCELLED, EndKind.SUSPECTED):
             return
         sizer.ceiling.record_failure(end.jobs_per_process)

@@ -34,6 +34,10 @@ class CollectiveJobs(MpiStrategy):
         return task.collective
 
     def _send(self, assignment: Assignment, group: Group, jobs: Jobs, team: Team) -> None:
+        """Send one job to all MPI ranks of `team`, unless the job has been cancelled.
+
+        `first` is the job's index in its batch of leased jobs, which `group` describes.
+        """
         chunk, ranks, batch, first, size, *_ = assignment
         if self._jobs.settlement.cancelled.holds(group.messages[first]):
             # Handle the cancellation here, because the job's ranks could each see the cancel flag at a different time.
@@ -44,13 +48,18 @@ class CollectiveJobs(MpiStrategy):
 
         members = [*team.ranks]
         self._calls.add(_Job(self, assignment, group.time_limit_s, team, set(members)))
+        # Start the job's tracing span, whose context goes to the ranks in the metadata.
         metadata = self._jobs.spans.begin(batch, first, jobs.metadata, ranks[0])
         payload = pack([*jobs._replace(metadata=metadata), members])
         for rank in members:
             team.world.send(Frame(Kind.COLLECTIVE, chunk, batch, first, size, rank, payload=payload))
 
     def handle_frame(self, frame: Frame) -> None:
-        """Handle the frame in which one rank of a collective job reports its result, its error or the leftovers."""
+        """Handle a frame from one rank of a collective job, and end the job once all its ranks have replied.
+
+        The frame has the rank's result or error. A CHECKED frame instead reports what the call has left behind in the
+        MPI processes.
+        """
         job = self._calls[frame.chunk]
         assert isinstance(job, _Job)
         if frame.kind is Kind.CHECKED:

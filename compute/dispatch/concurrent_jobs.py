@@ -52,9 +52,8 @@ class _Chunk(NamedTuple):
 class ConcurrentJobs(DispatchStrategy):
     def __init__(self, jobs: PoolJobs, ends: CallEnds) -> None:
         super().__init__(jobs, ends)
-        self._long_chunks: set[int] = (
-            set()
-        )  # The chunks that had long-running jobs at the last call of `check_running`.
+        # The chunks that had long-running jobs at the last call of `check_running`.
+        self._long_chunks: set[int] = set()
         # For each rank that is being killed because of a time limit, the jobs that it had when that was decided.
         self._jobs_at_kill: dict[int, tuple[Running, list[tuple[Assignment, tuple[int, int]]]]] = {}
         # For each rank, the jobs whose threads have exceeded their time limits. They keep their leases until the
@@ -69,7 +68,9 @@ class ConcurrentJobs(DispatchStrategy):
         self._jobs.send(Kind.CONCURRENT, assignment, group, jobs)
 
     def handle_frame(self, frame: Frame) -> None:
+        """Handle a frame in which a worker process reports concurrent jobs that have ended."""
         ended_jobs, results, faults, runs = unpack_ended(frame.payload)
+        # If the process is suspected of being broken, its record of doubt learns how each job has ended.
         if (doubt := self._jobs.scheduler.doubts.get(frame.rank)) is not None:
             for job, result in zip(ended_jobs, results, strict=True):
                 task = self._jobs.in_flight.group(job.batch).task
@@ -78,12 +79,15 @@ class ConcurrentJobs(DispatchStrategy):
         for batch, run in runs:
             self._jobs.record(batch, run, (frame.rank,))
 
+        # A stuck job has exceeded its time limit in a thread, which cannot be stopped. Restart the process, and settle
+        # such jobs only after its death.
         if stuck := [(ended_jobs[fault.job_index], fault) for fault in faults if ended_jobs[fault.job_index].stuck_s]:
             self._stuck.setdefault(frame.rank, []).extend(stuck)
             for job, fault in stuck:
                 call = Call((frame.rank,), job.batch, job.job_index, 1, self._jobs.clock.now_s() - job.stuck_s)
                 self._jobs.spans.record_aborted([call], fault.error)
             self._jobs.workers.restart(frame.rank)
+            # Go on with the other jobs. Each fault refers to its job by position, so renumber the faults.
             unstuck_indexes = [index for index, job in enumerate(ended_jobs) if not job.stuck_s]
             faults = [
                 fault._replace(job_index=unstuck_indexes.index(fault.job_index))
@@ -97,7 +101,11 @@ class ConcurrentJobs(DispatchStrategy):
             self._ends.report_concurrent(ended_jobs, results, faults)
 
     def record_doubts(self, frame: Frame) -> None:
-        """Record the tasks whose last attempts a process refuses, and take back the jobs that it has just refused."""
+        """Record the tasks whose last attempts a process refuses because it may be broken.
+
+        The frame's payload lists these tasks, and is empty once the doubts are over. If the frame names a chunk, the
+        process has just refused its jobs from `frame.first` on, so they wait again.
+        """
         doubts = self._jobs.scheduler.doubts
         tasks = unpack(frame.payload)
         if frame.chunk:
@@ -113,12 +121,17 @@ class ConcurrentJobs(DispatchStrategy):
             yield from self._iter_calls(chunk.assignment, chunk.since_s)
 
     def check_running(self, now_s: float, long_s: float) -> int:
+        """Kill the processes with overdue jobs, and report the jobs that have run for `long_s`.
+
+        Return the number of ranks that are full.
+        """
         chunks = [*self._iter_started_chunks()]
         if chunks:
             self._jobs.schedule_check(long_s)
         # For each rank, the time at which it last started new jobs.
         last_start_s = {chunk.rank: chunk.since_s for chunk in chunks}
 
+        # Kill each process with a job beyond its time limit. Remember which jobs it had, for `handle_death`.
         overdue = {}
         for chunk in chunks:
             limit_s = self._jobs.in_flight.group(chunk.assignment.batch).time_limit_s
@@ -132,6 +145,7 @@ class ConcurrentJobs(DispatchStrategy):
                 self._jobs_at_kill[rank] = process, unfinished
             self._jobs.workers.kill(rank, process, "Timeout", format_timeout(limit_s))
 
+        # Report the jobs of the chunks that have just become long as running.
         already_long = self._long_chunks
         self._long_chunks = {chunk.assignment.chunk for chunk in chunks if now_s - chunk.since_s >= long_s}
         jobs_by_rank: Counter[int] = Counter()
@@ -162,6 +176,7 @@ class ConcurrentJobs(DispatchStrategy):
         """
         running = death.running
         scheduler = self._jobs.scheduler
+        # Fail the jobs that were stuck beyond their time limit, with their own error if they had raised one.
         if stuck := self._stuck.pop(death.rank, None):
             for job, timeout in stuck:
                 (fault,) = self._jobs.in_flight.take_failures(job.batch, job.job_index, 1) or [timeout]
@@ -174,6 +189,8 @@ class ConcurrentJobs(DispatchStrategy):
         calls = (call for chunk in chunks for call in self._iter_calls(chunk, since_s))
         self._jobs.spans.record_aborted(calls, death.error)
 
+        # Report the remaining jobs as one call. `has_crashed` means that the process died while it ran concurrent jobs.
+        # Each item of `unfinished` is (chunk, (first index, count)).
         unfinished = [(chunk, span) for chunk in chunks for span in self._jobs.find_unfinished(chunk)]
         has_crashed = running is not None and running.batch == CONCURRENT
         if not unfinished:
@@ -181,7 +198,8 @@ class ConcurrentJobs(DispatchStrategy):
 
         chunk, (index, _) = unfinished[-1]
         end = CallEnd(EndKind.SUSPECTED, chunk, index, sum(size for _, (_, size) in unfinished), earlier=chunks[:-1])
-        # The job that caused a kill may have finished since, and left an innocent job behind.
+        # Blame a job only if it was the only one. After a kill, it must also have been the only one when the kill was
+        # decided, because the job that caused the kill may have finished since, and left an innocent job behind.
         process, jobs_at_kill = self._jobs_at_kill.pop(death.rank, (None, unfinished))
         if not has_crashed:
             end = end._replace(kind=EndKind.STOPPED)
@@ -192,7 +210,10 @@ class ConcurrentJobs(DispatchStrategy):
         return has_crashed
 
     def _settle_failed(self, chunks: Sequence[Assignment], process_s: float) -> bool:
-        """Settle the jobs whose tasks had raised before their process died, and return whether there were any."""
+        """Settle the jobs whose tasks had raised before their process died, and return whether there were any.
+
+        `process_s` is when the process became ready for concurrent jobs.
+        """
         in_flight = self._jobs.in_flight
         failed = [
             (chunk, fault)
@@ -205,6 +226,7 @@ class ConcurrentJobs(DispatchStrategy):
             self._jobs.record_aborted(call)
 
             concurrency = self._jobs.scheduler.concurrency[in_flight.group(chunk.batch).task]
+            # The job has shared its rank, so it is charged only its part of the time.
             seconds = (self._jobs.clock.now_s() - call.since_s) / concurrency
             job = EndedJob(chunk.chunk, chunk.batch, fault.job_index, seconds, 0.0)
             self._ends.report_concurrent([job], [None], [fault._replace(job_index=0)])

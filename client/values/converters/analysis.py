@@ -43,24 +43,31 @@ def analyse(annotation: Any) -> Converter:
 
 
 def _make_converter(annotation: Any) -> Converter:
+    """Create the converter of an annotation, looking through aliases and wrappers such as `Annotated`.
+
+    Forms that releases before 0.10.0 did not understand are wrapped in a `NewerForm`, together with the converter that
+    those releases used.
+    """
     try:
-        if (resolved := resolve_alias(annotation)) is not None:
+        if (resolved := resolve_alias(annotation)) is not None:  # An alias with names in quotes.
             return NewerForm(_make_converter(resolved), _make_converter(annotation.__value__))
         if (inner := unwrap(annotation)) is not annotation:
             return _make_converter(inner)
-        if (expanded := expand(annotation)) is not annotation:
+        if (expanded := expand(annotation)) is not annotation:  # `ReadOnly[...]`, or an alias with arguments.
             return NewerForm(_make_converter(expanded), analyse(Any))
         converter = _choose_class(annotation)(annotation, analyse)
     except Exception:  # For example, an alias names a class that does not exist at run time.
         log.debug("values are neither checked nor converted for an annotation", exc_info=True)
         return Converter(Any, analyse)
 
+    # A TypedDict that `typing` does not recognize comes from `typing_extensions`.
     if isinstance(converter, records.TypedDictConverter) and not typing.is_typeddict(converter.cls):
         return NewerForm(converter, analyse(Any))
     return converter
 
 
 def _choose_class(annotation: Any) -> type[Converter]:
+    """Return the converter class for an annotation. The base class `Converter` only checks values."""
     cls = typing.get_origin(annotation) or annotation
     arguments = typing.get_args(annotation)
     if cls in UNIONS:
@@ -70,6 +77,7 @@ def _choose_class(annotation: Any) -> type[Converter]:
     if not isinstance(cls, type):
         return Converter
 
+    # `tuple[int, str]` has a fixed length, unlike `tuple[int, ...]`.
     if cls is tuple and arguments and arguments[1:] != (...,):
         return containers.FixedTupleConverter
     if cls in containers.SEQUENCES or cls in containers.SETS:
@@ -82,6 +90,7 @@ def _choose_class(annotation: Any) -> type[Converter]:
 
 
 def _choose_for_class(cls: type) -> type[Converter]:
+    """Return the converter class for a class that is not a standard container. The first matching test decides."""
     if is_time_of_pandas(cls):
         return scalars.PandasTimeConverter
     if is_model(cls):

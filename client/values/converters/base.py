@@ -1,4 +1,9 @@
-"""Defines what every converter can do, and the converter for annotations that name nothing to convert."""
+"""Defines what every converter can do, and the converter for annotations that name nothing to convert.
+
+A value is sent in a *plain* form, such as a dictionary for a dataclass, and the receiver *rebuilds* it from the
+annotation. A *lost class* is a subclass of a built-in container, such as a named tuple or `Counter`, whose values
+arrive as plain tuples or dictionaries. The receiver can *restore* some of these classes if the sender names them.
+"""
 
 from __future__ import annotations
 
@@ -64,6 +69,10 @@ class Converter:
         return self.arguments
 
     def _reaches(self, is_match: Callable[[Converter], Any], follow: Callable[[Converter], Any]) -> bool:
+        """Return whether `is_match` is true for this converter, or for any converter that can be reached from it.
+
+        `follow` returns the converters to visit next. The search gives up after NODES_MAX converters.
+        """
         pending = [self]
         seen = {self}
         while pending and len(seen) < NODES_MAX:
@@ -163,9 +172,14 @@ class Converter:
         return ()
 
     def find_restorable_classes(self, value: Any, subject: str) -> frozenset[str]:
-        """Return the lost classes of a value that its receiver can restore. Warn if a part will arrive otherwise."""
+        """Return the names of the lost classes in a value that its receiver can restore.
+
+        Warn if a part will arrive with another class than it has now. `subject` names the value in the warning.
+        """
         names = self.find_lost_classes(value)
         restorable = frozenset(name for name in names if not name.startswith((UNRESTORABLE, PLAIN_FORM)))
+        # Each remaining name has a prefix of one character: UNRESTORABLE for a class that cannot be restored, or
+        # PLAIN_FORM if a part is plain although it is annotated with the class.
         for name in names - restorable:
             class_name = name[1:]
             if name.startswith(UNRESTORABLE):

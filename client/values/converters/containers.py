@@ -1,4 +1,7 @@
-"""The converters for lists, tuples, sets and dictionaries."""
+"""The converters for lists, tuples, sets and dictionaries.
+
+A `Reading` says where a plain value comes from: `is_json` is true for any JSON, and `is_event` for a JSON message.
+"""
 
 from __future__ import annotations
 
@@ -91,8 +94,13 @@ class MappingConverter(Converter):
         return self.arguments[1] if len(self.arguments) > 1 else self._analyse(Any)
 
     def _rebuild(self, plain: Any, label: str, reading: Reading) -> Any:
+        """Return a new dictionary whose keys and values are converted to their annotated types.
+
+        Any value other than a dictionary is left to the base class, which checks it.
+        """
         if not isinstance(plain, dict):
             return super()._rebuild(plain, label, reading)
+        # Values of these exact types need no conversion.
         key_types = self._key.kept_types
         item_types = self._item.kept_types
         rebuilt = {}
@@ -106,7 +114,10 @@ class MappingConverter(Converter):
         return rebuilt
 
     def _rebuild_key(self, key: Any, label: str, reading: Reading) -> Any:
-        """Rebuild a key. JSON has only strings as keys, also for numbers and the numbers of enums."""
+        """Convert a key to its annotated type. Raises InvalidArgument.
+
+        JSON has only strings as keys, so a string may stand for a number or for the number of an enum member.
+        """
         if reading.is_json and isinstance(key, str) and self._key.annotation is int:
             key = int(key)
         elif reading.is_event and isinstance(key, str) and self._key.cls is timedelta:
@@ -115,6 +126,7 @@ class MappingConverter(Converter):
         try:
             return self._key.rebuild(key, label, reading)
         except InvalidArgument:
+            # Try again with the key parsed as JSON, which turns "1" into 1 and "true" into True.
             if reading.is_event:
                 with suppress(json.JSONDecodeError):
                     return self._key.rebuild(json.loads(key), label, reading)

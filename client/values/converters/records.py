@@ -33,7 +33,9 @@ class RecordConverter(Converter):
 
     @cached_property
     def fields(self) -> dict[str, Converter]:
-        """The converters of those fields."""
+        """The converter of each field whose annotation can be resolved, by name."""
+        # `annotation` has only the class's own type variables filled in. `full_annotation` also resolves inherited type
+        # variables and `Self`. If the two differ, `NewerForm` keeps the simpler one as the fallback.
         variables = find_variables(self.annotation)
         all_variables = find_inherited_variables(self.annotation)
         fields = {}
@@ -61,7 +63,10 @@ class RecordConverter(Converter):
     def _rebuild_fields(
         self, plain: Any, label: str, reading: Reading, nullable: Container[str] = ()
     ) -> dict[str, Any]:
-        """Rebuild the values of a dictionary. The `nullable` fields may be None, whatever their annotations say."""
+        """Return a copy of a dictionary with each field converted to its annotated type. Raises InvalidArgument.
+
+        Unknown keys stay as they are. The `nullable` fields may be None, whatever their annotations say.
+        """
         if not isinstance(plain, dict):
             raise self.describe_mismatch(plain, label)
         fields = self.fields
@@ -152,11 +157,15 @@ class DataclassConverter(RecordConverter):
         super().__init__(annotation, analyse)
         self._declared = {field.name: field for field in dataclasses.fields(self.cls)}
         self._nullable = {name for name, field in self._declared.items() if field.default is None}
+        # The fields that `__init__` does not accept.
         self._without_init = [name for name, field in self._declared.items() if not field.init]
 
     def _rebuild(self, plain: Any, label: str, reading: Reading) -> Any:
+        """Build an instance of the dataclass from a dictionary of its fields."""
         if type(plain) is self.cls:
             return plain
+        # Check the keys, unless they are exactly the fields and all annotations are resolved. An event (a JSON message)
+        # may have further keys, but other values may not.
         if isinstance(plain, dict) and not (plain.keys() == self._declared.keys() and self._is_resolved):
             plain = self._select_fields(plain, label) if reading.is_event else self._refuse_unknown(plain, label)
         values = self._rebuild_fields(plain, label, reading, self._nullable)
@@ -177,7 +186,10 @@ class DataclassConverter(RecordConverter):
         return plain
 
     def _select_fields(self, plain: dict[str, Any], label: str) -> dict[str, Any]:
-        """Return the known fields of an event. The others are ignored, so that senders can add some."""
+        """Return the known fields of an event (a JSON message). Other keys are ignored, so that senders can add some.
+
+        Raises InvalidArgument if a required field is missing, or if the annotation of a given field cannot be resolved.
+        """
         for name, field in self._declared.items():
             if name in plain and name not in self.hints:
                 hint = "define or import that class at the top of the module, outside `if TYPE_CHECKING`"
@@ -199,14 +211,19 @@ class DataclassConverter(RecordConverter):
         if code is None or not code.co_filename.startswith("<string"):  # `dataclass` compiles it from a string.
             return False
 
+        # `__init__` must be the one that `dataclass` has generated, with exactly the fields as parameters after `self`.
         parameters = code.co_varnames[1 : code.co_argcount + code.co_kwonlyargcount]
         is_generated = code.co_qualname.startswith("__create_fn__") and set(parameters) == self._declared.keys()
+
+        # Assigning a field must not run a custom `__setattr__` or a descriptor. The descriptors of slots are harmless.
         sets_plainly = cls.__setattr__ is object.__setattr__ or cls.__dataclass_params__.frozen
         attributes = [vars(base).get(name) for base in cls.__mro__ for name in self._declared]
         has_setter = any(
             hasattr(type(attribute), "__set__") and type(attribute) is not MemberDescriptorType
             for attribute in attributes
         )
+
+        # Neither `__post_init__`, `__new__` nor a metaclass may take part in the call.
         has_hook = hasattr(cls, "__post_init__") or cls.__new__ is not object.__new__
         return is_generated and sets_plainly and not has_setter and not has_hook and type(cls).__call__ is type.__call__
 
@@ -222,8 +239,13 @@ class DataclassConverter(RecordConverter):
         return isinstance(value, str | int | float | dict | list)
 
     def arrives_unchanged(self, value: Any) -> bool:
+        """Return True if the types alone show that the receiver would rebuild an equal instance.
+
+        False proves nothing.
+        """
         if type(value) is not self.cls or not self._only_stores_fields or not self._is_resolved:
             return False
+        # Attributes that are not fields are not sent.
         if hasattr(value, "__dict__") and not value.__dict__.keys() <= self._declared.keys():
             return False
         for name, converter in self._declared_converters:

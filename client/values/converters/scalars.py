@@ -136,6 +136,11 @@ class TimeConverter(ClassConverter):
         return isinstance(value, (str, self.cls)) or (self.cls is timedelta and isinstance(value, int | float))
 
     def _rebuild(self, plain: Any, label: str, reading: Reading) -> Any:
+        """Convert a string or a number to the annotated time class.
+
+        A number is a duration in seconds. It is rounded to milliseconds, except in an event (a JSON message). A value
+        of another type is refused only if it comes from JSON or if `reading.checks_times` is set.
+        """
         if self.cls is timedelta and type(plain) in (int, float) and reading.is_event:
             return timedelta(seconds=plain)
         if self.cls is timedelta and type(plain) in (str, int, float):

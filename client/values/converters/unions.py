@@ -1,4 +1,8 @@
-"""The converter for unions. Plain values do not say what they were, so it has to choose a member."""
+"""The converter for unions. Plain values do not say what they were, so it has to choose a member.
+
+An *event* is a JSON message, and a *record* is a dataclass or a pydantic model. A *lost class* is a class such as a
+named tuple, whose values arrive as plain containers. `reading.classes` names the lost classes that the sender passed.
+"""
 
 from __future__ import annotations
 
@@ -48,14 +52,18 @@ class UnionConverter(Converter):
         return [member for member in self.arguments if isinstance(member, DataclassConverter | ModelConverter)]
 
     def rebuild(self, plain: Any, label: str, reading: Reading) -> Any:
+        """Convert `plain` with the first member of the union that accepts it. Raises InvalidArgument if none does."""
         if type(plain) in self.kept_types:
             return plain
         if reading.is_event and len(self._records) > 1 and isinstance(plain, dict):
             return self._choose_record(plain, label, reading)
         if self.is_choice and not (reading.is_json or reading.checks_times):
-            with suppress(InvalidArgument):  # A wrong value for a time has always been let through, so try again.
+            # A member for times accepts any value by default, so first try with strict checks of times. If that
+            # fails, go on without them, because a wrong value for a time has always been let through.
+            with suppress(InvalidArgument):
                 return self.rebuild(plain, label, reading._replace(checks_times=True))
 
+        # Members whose lost class the sender has passed are tried first, unless the choice is ambiguous.
         restoring = self._find_restoring(plain, reading.classes) if reading.classes else []
         # A converted result may also have been a dataclass, and a wrong choice would be worse than a plain value.
         is_ambiguous = len(restoring) > 1 or (reading.classes is MARKED_RESULT.classes and self._records)
@@ -70,18 +78,20 @@ class UnionConverter(Converter):
             except InvalidArgument as error:
                 if member.cls is not NoneType:
                     errors[member] = error
+        # If only one member other than None has failed, its own error is the most precise.
         raise errors.popitem()[1] if len(errors) == 1 else self.describe_mismatch(plain, label)
 
     def _list_candidates(self, plain: Any, reading: Reading) -> Iterator[Converter]:
         """Yield the members to try. A member that might take the value of another member comes last."""
         last_resorts = []
         for member in self._event_members if reading.is_event else self._members:
-            if _is_foreign(member, reading):
+            if _is_foreign(member, reading):  # It would accept any value, so test the class here.
                 if isinstance(plain, member.cls):
                     yield member
             elif self._is_unlikely(member, plain, reading):
                 last_resorts.append(member)
             elif isinstance(member, NewerForm) and member.is_requested(reading):
+                # Try the strict inner converter now. The `NewerForm` itself is lenient, so it comes last.
                 yield member.converter
                 last_resorts.append(member)
             else:
@@ -89,6 +99,7 @@ class UnionConverter(Converter):
         yield from last_resorts
 
     def _is_unlikely(self, member: Converter, plain: Any, reading: Reading) -> bool:
+        """Return whether `plain` probably belongs to another member, so that `member` should be tried last."""
         if isinstance(member, DictSubclassConverter | SubclassConverter):
             # A job's header would have named the class. An event with the fields of a record is that record.
             has_rival = bool(self._records) or any(other.cls is dict for other in self.arguments)
@@ -98,14 +109,20 @@ class UnionConverter(Converter):
         if member.cls is timedelta and type(plain) is str and not is_written_for_task:  # Python sends it as a number.
             return True
 
+        # For a list, tuple or set, prefer a member of exactly that type.
         if member.cls in COLLECTIONS and type(plain) in COLLECTIONS and member.cls is not type(plain):
             return any(other.cls is type(plain) for other in self.arguments) or not member.has_shape(plain)
 
+        # A member such as `list[int]` checks the value itself, so trying it early does no harm.
         refuses_by_itself = member.check is not None and bool(member.arguments)
         return not refuses_by_itself and not member.has_shape(plain)
 
     def _choose_record(self, plain: dict[str, Any], label: str, reading: Reading) -> Any:
-        """Rebuild an event as the class that has all its fields, or else as the class with its tag. Never guess."""
+        """Rebuild an event as the record class that has all its fields, or else as the class with its tag.
+
+        A tag is a field that is annotated with `Literal`. Raises InvalidArgument if several classes fit equally well.
+        If none fits, the other members of the union are tried.
+        """
         fitting = []
         tagged = []
         reasons = []
@@ -125,6 +142,7 @@ class UnionConverter(Converter):
                 unknown_names = ", ".join(sorted(plain.keys() - known_names))
                 reasons.append(f"{format_annotation(member.annotation)} has no field {unknown_names}")
 
+        # Prefer a class with exactly the event's fields to a class that has further fields.
         best = [record for record in fitting if len(fields_of(record)) == len(plain)] or fitting or tagged
         if len(best) > 1:
             names = " and ".join(type(record).__name__ for record in best)
@@ -141,7 +159,11 @@ class UnionConverter(Converter):
         return {member: RecordConverter(member.annotation, self._analyse) for member in self._records}
 
     def _read_as_dictionary(self, plain: dict[str, Any], label: str, reading: Reading, reasons: list[str]) -> Any:
-        """Rebuild an event that fits none of the classes with another member of the union."""
+        """Rebuild an event that fits none of the record classes with another member of the union.
+
+        If none accepts it, but the union includes `dict`, return the event unchanged. Otherwise raise InvalidArgument
+        with the `reasons` why the record classes did not fit.
+        """
         for member in self._members:
             if member not in self._records and member.annotation is not Any:
                 try:
@@ -161,6 +183,7 @@ class UnionConverter(Converter):
         return [*{member.cls: member for member in reversed(members)}.values()]
 
     def restore(self, plain: Any, classes: Container[str]) -> Any:
+        """Give a value or its parts the lost `classes` back. Return it unchanged unless exactly one member applies."""
         if restoring := self._find_restoring(plain, classes):
             return restoring[0].restore(plain, classes) if len(restoring) == 1 else plain
 
@@ -168,6 +191,7 @@ class UnionConverter(Converter):
         members = [member for member in self._find_shaped(plain) if member.names_lost_class and not member.converts]
         if len(members) == 1:
             return members[0].restore(plain, classes)
+        # Several members have the value's shape, so try each, and see which of them really restores a class.
         candidates = [(member, member.restore(plain, classes)) for member in members]
         restored = [value for member, value in candidates if _has_class(member, value)]
         return restored[0] if len(restored) == 1 else plain
