@@ -55,6 +55,7 @@ class Agent:
         self._lock = lock
         self._is_called = is_called
         self._user = client.whoami().user
+        # The errors that `_report` has last stored, and the monotonic time of that report, which is 0 before the first.
         self._reported: tuple[dict[str, str], float] = {}, 0.0
 
     def turn(self) -> None:
@@ -76,6 +77,7 @@ class Agent:
             if listing.error:
                 errors[name] = listing.error
 
+        # Log only the errors that differ from those of the last report.
         for name, message in errors.items():
             if self._reported[0].get(name) != message:
                 log.warning("%s: %s", name, message)
@@ -109,6 +111,11 @@ class Agent:
         }
 
     def _serve_allocator(self, records: AllocatorRecords, listing: Mapping[str, Listed] | None) -> None:
+        """Decide what one allocator needs, store that decision, and then cancel and submit its batch jobs.
+
+        `listing` is what the batch manager reports about the batch jobs, or None if it did not answer. An allocator
+        that is being removed is deleted once none of its allocations is alive.
+        """
         name = records.name
         settings = records.settings
         manager = MANAGERS[settings.manager]
@@ -116,6 +123,7 @@ class Agent:
         check_program(manager.SUBMIT[0])
 
         decision = decide(records, self._records.observe(records, now_ms, listing))
+        # Clean up after the allocations that have ended since the last turn.
         old_by_tag = {allocation.tag: allocation for allocation in records.allocations}
         allocations = [
             self._clean_up(name, allocation)
@@ -152,7 +160,11 @@ class Agent:
         return last_error
 
     def _submit(self, records: AllocatorRecords, is_lasting: bool) -> bool:
-        """Store a new allocation's record and then submit it. Return whether the batch manager accepted it."""
+        """Store a new allocation's record and then submit it. Return whether the batch manager accepted it.
+
+        The record comes first, so that the next agent can recognize the batch job by its tag if this agent dies. A
+        refusal is stored in the record. `is_lasting` marks an allocation that stays even when it is idle.
+        """
         name, settings, learned, _ = records
         tag = secrets.token_hex(3)
         manager = MANAGERS[settings.manager]
@@ -173,6 +185,7 @@ class Agent:
             if error.retryable:
                 raise
             log.warning("%s: %s", name, error)
+            # The variables hold the allocation's token, which is no longer needed.
             if variables:
                 withdraw_token(self._client, tag)
             self._records.write(
@@ -202,6 +215,7 @@ class Agent:
             return allocation
 
         self._records.put(self._lock, f"output/{name}/{allocation.tag}", text)
+        # Delete the file only if all of it has been stored.
         if size <= OUTPUT_MAX:
             with suppress(OSError):  # The directory may be read-only on this machine.
                 path.unlink()
@@ -210,7 +224,11 @@ class Agent:
         return allocation
 
     def _report(self, errors: dict[str, str]) -> None:
-        """Store this agent's identity, heartbeat and current errors in the table."""
+        """Store this agent's identity, heartbeat and current errors in the table.
+
+        This happens the first time, whenever the errors have changed, and otherwise every REPORT_INTERVAL_S.
+        """
+        # `_reported` holds the errors and the time of the last report.
         if (
             errors != self._reported[0]
             or time.monotonic() - self._reported[1] > REPORT_INTERVAL_S
@@ -241,7 +259,8 @@ def run_agent(
 ) -> None:
     """Serve all allocators in `table` until `stopping` is set.
 
-    With `once`, check the allocators only once, and raise Timeout if another agent is active.
+    Only the agent that holds the table's lock is active, and other agents wait to take over. With `once`, check the
+    allocators only once, and raise Timeout if another agent is active.
     """
     records = Records(client, table)
     last_logged = ""

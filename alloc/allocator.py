@@ -73,6 +73,7 @@ class Allocator:
                 raise InvalidArgument(message, hint)
 
     def _list_checks(self) -> list[tuple[bool, str, str]]:
+        """Return the consistency checks of the settings, each as (whether it fails, error message, hint)."""
         all_nodes = f"an allocation has {self.nodes} nodes"
         minimum_time = duration_text(TIME_MIN_MS + self.save_ms)
         return [

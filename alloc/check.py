@@ -39,7 +39,9 @@ def check_allocator(client: Client, endpoints: Sequence[str], records: Allocator
     manager = MANAGERS[settings.manager]
     tag = secrets.token_hex(3)
     user = client.whoami().user
-    allocation = Allocation(tag, settings.nodes, TIME_MS, 0, output=output_of(settings, tag), user=user)
+    allocation = Allocation(
+        tag, settings.nodes, TIME_MS, 0, output=output_of(settings, tag), user=user
+    )  # Never stored.
     job = ""
 
     try:
@@ -49,6 +51,7 @@ def check_allocator(client: Client, endpoints: Sequence[str], records: Allocator
         job = manager.submit(script, run_program)
         yield Reason("accepted", f"{manager.NAME} has accepted it as job {job}")
 
+        # Poll the batch manager and the broker, and yield each new stage until the pool is ready.
         last_reported = ""
         while True:
             listed = manager.query_jobs(run_program, {job_name(tag): job}).get(job_name(tag))

@@ -24,6 +24,7 @@ def make_connection_variables(
     If the broker has users, this creates a token that may pull from the allocator's queues and has the allocator's
     `scope`. The token expires at most `WAITING_S` after the allocation ends.
     """
+    # `kind` is None if the broker has no users. The pools then need only the endpoints.
     if client.whoami().kind is None:
         # If the broker is reached through SSH, the addresses of its nodes are not reachable directly, so omit them.
         if any(map(is_ssh, endpoints)):

@@ -15,9 +15,8 @@ from .learned import AllocatorRecords, Learned, Observation, estimate_run_time, 
 # Allocations that are still waiting for nodes are cancelled once they have not been needed for this long.
 SPARE_MS: Final = 60_000
 RETAINED_RECORDS: Final = 20  # The number of ended allocations whose records are kept.
-RETENTION_MS: Final = (
-    3_600_000  # An allocation that seemed to have ended may reappear for this long, so its record is kept.
-)
+# An allocation that seemed to have ended may reappear for this long, so its record is kept.
+RETENTION_MS: Final = 3_600_000
 
 
 @dataclass(frozen=True)
@@ -39,7 +38,9 @@ class Decision:
 def decide(records: AllocatorRecords, seen: Observation) -> Decision:
     """Decide which allocations to submit and cancel for one allocator.
 
-    If Slurm or PBS could not list its jobs, nothing is submitted, because it is unknown what is running.
+    If Slurm or PBS could not list its jobs, nothing is submitted, because it is unknown what is running. A live
+    allocation with a `reason` is being cancelled. A lasting allocation keeps running without work, to satisfy
+    `min_nodes`.
     """
     _, allocator, learned, previous = records
     allocations = [
@@ -53,6 +54,7 @@ def decide(records: AllocatorRecords, seen: Observation) -> Decision:
         _mark_cancelled(allocation) if _is_outdated(allocation, allocator) else allocation for allocation in allocations
     ]
 
+    # Cancel pending allocations once they have not been needed for SPARE_MS. `spare_ms` is when that began.
     missing_count = missing_nodes(allocator, learned, allocations, seen)
     has_spare = missing_count < 0 and any(
         allocation.state == WAITING and not allocation.reason for allocation in allocations
@@ -66,6 +68,7 @@ def decide(records: AllocatorRecords, seen: Observation) -> Decision:
     if surplus > 0:
         allocations = _cancel_spare(allocations, surplus + allocator.nodes - 1)
 
+    # Removing an allocator cancels its pending allocations. ENDING cancels the running ones too.
     if allocator.state in (REMOVED, ENDING):
         cancel_flags = [
             allocation.state in (SUBMITTING, WAITING) or allocator.state == ENDING for allocation in allocations
@@ -75,6 +78,7 @@ def decide(records: AllocatorRecords, seen: Observation) -> Decision:
             for allocation, must_cancel in zip(allocations, cancel_flags, strict=True)
         ]
 
+    # Decide how many allocations to submit. They are lasting until `min_nodes` is reached.
     submit_count = (
         count_submissions(allocator, learned, allocations, seen.now_ms, missing_count)
         if seen.listing is not None
@@ -114,10 +118,13 @@ def missing_nodes(
     else:
         share = 0.0
 
+    # A kind is the jobs of one task with the same needs. Keep the kinds that have jobs and that nothing prevents from
+    # running in these allocations.
     kinds = [kind._replace(leased=round(kind.leased * share)) for kind in seen.demand]
     kinds = [estimate_run_time(kind, learned, seen.now_ms) for kind in kinds if kind.ready + kind.leased]
     kinds = [kind for kind in kinds if find_obstacle(kind, allocator, learned, seen.now_ms) == ("", "")]
 
+    # List the usable time that each node has left, and compare the number of nodes with the total need.
     useful = [allocation for allocation in allocations if allocation.is_useful]
     remaining_s = sorted(
         (allocation.remaining_ms(seen.now_ms) - allocator.save_ms) / 1000
@@ -126,9 +133,11 @@ def missing_nodes(
     )
     missing = max(allocator.min_nodes, nodes_for(kinds, node, is_eager)) - len(remaining_s)
 
+    # For each run time, the waiting jobs that take at least that long need nodes with that much time left.
     waiting = [kind._replace(leased=0) for kind in kinds if kind.ready]
     for time_s in {longest_s(kind, allocator) for kind in waiting}:
         long_kinds = [kind for kind in waiting if longest_s(kind, allocator) >= time_s]
+        # `bisect_left` counts the nodes that have too little time left.
         missing = max(
             missing, nodes_for(long_kinds, node, is_eager) - (len(remaining_s) - bisect_left(remaining_s, time_s))
         )
@@ -154,7 +163,8 @@ def count_submissions(
     # see whether the problem is gone.
     is_trial = learned.failures or not any(allocation.state != SUBMITTING for allocation in alive)
     queued_max = 1 if is_trial else allocator.waiting
-    return max(0, min(-(-missing // allocator.nodes), free_nodes // allocator.nodes, queued_max - queued))
+    needed_count = -(-missing // allocator.nodes)  # This division rounds up.
+    return max(0, min(needed_count, free_nodes // allocator.nodes, queued_max - queued))
 
 
 def _cancel_spare(allocations: Sequence[Allocation], spare_nodes: int) -> list[Allocation]:

@@ -48,6 +48,7 @@ def explain_misfit(kind: KindDemand, allocator: Allocator, node: Shares) -> str:
             f"and an allocation of {total_text} has {usable_text} for them"
         )
 
+    # If the node's cores or memory are unknown (None), the need is compared with itself, so the job fits.
     if kind.cores > (node.cores or kind.cores):
         return f"need {kind.cores} cores for a rank, and a node has {node.cores}"
     if kind.gpus > node.gpus:
@@ -93,9 +94,9 @@ def nodes_for(kinds: Sequence[KindDemand], node: Shares, is_eager: bool = False)
     if node.ranks is None:
         return 1
 
-    total_ranks = 0
-    load_s = 0.0
-    unknown_count = 0
+    total_ranks = 0  # The ranks that all jobs would occupy if they ran at once.
+    load_s = 0.0  # The total work, in seconds of one rank.
+    unknown_count = 0  # The kinds of jobs whose run time is unknown.
     horizon_s = EAGER_HORIZON_S if is_eager else HORIZON_S
     for kind in kinds:
         kind_ranks = (kind.ready + kind.leased) * width_of(kind, node)
@@ -105,5 +106,6 @@ def nodes_for(kinds: Sequence[KindDemand], node: Shares, is_eager: bool = False)
         else:
             load_s += kind_ranks * (horizon_s if kind.seconds_each is None else kind.seconds_each)
 
+    # Request enough nodes to finish the work within the horizon.
     justified_nodes = math.ceil(load_s / (node.ranks * horizon_s)) + unknown_count
     return max(1, min(justified_nodes, math.ceil(total_ranks / node.ranks)))

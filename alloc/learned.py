@@ -114,6 +114,10 @@ def find_obstacle(kind: KindDemand, allocator: Allocator, learned: Learned, now_
 def learn(
     allocator: Allocator, learned: Learned, before: Sequence[Allocation], after: Sequence[Allocation], seen: Observation
 ) -> Learned:
+    """Return `learned`, updated from one check. `before` and `after` hold the same allocations, in the same order.
+
+    This counts failures, notes the ranks per node, and finds the kinds of jobs that pools do not take.
+    """
     learned = _count_failures(learned, before, after, seen.now_ms)
     ready_ranks = [
         pool.ranks for allocation in after for pool in seen.pools.get(allocation.tag, ()) if pool.phase == "ready"
@@ -130,9 +134,13 @@ def learn(
     )
     learned = with_running(learned, seen)
 
+    # A kind of job counts as refused if it has waited beside an idle pool for IDLE_POOL_MS, or if it has been waiting
+    # since before the submission of an allocation that ended without any job.
     refused_keys = {key for key, since_ms in learned.untaken.items() if seen.now_ms - since_ms >= IDLE_POOL_MS}
-    unused_ms = [new.made_ms for old, new in zip(before, after, strict=True) if _has_ended_unused(old, new)]
-    refused_keys |= {key for key, (since_ms, _) in learned.untouched.items() if since_ms <= max(unused_ms, default=-1)}
+    unused_submitted_ms = [new.made_ms for old, new in zip(before, after, strict=True) if _has_ended_unused(old, new)]
+    refused_keys |= {
+        key for key, (since_ms, _) in learned.untouched.items() if since_ms <= max(unused_submitted_ms, default=-1)
+    }
     return replace(learned, ignored=_update_ignored(learned, refused_keys, seen))
 
 
@@ -146,6 +154,7 @@ def _count_failures(
     a failing prolog takes down one node after another.
     """
     has_recovered = False
+    # Look at the allocations that have changed. One that gets its first job resets the count of failures.
     for old, new in ((old, new) for old, new in zip(before, after, strict=True) if old is not new):
         has_recovered |= new.was_busy and not old.was_busy
         if not old.is_alive or new.is_alive:
@@ -156,6 +165,7 @@ def _count_failures(
             or new.reason in (REFUSED, FAILED_START)
             or (new.reason == FAILED and not new.was_busy)
         ):
+            # The pause doubles with each consecutive failure.
             next_ms = now_ms + min(PAUSE_MAX_MS, PAUSE_MS << min(learned.failures, 10))
             learned = replace(learned, failures=learned.failures + 1, failed_ms=now_ms, next_ms=next_ms)
             learned = replace(learned, reason=new.reason, tag=new.tag)
@@ -169,6 +179,7 @@ def _find_untaken(
 
     A single observation is not enough, because the pools' reports lag slightly behind the broker's counts.
     """
+    # The usable time that is left in each working allocation whose pools are all idle.
     remaining_s = [
         (allocation.remaining_ms(seen.now_ms) - allocator.save_ms) / 1000
         for allocation in allocations
@@ -176,6 +187,7 @@ def _find_untaken(
         and (pools := seen.pools.get(allocation.tag))
         and all(pool.phase == "ready" and not pool.busy and not pool.in_hand for pool in pools)
     ]
+    # Only jobs that would fit into that time count. Without an idle allocation, none does.
     waiting = [
         kind for kind in seen.demand if kind.ready and longest_s(kind, allocator) <= max(remaining_s, default=-1.0)
     ]
@@ -205,6 +217,7 @@ def estimate_run_time(kind: KindDemand, learned: Learned, now_ms: int) -> KindDe
 
     Until then, a job is assumed to use half of its time limit, and a running job to be halfway through.
     """
+    # `age_s` is how long jobs of this kind have been running without any of them finishing.
     since_ms, settled = learned.running.get(_key_of(kind), (now_ms, kind.settled))
     age_s = (now_ms - since_ms) / 1000 if settled == kind.settled else 0.0
     if kind.seconds_each is not None:
@@ -226,6 +239,8 @@ def _update_ignored(learned: Learned, refused_keys: Iterable[str], seen: Observa
 
     `refused_keys` are the kinds that an idle pool has just failed to take.
     """
+    # Each entry is (time until which the kind is ignored, length of that pause). Drop the kinds that have no jobs any
+    # more, and double the pause of a kind that is refused again after its pause has ended.
     ignored = {key: entry for key in sorted(map(_key_of, seen.demand)) if (entry := learned.ignored.get(key))}
     for key in sorted(refused_keys):
         until_ms, pause_ms = ignored.get(key, (0, 0))
@@ -236,4 +251,4 @@ def _update_ignored(learned: Learned, refused_keys: Iterable[str], seen: Observa
 
 
 def _key_of(kind: KindDemand) -> str:
-    return repr((kind.queue, kind.task, *kind[2:7]))
+    return repr((kind.queue, kind.task, *kind[2:7]))  # The slice holds ranks, cores, GPUs, memory and time.

@@ -21,6 +21,7 @@ IDS_MAX: Final = 50  # The most job ids to cancel in one call. Some batch manage
 # The most batch jobs to query by id in one check, when they are missing from the list of `squeue` or `qstat`.
 ID_QUERIES_MAX: Final = 20
 PREFIX: Final = "penstock-"  # With a 6-character tag, a job name has 15 characters, the limit of old PBS versions.
+TIMED_OUT_CODES: Final = (124, 137)  # The exit codes of `timeout` after it has terminated or killed the command.
 
 # Variables that describe a batch job in which the agent itself may be running, or that change the behaviour of the
 # manager's commands. They must not leak into the allocations: for example, `srun` refuses to start if memory is
@@ -165,11 +166,12 @@ def run_program(argv: Sequence[str], stdin: str = "", timeout_s: float = LIST_TI
     except OSError as error:  # For example, the user has reached the process limit.
         raise ManagerFailed(f"{argv[0]} could not be started: {error}", "the agent tries again") from error
 
-    if result.returncode in (124, 137):
+    if result.returncode in TIMED_OUT_CODES:
         raise ManagerTimedOut(f"{argv[0]} did not answer within {timeout_s:g} s", "the agent tries again")
     if result.returncode:
         text = (result.stderr.strip() or result.stdout.strip() or f"exit code {result.returncode}")[-1000:]
-        raise (ManagerTimedOut if _NO_ANSWER.search(text) else ManagerFailed)(f"{argv[0]} failed: {text}")
+        error_class = ManagerTimedOut if _NO_ANSWER.search(text) else ManagerFailed
+        raise error_class(f"{argv[0]} failed: {text}")
     return result.stdout
 
 

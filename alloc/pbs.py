@@ -35,7 +35,8 @@ class Pbs(Manager):
     REFUSED = ("-N", "-o", "-e", "-j", "-J", "-v", "-V", "select", "walltime", "nodes")
 
     def header(self, allocator: Allocator, name: str, output: str) -> list[str]:
-        minutes = -(-allocator.time_ms // 60_000)
+        """Return the #PBS directives of a batch script, and the lines that prepare its output and environment."""
+        minutes = -(-allocator.time_ms // 60_000)  # This division rounds up.
         parts = [f"select={allocator.nodes}", f"ncpus={allocator.cpus}"]
         parts += [f"ngpus={allocator.gpus}"] if allocator.gpus else []
         parts += [f"mem={allocator.memory_bytes >> 20}mb"] if allocator.memory_bytes else []
@@ -55,6 +56,7 @@ class Pbs(Manager):
         return []  # A PBS allocation has a single node, and the script already runs on it.
 
     def list_job_nodes(self, run: Run, environment: Mapping[str, str]) -> list[Node]:
+        """Return the nodes of the current PBS job, each with its CPUs and the prefix that runs a command there."""
         lines = Path(environment["PBS_NODEFILE"]).read_text().split()
         cpus = int(environment.get(self.CPUS, "1"))
 
@@ -62,10 +64,12 @@ class Pbs(Manager):
         cpus_by_host = Counter[str]()
         with suppress(ManagerFailed):  # Some sites have no qstat on their nodes. The executor says what it uses.
             job = run(["qstat", "-f", environment.get(self.JOB, "")]).replace("\n\t", "")
+            # `exec_host` looks like "node1/0*8+node2/0*8", where the number after "*" is the count of CPUs.
             for chunks in re.findall(r"(?m)^ +exec_host = (\S+)", job):
                 for host, count in re.findall(r"([^+/.]+)[^+/]*/\d+(?:\*(\d+))?", chunks):
                     cpus_by_host[host] += int(count or 1)
 
+        # Without an answer from qstat, fall back to NCPUS. `pbsdsh -n` takes the index of a line in the node file.
         return [
             Node(
                 name,
@@ -100,6 +104,7 @@ def _parse_qstat(text: str, names: Sequence[str]) -> Iterator[tuple[str, Listed]
 
     The JSON output is not usable: it prints values such as 005 as invalid numbers, and only the first of several jobs.
     """
+    # Each job starts with "Job Id: ID", followed by indented lines of the form "name = value".
     for part in re.split(r"^Job Id: ", text.replace("\n\t", ""), flags=re.MULTILINE)[1:]:
         id, _, lines = part.partition("\n")
         job = dict(re.findall(r"^    (\w+) = (.*)$", lines, re.MULTILINE))

@@ -37,6 +37,10 @@ def list_reasons(
 def _find_reasons(
     records: AllocatorRecords, seen: Observation, agent: Mapping[str, Any], has_agent: bool
 ) -> Iterator[tuple[str, str]]:
+    """Yield a code and a sentence for each reason why an allocator does not have more nodes.
+
+    `agent` is the status that the most recent agent has stored, and `has_agent` says whether an agent is running.
+    """
     name, settings, learned, allocations = records
     if not has_agent:
         last_agent = (
@@ -61,6 +65,7 @@ def _find_reasons(
     yield from _find_job_reasons(records, seen.demand, seen.now_ms)
     yield from _find_allocation_reasons(records, seen)
 
+    # To decide whether there are enough nodes, leave out working allocations whose pools the broker does not see.
     reachable = [
         allocation for allocation in allocations if allocation.state != WORKING or seen.pools.get(allocation.tag)
     ]
@@ -72,6 +77,7 @@ def _find_reasons(
 def _find_job_reasons(
     records: AllocatorRecords, demand: Sequence[KindDemand], now_ms: int
 ) -> Iterator[tuple[str, str]]:
+    """Yield a code and a sentence if no job waits, and for each kind of waiting jobs that cannot use new nodes."""
     waiting = [kind for kind in demand if kind.ready]
     if not waiting:
         yield "no_work", f"no job waits in {', '.join(records.settings.queue_names)}"
@@ -83,6 +89,7 @@ def _find_job_reasons(
 
 
 def _find_allocation_reasons(records: AllocatorRecords, seen: Observation) -> Iterator[tuple[str, str]]:
+    """Yield a code and a sentence for the limit on nodes, and for each allocation that is unreachable or not ready."""
     name, settings, _, allocations = records
     alive = [allocation for allocation in allocations if allocation.is_alive]
     for allocation in alive:
@@ -100,6 +107,7 @@ def _find_allocation_reasons(records: AllocatorRecords, seen: Observation) -> It
 
     for allocation in alive:
         age_ms = seen.now_ms - allocation.since_ms
+        # `missing_ms` is when the batch manager stopped listing the allocation, or 0.
         if allocation.missing_ms:
             missing_for = age_text((seen.now_ms - allocation.missing_ms) / 1000)
             yield (

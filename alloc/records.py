@@ -106,6 +106,7 @@ class Records:
             ) from error
 
         learned_state = Learned() if learned_row is None else Learned.from_row(learned_row.value)
+        # If the user has resumed the allocator since, forget what the agent has learned, such as earlier failures.
         if learned_state.resumed_ms != allocator.resumed_ms:
             learned_state = Learned(resumed_ms=allocator.resumed_ms)
         allocations = (Allocation.from_row(row.value) for row in self.table.scan(f"allocations/{name}/"))

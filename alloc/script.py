@@ -30,7 +30,9 @@ def script_of(
     The script exits at the first failing command. So a mistake in `setup` wastes an allocation, but does not fail the
     jobs that it would have run.
     """
+    # `ranks` is a shell expression. Without a setting, it uses the variable with the node's number of CPUs.
     ranks = str(allocator.node_ranks or f'"${manager.CPUS}"')
+    # With the layout "world", a single pool spans all nodes.
     if allocator.is_world:
         ranks = f"$(({allocator.node_ranks or manager.CPUS} * {allocator.nodes}))"
     options = ["--name", f"{name}/{allocation.tag}", *_pool_options(allocator, allocation)]

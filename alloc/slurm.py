@@ -115,9 +115,11 @@ class Slurm(Manager):
     )
 
     def header(self, allocator: Allocator, name: str, output: str) -> list[str]:
-        minutes = -(-allocator.time_ms // 60_000)
-        # MPI places as many consecutive ranks on a node as Slurm reports tasks for it.
-        tasks = allocator.node_ranks or 1 if allocator.is_world else 1
+        """Return the #SBATCH lines of a batch script. `name` is the job's name, and `output` the path of its log."""
+        minutes = -(-allocator.time_ms // 60_000)  # This division rounds up.
+        # With the layout "world", one MPI pool spans all nodes. MPI places as many consecutive ranks on a node as Slurm
+        # reports tasks for it.
+        tasks = (allocator.node_ranks or 1) if allocator.is_world else 1
         size = f"--cpus-per-task={allocator.cpus // tasks or 1}" if allocator.cpus else "--exclusive"
         options = [f"--job-name={name}", f"--output={output.replace('%', '%%')}", "--no-requeue", f"--time={minutes}"]
         options += [f"--nodes={allocator.nodes}", f"--ntasks-per-node={tasks}", size]
@@ -151,12 +153,14 @@ class Slurm(Manager):
 
     def list_job_nodes(self, run: Run, environment: Mapping[str, str]) -> list[Node]:
         names = _expand_hosts(run, environment.get("SLURM_JOB_NODELIST", ""))
+        # The variable looks like "16(x2),8", which means two nodes with 16 CPUs and one with 8.
         counts = re.findall(r"(\d+)(?:\(x(\d+)\))?", environment.get("SLURM_JOB_CPUS_PER_NODE", ""))
         cpus = [int(count) for count, times in counts for _ in range(int(times or 1))]
 
         # --overlap lets the step share its CPUs with the script's own step, and with the steps that MPI starts.
         srun = ["srun", "--quiet", "--export=ALL", "--overlap", "--mpi=none", "--cpu-bind=none", "--input=none"]
         srun += ["--nodes=1", "--ntasks=1", "--ntasks-per-node=1"]
+        # `restore` undoes the changes that srun makes to the variables in SET_BY_SRUN.
         restore = ["env", *(f"-u{name}" for name in SET_BY_SRUN)]
         restore += [f"{name}={environment[name]}" for name in SET_BY_SRUN if name in environment]
 
@@ -212,6 +216,7 @@ class Slurm(Manager):
             chunk = names[first : first + NAMES_MAX]
             listed_jobs |= dict(_parse_squeue(run([*SQUEUE, "--me", f"--name={','.join(chunk)}"]), chunk))
 
+        # A job is doubtful if it waits with the reason NO_ACCOUNT, which is harmless if Slurm has no accounting.
         if any(job.is_doubtful for job in listed_jobs.values()) and _lacks_accounting(run):
             note = f"it waits for the scheduler ({NO_ACCOUNT} means nothing without accounting)"
             listed_jobs |= {
@@ -241,6 +246,7 @@ def _expand_hosts(run: Run, hosts: str) -> list[str]:
 
 def _gpus_by_host(run: Run, environment: Mapping[str, str], hosts: Sequence[str]) -> dict[str, int]:
     """Return the job's number of GPUs on each host, or nothing if a step gets all of them without asking."""
+    # A step has to ask for GPUs only if one of the variables that sbatch has set mentions them.
     if not any(
         GPU_VARIABLE.fullmatch(name) and "GPU" in f"{name} {value}".upper() for name, value in environment.items()
     ):
@@ -252,6 +258,7 @@ def _gpus_by_host(run: Run, environment: Mapping[str, str], hosts: Sequence[str]
     with suppress(ManagerFailed):  # Some sites hide scontrol. Their nodes are then taken to be like this node.
         jobs = re.split(r"(?m)^JobId=", run(["scontrol", "--details", "show", "job", id]))
         our_job = next((job for job in jobs if job.startswith(f"{id} ")), "")
+        # Each line of the details names some hosts and their resources, such as "GRES=gpu:a100:2(IDX:0-1)".
         for host_list, gres in re.findall(r"(?m)^ +Nodes=(\S+) CPU_IDs=.* GRES=(\S*)", our_job):
             counts = re.findall(r"\bgpu(?::[^:,(]+)?(?::|\(CNT:)(\d+)(?=[(),]|$)", gres)
             gpus |= dict.fromkeys(_expand_hosts(run, host_list), sum(map(int, counts)))
@@ -289,6 +296,11 @@ def _warn_of_line(line: str) -> None:
 
 
 def _parse_state(job: str, state: str, reason: str, start: str) -> Listed:
+    """Translate the state, the reason and the expected start that squeue reports for a job into a `Listed`.
+
+    The result is WAITING, STARTING (the job has its nodes) or ENDED. A hopeless job would wait forever, and a doubtful
+    job would too, unless its reason passes soon.
+    """
     if state in HELD:
         return Listed(job, WAITING, f"{HELD[state]} ({state})", is_hopeless=True)
     if state in BOOTING:

@@ -39,6 +39,7 @@ BROKEN_PIPE: Final = SIGNALLED + getattr(signal, "SIGPIPE", 13)  # Windows has n
 REPEAT_S: Final = 1.0  # Seconds for further finalizers to finish, before a SIGTERM that was lost in one is sent again.
 NOT_ON_WINDOWS: Final = ("fcntl", "pwd", "resource", "termios")  # Standard modules that Windows lacks.
 IMPORTED_OBJECTS: Final = 35_000  # About as many objects as the imports of a broker, a pool or a client create.
+TRUE_WORDS: Final = ("1", "true", "yes", "on", "t", "y")  # The values of an environment variable that turn a flag on.
 # click 8.1 has no such exception and prints the help itself.
 NO_ARGUMENTS: Final = getattr(click.exceptions, "NoArgsIsHelpError", ())
 # For each section of `penstock --help`, maps a command's name to its module and to the first sentence of its help.
@@ -207,6 +208,7 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
 
 
 def _main(arguments: Sequence[str] | None) -> int:
+    """Prepare the process, run one command, and return its exit code, which is TERMINATED after SIGTERM."""
     # SIGTERM raises SystemExit, so that private brokers are stopped and temporary directories removed on the way out.
     # Commands that run until a signal comes install handlers of their own.
     received_signals: list[int] = []
@@ -231,6 +233,7 @@ def _main(arguments: Sequence[str] | None) -> int:
         # Code that the signal interrupts, such as the import of a C module, may turn SystemExit into another exception.
         if received_signals and not isinstance(error, SystemExit):
             sys.exit(TERMINATED)
+        # Python prints this exception to stderr at exit, so choose the stream for errors now.
         if _is_printed_at_exit(error):
             sys.stderr = _choose_error_stream(arguments)
         raise
@@ -272,6 +275,7 @@ def _skip_first_collections() -> None:
     old_thresholds = gc.get_threshold()
 
     def resume(phase: str, details: dict[str, int]) -> None:
+        """Exempt the objects that exist at the first collection from all collections, and restore the thresholds."""
         gc.callbacks.remove(resume)
         gc.freeze()
         if gc.get_threshold()[0] == IMPORTED_OBJECTS:  # Otherwise the user's code has set a threshold.
@@ -288,6 +292,7 @@ def _drop_output(*streams: TextIO) -> None:
 
 
 def _print_usage_error(error: click.ClickException, arguments: Sequence[str] | None) -> None:
+    """Print an error in the command line, with the most specific hint that is available."""
     context = error.ctx if isinstance(error, click.UsageError) else None
     path = context.command_path if context is not None else "penstock"
 
@@ -329,11 +334,4 @@ def _is_json_requested(arguments: Sequence[str] | None) -> bool:
     """Return whether JSON output was requested. Reads the raw arguments, since click may fail before it parses them."""
     argv = list(sys.argv[1:] if arguments is None else arguments)
     end = argv.index("--") if "--" in argv else len(argv)
-    return "--json" in argv[:end] or os.environ.get("PENSTOCK_JSON", "").lower() in (
-        "1",
-        "true",
-        "yes",
-        "on",
-        "t",
-        "y",
-    )
+    return "--json" in argv[:end] or os.environ.get("PENSTOCK_JSON", "").lower() in TRUE_WORDS

@@ -76,6 +76,11 @@ class BlockFuture(JobFuture):
     def _decode_results(
         self, results: list[Any], packed: dict[int, bytes], errors: dict[int, bytes], is_complete: bool
     ) -> Iterator[Any]:
+        """Yield the results of a block's calls in order, and raise the exception of a failed call in its place.
+
+        `packed` holds the results that are still serialized and `errors` the exceptions, both by the number of the
+        call. Unless `is_complete`, some calls were never run, so raise CancelledError at the end.
+        """
         call = self._call
         load: Callable[[bytes], Any] = pickle.loads if call.is_pickled else values.unpack
         for number, value in enumerate(results):
@@ -105,6 +110,7 @@ class Blocks:
     def __init__(
         self, maker: CallMaker, reader: FutureReader, spec: JobSpec, function: Any, prepared: Prepared | None, size: int
     ) -> None:
+        """Prepare to submit calls of `function`. `prepared` is that function if it was already pickled, or None."""
         self._maker = maker
         self._reader = reader
         self._spec = spec
@@ -112,14 +118,15 @@ class Blocks:
         self._function = function
         self._prepared = prepared
         self._is_pickled = maker.options.is_pickled
-        self._has_code = False
+        self._has_code = False  # Whether any argument has contained code that needs this version of Python.
 
     def submit(self, calls: Iterator[Iterable[Any]], is_ready: bool, begun: Begun) -> JobFuture | None:
         """Submit the next block, and return its future, or None if there are no more calls.
 
-        Unless the calls are ready, taking the next call may change the arguments of an earlier one.
+        `is_ready` says that all arguments already exist. Otherwise taking the next call may change the arguments of an
+        earlier one. `begun` holds the futures of this `map` whose results have not been read.
         """
-        used_values = list[str]()
+        used_values = list[str]()  # The ids of the large values that are stored for this block, and released after it.
         items = list[Any]()
         try:
             self._collect(map(tuple, islice(calls, self._size)), is_ready, items, used_values)
@@ -134,7 +141,11 @@ class Blocks:
     def _collect(
         self, calls: Iterable[tuple[Any, ...]], is_ready: bool, items: list[Any], used_values: list[str]
     ) -> None:
-        """Add the arguments of each call to `items`: a tuple of numbers as it is, and anything else serialized."""
+        """Add the arguments of each call to `items`, and the ids of any stored large values to `used_values`.
+
+        Arguments are serialized, except that a tuple of only numbers stays as it is if the executor uses pickles.
+        """
+        # If all arguments already exist and are numbers, add them in one step.
         if is_ready and self._is_pickled:
             calls = [*calls]
             if NUMBERS.issuperset(map(type, chain.from_iterable(calls))):
@@ -143,6 +154,7 @@ class Blocks:
 
         for args in calls:
             if not self._is_pickled:
+                # Packing drops the name of a datetime's time zone, and counts that in `lost_zones`.
                 zone_count = values.lost_zones.count
                 items.append(values.pack([*args]))
                 if values.lost_zones.count != zone_count:
@@ -155,6 +167,11 @@ class Blocks:
         values.lost_zones.warn_since(zone_count, f"an argument of {name_of(function)}")
 
     def _pickle_arguments(self, args: tuple[Any, ...], used_values: list[str]) -> bytes | list[Any]:
+        """Return the pickled arguments of one call.
+
+        Small built-in data becomes plain bytes. Anything else is packed into a list, as for a single job, and the ids
+        of its stored large values are added to `used_values`.
+        """
         with suppress(_NotPlain, RecursionError):
             _PlainPickler(file := io.BytesIO(), pickle.HIGHEST_PROTOCOL).dump((args, {}))
             if file.tell() < LARGE_BYTES:
@@ -169,10 +186,15 @@ class Blocks:
         return packed
 
     def _send(self, items: list[Any], used_values: list[str], begun: Begun) -> JobFuture:
+        """Submit one job that runs a call for each of `items`, and return its future.
+
+        The ids of further stored large values are added to `used_values`.
+        """
         body, template = self._maker.body_of(
             self._spec, self._function, self._prepared, (items,), {}, new_values := list[str]()
         )
         used_values += new_values
+        # The job's header lists the stored values that it needs, and says if it depends on this version of Python.
         if used_values or self._has_code:
             header = self._maker.program.add_value_ids(template.header or {}, used_values)
             template = template._replace(header=header | ({TASK: VERSIONED_CALL} if self._has_code else {}))
@@ -181,6 +203,7 @@ class Blocks:
         )
 
         make_future = partial(BlockFuture, len(items), partial(self._submit_singles, body, template, items))
+        # Packing counts the datetimes that lose the name of their time zone, which deserves a warning.
         zone_count = values.lost_zones.count
         # After one crash, the calls become single jobs. More attempts would only repeat the calls before the crash.
         job = template._replace(body=values.pack({**body, "block": True}), args={**template.args, "max_failures": 1})
@@ -195,8 +218,10 @@ class Blocks:
         futures = []
         for item in items[first:]:
             if not self._is_pickled:
+                # The block's last argument is the list of all items. Replace it with the arguments of this call.
                 call_fields: dict[str, Any] = {"args": [*body["args"][:-1], *values.unpack(item)]}
             else:
+                # An item is a tuple of numbers, a plain pickle, or the complete list from `_pickle_arguments`.
                 data = pickle.dumps((item, {})) if type(item) is tuple else item
                 call_fields = {"arguments": [data, [], []] if type(data) is bytes else data}
             job = template._replace(body=values.pack(body | call_fields))

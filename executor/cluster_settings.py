@@ -63,6 +63,7 @@ class Nodes(NamedTuple):
         is_in_job = self.is_in_job
         # A pool gives GPUs only to ranks that have them to themselves.
         gpus = room.gpus // room.ranks if needs.ranks and room.gpus and room.ranks else room.gpus
+        # Each row has the call's need, what a node has (None if unknown), the option's name, and the setting to raise.
         amounts = (
             (needs.cores, room.cores, "cores", "cpus"),
             (needs.gpus, gpus, "gpus", "node_gpus, with at most one of node_ranks for each"),
@@ -102,7 +103,10 @@ def needs_in(header: Mapping[str, Any] | None) -> tuple[Needs, int]:
 
 
 def allocator_fields(settings: Mapping[str, Any]) -> dict[str, Any]:
-    """Convert the settings of `Executor.cluster` to the fields of an allocator. Raises InvalidArgument."""
+    """Check the settings of `Executor.cluster`, and convert them to the fields of an allocator.
+
+    Raises InvalidArgument.
+    """
     fields = {f"{name}_ms": duration_ms(settings[name], name) for name in ("time", "idle", "save")}
     for name, (field, minimum) in _COUNTS.items():
         if (value := settings[name]) is not None:
@@ -141,7 +145,11 @@ def _check_strings(value: Any, name: str, example: str) -> list[str]:
 
 
 def describe_current_job(nodes: Nodes, fields: Mapping[str, Any]) -> str:
-    """Say what an executor uses of its own batch job, or return "" if the user can expect nothing else."""
+    """Return a sentence on what an executor uses of the batch job that it runs in, or "" if nothing is surprising.
+
+    The sentence is needed if settings in `fields` are ignored, if there is only one worker, or under PBS.
+    """
+    # For each setting that applies only on a login node, whether the user has changed it from its default.
     login_settings = {
         "cpus": fields.get("cpus"),
         "max_nodes": fields.get("max_nodes", 10) != 10,

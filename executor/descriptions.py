@@ -33,14 +33,21 @@ class Describer:
     """Makes the header CALLED. Calls of one function share it if their arguments can be read from their bodies."""
 
     def __init__(self) -> None:
+        # The last description, with a weak reference to its function and its cache key.
         self._latest: tuple[Any, object, bytes] = lambda: None, None, b""
 
     def describe_function(self, function: Any, cache_key: object, is_pickled: bool, skip: int) -> bytes:
-        """Describe a function. `cache_key` is the same object for as long as the function cannot change, or is None."""
-        function_ref, cached_mark, packed = self._latest
+        """Return the packed description of a function, reusing the previous description if the function is the same.
+
+        `cache_key` is the same object for as long as the function cannot change, or is None. The pool supplies the
+        first `skip` arguments.
+        """
+        function_ref, cached_key, packed = self._latest
+        # Describe the function again unless it is cached. A partial can change, so it is cached only with a key.
         if (
             function_ref() is not function
-            or cached_mark is not cache_key
+            or cached_key is not cache_key
+            # This is a partial without a key.
             or (cache_key is None and type(function) is partial)
         ):
             is_spread = type(function) is partial and not is_pickled  # The body has the arguments of the partial.
@@ -78,11 +85,12 @@ def _unwrap_partial(
 def _read_signature(function: Any) -> tuple[str, Sequence[str]]:
     """Return the name of a callable and of its positional parameters. `inspect.signature` may call `__repr__`."""
     kind = type(function)
-    skip = 1
+    skip = 1  # The number of leading parameters that the caller does not pass, such as `self`.
     if kind is MethodType:
         name, names = _read_signature(function.__func__)
         return name, names[1:]
 
+    # Find the name, and the function that receives the arguments.
     if issubclass(kind, type):
         name = function.__name__
         function = getattr_static(function, "__init__", None)
@@ -96,11 +104,13 @@ def _read_signature(function: Any) -> tuple[str, Sequence[str]]:
         name = kind.__name__
         function = getattr_static(kind, "__call__", None)
 
-    for _ in range(10):  # A decorator with only *args gets the names of the function that it wraps.
+    # Unwrap up to 10 decorators. A decorator with only *args gets the names of the function that it wraps.
+    for _ in range(10):
         inner = _get_wrapped(function)
         is_object = type(function) is not FunctionType
         body = getattr_static(type(function), "__call__", None) if is_object else function
         if type(body) is FunctionType:  # A compiled wrapper, such as a cache, is taken to pass on its arguments.
+            # `is_object` counts as 1 here, for the parameter `self` of `__call__`.
             if (count := body.__code__.co_argcount) > is_object:
                 return name, body.__code__.co_varnames[skip + is_object : count]
             if inner is None or (supplied := _count_supplied(function, body, inner)) is None:
@@ -126,6 +136,8 @@ def _count_supplied(wrapper: Any, body: FunctionType, inner: Any) -> int | None:
         from ..compute.tasks.wrapper_code import WrapperCode  # Only decorated functions need it.
 
         parameters, args, kwargs = getargs(body.__code__)
+        # Find the names by which the wrapper's code can refer to `inner`: its attributes, and in a method also `self`,
+        # which is the first parameter.
         references = {
             name: attribute
             for name in body.__code__.co_names
@@ -139,13 +151,19 @@ def _count_supplied(wrapper: Any, body: FunctionType, inner: Any) -> int | None:
 
 
 def describe_value(value: Any, depth: int = 2) -> Any:
-    """Return a simple value exactly, and any other value as a list with a short description."""
+    """Return a simple value as it is, and any other value as a list that starts with a short description.
+
+    `depth` is the number of nested levels to show. At the top level, the list also has the value's simple items or
+    fields, and possibly its nested fields. These become cells in tables.
+    """
     kind = type(value)
+    # Convert NumPy's booleans, numbers and strings to Python's.
     if kind.__module__ == "numpy" and issubclass(kind, sys.modules["numpy"].generic) and value.dtype.kind in "biufU":
         kind = type(value := value.item())
     if kind is complex or (str(kind.__module__).partition(".")[0] in _AS_STRINGS):
         kind = str
         value = str(value)
+    # Integers beyond 64 bits, and strings that are long or not valid Unicode, cannot be stored as they are.
     if kind is int and not -(2**63) <= value < 2**64:
         return str(value) if value.bit_length() < STRING_MAX else ["<int>"]
     if kind is str and (len(value) > STRING_MAX or value != value.encode(errors="replace").decode()):
@@ -170,6 +188,7 @@ def _list_further_cells(value: Any, path: str, level: int) -> Iterator[tuple[str
     """
     if issubclass(type(value), Enum):
         yield path, getattr_static(value, "_name_")
+    # The simple fields of the first level are left out, because `describe_value` already has them.
     elif level > 1 and type(simple := describe_value(value, 0)) in SCALARS:
         yield path, simple
     elif level < LEVELS_MAX and (not level or type(value) is not dict):
@@ -188,7 +207,10 @@ def list_items(value: Any) -> dict[str, Any]:
 
 
 def _format_value(value: Any, depth: int) -> str:
+    """Return a short text for a value that is not simple, showing `depth` levels of its items or fields."""
+
     def show(item: Any) -> str:
+        """Return the text for an item. `describe_value` returns a list with that text first, or a simple value."""
         return description[0] if type(description := describe_value(item, depth - 1)) is list else repr(description)
 
     kind = type(value)

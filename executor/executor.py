@@ -169,13 +169,14 @@ class Executor(futures.Executor):
         if initializer is not None and not callable(initializer):
             raise TypeError("initializer must be a callable")
 
+        # Validate the options, and collect those that determine how calls and their code are sent.
         patterns = _patterns(files)
-        wishes = _wishes(bundle, initializer is not None, env, patterns, state, self._broker)
-        age_ms = reuse_ms_of(reuse)
-        check_version(version, age_ms is not None)
-        is_isolated = wishes is not None and wishes.is_isolated
+        bundle_settings = _wishes(bundle, initializer is not None, env, patterns, state, self._broker)
+        reuse_age_ms = reuse_ms_of(reuse)
+        check_version(version, reuse_age_ms is not None)
+        is_isolated = bundle_settings is not None and bundle_settings.is_isolated
         call_options = CallOptions(
-            wishes,
+            bundle_settings,
             is_pickled=pickled or pickled_results or is_isolated,
             pickled_results=pickled_results,
             delay_s=delay_of(options),
@@ -185,16 +186,17 @@ class Executor(futures.Executor):
             is_study=self._broker is not None and self._broker.study is not None,
         )
 
+        # Build the spec, which holds the queue and the job options of the calls.
         create = options.get("create", queue == FUNCTIONS_QUEUE)
-        spec_options = {**job_options, "create": retention_options([age_ms]) if create is True else create}
+        spec_options = {**job_options, "create": retention_options([reuse_age_ms]) if create is True else create}
         spec = spec_for(
             LOCAL if self._broker else EXECUTOR, queue, PICKLED if call_options.is_pickled else FUNCTION, spec_options
         )
         spec.pack(b"")  # reject invalid options early
-        spec = spec._replace(reuse=None if age_ms is None else Reuse(age_ms, False, version))
+        spec = spec._replace(reuse=None if reuse_age_ms is None else Reuse(reuse_age_ms, False, version))
         self._specs = Specs(spec, job_options, self._broker, reuse is False, is_isolated)
 
-        self._seen_keywords: set[tuple[object, ...]] = set()
+        self._seen_keywords: set[tuple[object, ...]] = set()  # See `_warn_of_options`.
         try:
             self._submitter = Submitter(endpoint, self._broker, self._specs, call_options, patterns)
         except InvalidArgument as error:
@@ -311,7 +313,7 @@ class Executor(futures.Executor):
             AlreadyExists: Another program is using `directory`.
             InvalidArgument: A setting is invalid, or `srun` or `mpirun` has started several copies of the script.
         """
-        settings = allocator_fields(locals())
+        settings = allocator_fields(locals())  # It picks the settings from this method's arguments.
         for name in sorted(more.keys() & UNSUPPORTED_OPTION_HINTS.keys()):
             raise InvalidArgument(f"Executor.cluster has no {name}", UNSUPPORTED_OPTION_HINTS[name])
         if not isinstance(directory, str | os.PathLike):
@@ -325,7 +327,11 @@ class Executor(futures.Executor):
         cls, directory: Any, ranks: int | None, per_child: int | None, cluster: Mapping[str, Any] | None,
         options: dict[str, Any],
     ) -> Self:  # fmt: skip
-        """Start a private broker, and return its executor. `cluster` has the settings for nodes, or is None."""
+        """Start a private broker, and return its executor. `cluster` has the settings for nodes, or is None.
+
+        `ranks` and `per_child` are `max_workers` and `max_tasks_per_child`. A study is the `directory` in which results
+        are kept.
+        """
         if per_child is not None and index(per_child) < 1:
             raise ValueError("max_tasks_per_child must be greater than 0")
         for name in sorted(options.keys() & {"endpoint", "queue"}):
@@ -334,13 +340,15 @@ class Executor(futures.Executor):
             raise InvalidArgument(f"a {'cluster' if cluster else 'local'} executor has no {name}", hint)
 
         _check_names(options, "Executor.cluster" if cluster else "Executor.local")
+        # A study always stores its results. There, `reuse=False` only forces the calls to run again.
         is_forced = directory is not None and options.get("reuse") is False
         if directory is not None and (is_forced or "reuse" not in options):
             options["reuse"] = True
         study = None if directory is None else study_in(directory, must_exist=False)
         if study is not None:
-            take_over(study)
+            take_over(study)  # Shut down an earlier executor of this process that uses the same study.
 
+        # Create the executor without its constructor, which `_use_broker` calls after it has set the broker.
         executor = cls.__new__(cls)
         Executor._use_broker(
             executor,
@@ -351,6 +359,10 @@ class Executor(futures.Executor):
         return executor
 
     def _use_broker(self, broker: LocalBroker, options: Mapping[str, Any], is_forced: bool) -> None:
+        """Initialize this executor for its private broker, and close the broker if that fails.
+
+        With `is_forced`, calls run again even if their results are stored.
+        """
         from .specs import force_rerun
 
         self._broker = broker
@@ -385,6 +397,7 @@ class Executor(futures.Executor):
                 automatically.
             RuntimeError: The executor has been shut down.
         """
+        # Warn once about keywords that look like job options, but that the function does not accept.
         if kwargs and (id(fn), *kwargs) not in self._seen_keywords:
             _warn_of_options(fn, kwargs, self._seen_keywords)
         spec, fn = self._specs.resolve(fn)
@@ -411,6 +424,7 @@ class Executor(futures.Executor):
 
         check_job_names(options, EXECUTOR, Executor.options)
         options = with_lists(options)
+        # Pack an empty job, only to reject invalid options early.
         spec_for(LOCAL if self._broker else EXECUTOR, self._specs.plain.queue, FUNCTION, options).pack(b"")
         check_version(version, reuse_ms_of(reuse) is not None or self._specs.plain.reuse is not None)
         reuse_options = {name: value for name, value in (("reuse", reuse), ("version", version)) if value is not None}
@@ -460,6 +474,7 @@ class Executor(futures.Executor):
             reuse: If false, these calls run even if results are stored, and their results replace the stored ones.
             progress: If true, show how many calls are done, failed and reused, and the time left.
         """
+        # The zip's class tells `starmap` whether all items already exist, and `iterables` lets it inspect them.
         calls: Any = (_ReadyZip if all(map(_is_ready, iterables)) else _Zip)(*iterables, strict=False)
         calls.iterables = iterables
         return self.starmap(fn, calls, timeout, chunksize, buffersize, unordered, reuse, progress)
@@ -496,17 +511,21 @@ class Executor(futures.Executor):
         if spec.reuse is not None and not isinstance(reuse, bool):
             raise InvalidArgument(f"reuse is {shown(reuse)}", "give True or False")
         columns = iterable.iterables if isinstance(iterable, _Zip) else (iterable,)
+        # Calls that take futures or jobs as arguments (each a `Handle`) cannot share a job.
         chunksize = 1 if chunksize == 1 or contains(columns, Handle) else chunksize
         spec = force_rerun(spec, not reuse)
         is_ready = _is_ready(iterable) or type(iterable) is _ReadyZip
         begin = partial(self._submitter.begin_map, spec, fn, iterable, is_ready, chunksize, buffersize)
 
+        # `begin` submits the first calls, and adds their futures to its argument. It returns an iterator that submits
+        # the other calls.
         if not progress:
             calls = begin(begun := Begun())
             return yield_as_completed(begun, deadline) if unordered else yield_in_order(begun, calls, deadline)
 
         from .map_progress import CountedCalls
 
+        # A `CountedCalls` collects the futures too, and shows the progress.
         name = getattr(getattr(fn, "func", fn), "__name__", "calls")
         counter = CountedCalls(name, min(map(length_hint, columns), default=0))
         try:
@@ -561,6 +580,10 @@ class Executor(futures.Executor):
     def __exit__(
         self, error_type: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        """Shut down, and wait for all calls.
+
+        After Ctrl-C, first let running calls save their state, and cancel them.
+        """
         self._submitter.is_entered = False
         if isinstance(error, KeyboardInterrupt):
             with suppress(PenstockError):
@@ -639,6 +662,7 @@ def _warn_of_options(function: Any, keywords: Collection[str], seen: set[tuple[o
 
 
 def _warn_of_option(name: str) -> None:
+    """Warn that the keyword `name` was passed to the function, if it is a job option here or in another tool."""
     from ..protocol.option_hints import translate_option  # Only mistakes need this table.
 
     accepted = list_job_options(EXECUTOR, Executor.options)
@@ -658,7 +682,7 @@ def _patterns(files: Iterable[Any]) -> list[str]:
     if invalid := [pattern for pattern in patterns if not isinstance(pattern, str | os.PathLike)]:
         raise InvalidArgument(f"files has {shown(invalid[0])}", 'give paths or patterns, such as ["data/*.csv"]')
     patterns = [*map(os.fspath, patterns)]
-    matching_files(patterns, os.getcwd())
+    matching_files(patterns, os.getcwd())  # This raises InvalidArgument if a pattern matches no file.
     return patterns
 
 
@@ -666,7 +690,11 @@ def _wishes(
     bundle: bool | None, has_initializer: bool, env: Iterable[str], patterns: list[str], state: bool,
     broker: LocalBroker | None,
 ) -> BundleSettings | None:  # fmt: skip
-    """Validate the bundle options of an executor, and return what its bundle should contain."""
+    """Validate the options for the bundle, which carries the program's code to the pools, and return its settings.
+
+    Return None if no bundle is sent. An isolated executor has worker processes of its own, which a private `broker`
+    always provides.
+    """
     from ..capture.code.surroundings import read_variables
     from ..client.code.program import BundleSettings
 
@@ -677,6 +705,7 @@ def _wishes(
     is_isolated = bool(bundle or has_initializer or names or patterns or state)
     if bundle is False and is_isolated:
         raise InvalidArgument("initializer, env, files and state travel in the bundle", "leave out bundle=False")
+    # The first two fields are `is_isolated` and `is_exclusive`, and the last is `sends_state`.
     if broker is not None:
         return BundleSettings(True, True, names, (), broker.environment, broker.secrets, True)
     return None if bundle is False else BundleSettings(is_isolated, is_isolated, names, patterns, sends_state=state)

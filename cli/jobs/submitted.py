@@ -76,7 +76,10 @@ def check_max_dead(client: Client, max_dead: int | None) -> None:
 
 
 def limit_dead(client: Client, jobs: JobArray, max_dead: int | None) -> None:
-    """Apply --max-dead to jobs that were just submitted."""
+    """Tell the broker to stop the array that was just submitted once it reaches the --max-dead limit, if there is one.
+
+    If that request fails, add to the error's hint that the jobs were submitted anyway.
+    """
     from ...client.jobs.keeping import stop_after  # Imported late to keep startup fast.
     from ...client.types.job_ids import parse_array_id
 
@@ -99,14 +102,13 @@ def report_partial_submission(
     try:
         yield
     except PenstockError as error:
+        # `error.stored` is the number of jobs that the broker has accepted. Jobs from stdin get one id each, whereas an
+        # array is printed as a single id.
         if error.stored:
             print_ids(ids_in(error.stored_ids) if position_word == LINE else [error.stored_ids], options)
         # Say where to continue only after QueueFull. After other errors, the broker may have stored later jobs too.
         if not isinstance(error, InvalidArgument):
             can_continue = error.stored and isinstance(error, QueueFull)
-            add_continue_hint(
-                error,
-                once,
-                f"continue with {position_word} {numbers[error.stored]}" if numbers and can_continue else "",
-            )
+            next_step = f"continue with {position_word} {numbers[error.stored]}" if numbers and can_continue else ""
+            add_continue_hint(error, once, next_step)
         raise

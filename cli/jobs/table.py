@@ -22,10 +22,14 @@ STDOUT = "-"
 
 
 def select_jobs(client: Client, id: str, latest: bool) -> JobArray:
-    """Return the jobs of an array or of a whole queue. With `latest`, a retry takes its original's place."""
+    """Return the jobs of an array or of a whole queue. With `latest`, a retry takes its original's place.
+
+    For a queue, warn if some jobs have expired or the user may not read them, and raise NotFound if none are left.
+    """
     from ...client.types.job_ids import array_id, spans_of  # Imported late to keep startup fast.
     from .rights import describe_reading_limit
 
+    # An array id contains a slash, whereas a queue name does not.
     if "/" in id:
         return client.job_array(id).latest() if latest else client.job_array(id)
 
@@ -46,7 +50,9 @@ def select_jobs(client: Client, id: str, latest: bool) -> JobArray:
 
     if not latest:
         return jobs
-    return client.job_array(array_id(id, spans_of([*dict.fromkeys(jobs.latest()._all_offsets())])))
+    # A retry is in the queue itself and also replaces its original, so remove the duplicates.
+    unique_offsets = [*dict.fromkeys(jobs.latest()._all_offsets())]
+    return client.job_array(array_id(id, spans_of(unique_offsets)))
 
 
 def save_csv(jobs: JobArray, target: str) -> int:
@@ -99,6 +105,7 @@ def _read_rows(jobs: JobArray, target: str, counts: Counter[str]) -> Iterator[tu
         raise InvalidArgument(f"{target} {problem}", "name a file, such as study.csv")
 
     table = jobs._table()
+    # Fetch the rows in parts. A row has the key APPENDED if its job is a function call from an executor.
     while not table.over:
         for row in jobs._run(table.more()):
             counts[RETRIED if row.get("retried_as") else row["status"]] += 1
@@ -116,6 +123,10 @@ def _read_rows(jobs: JobArray, target: str, counts: Counter[str]) -> Iterator[tu
 
 
 def _write_table(target: str, write: Callable[[BinaryIO], None], counts: Counter[str]) -> int:
+    """Call `write` with the opened file `target`, or with stdout for "-", and return the exit code OK.
+
+    For a file, also print `counts`, the number of jobs with each status. Raise InvalidArgument if it cannot be written.
+    """
     if target == STDOUT:
         write(sys.stdout.buffer)
         sys.stdout.buffer.flush()

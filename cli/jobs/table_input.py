@@ -30,10 +30,9 @@ class Packing(NamedTuple):
     is_archive: bool = False
 
 
+# The formats, by a regular expression that matches the first bytes of a file.
 PACKINGS: Final = {
-    GZIP_MAGIC: Packing(
-        "gzip twice", "gzip -dc"
-    ),  # The outer layer has been removed by the time that this is compared.
+    GZIP_MAGIC: Packing("gzip twice", "gzip -dc"),  # The outer layer is removed before this is compared.
     rb"BZh[1-9](1AY&SY|\x17rE8P)": Packing("bzip2", "bzip2 -dc"),
     rb"\xfd7zXZ\x00": Packing("xz", "xz -dc"),
     rb"\x5d\x00\x00": Packing("lzma", "xz -dc"),
@@ -110,14 +109,19 @@ def _peek(file: BinaryIO) -> tuple[bytes, BinaryIO]:
 
 
 def _recognize_format(file: BinaryIO, head: bytes, path: str, name: str, has_layout: bool, is_gzip: bool) -> TableInput:
-    """Return the content with its format. JSON Lines stays a stream, whereas other tables are read into memory."""
+    """Return the content with its format. JSON Lines stays a stream, whereas other tables are read into memory.
+
+    `head` holds the first bytes of `file`, and `is_gzip` says that both are already decompressed. `has_layout` says
+    that the user has given an option for CSV files or workbooks. Raise InvalidArgument for an archive, an unsupported
+    compression, or a gzip file that unpacks to too much data.
+    """
     for pattern, packing in PACKINGS.items():
         if re.match(pattern, head):
             raise _make_refusal(packing, path, name, is_gzip)
 
-    has_suffix = path.lower().removesuffix(".gz").endswith(JSON_LINES_SUFFIXES)
+    has_json_suffix = path.lower().removesuffix(".gz").endswith(JSON_LINES_SUFFIXES)
     is_zip = head.startswith(ZIP_MAGIC)
-    if (has_suffix and not is_zip) or (not has_layout and _is_json(head)):
+    if (has_json_suffix and not is_zip) or (not has_layout and _is_json(head)):
         return TableInput(file, name, is_json_lines=True)
 
     from ...common.spreadsheets.table_file import BYTES_MAX  # Imported late, because JSON Lines does not need it.
@@ -139,6 +143,7 @@ def _is_json(head: bytes) -> bool:
         return False
 
     first_line, *other_lines = filter(None, map(str.strip, text.split("\n")))
+    # A title is a complete object on one line, followed by a header and rows that are not objects.
     is_title = (
         first_line.endswith("}") and len(other_lines) > 1 and not any(line.startswith("{") for line in other_lines)
     )
@@ -146,13 +151,17 @@ def _is_json(head: bytes) -> bool:
 
 
 def _find_zip_packing(data: bytes, is_file: bool) -> Packing | None:
-    """Return how to unpack a zip archive, or None if it may be a workbook, which is a zip archive too."""
+    """Return how to unpack a zip archive, or None if it may be a workbook, which is a zip archive too.
+
+    `is_file` says that `unzip` could read the archive by its path.
+    """
     import zipfile  # Imported late, because CSV files do not need it.
 
     try:
         members = zipfile.ZipFile(io.BytesIO(data)).namelist()
     except (zipfile.BadZipFile, NotImplementedError, ValueError):  # The reader of workbooks reports the damage.
         return None
+    # These members identify an Excel workbook and an OpenDocument file.
     if "[Content_Types].xml" in members or "mimetype" in members:
         return None
     if len(members) == 1 and is_file:
@@ -167,18 +176,20 @@ def _is_file(path: str) -> bool:
 
 def _make_refusal(packing: Packing, path: str, name: str, is_gzip: bool) -> InvalidArgument:
     """Return the error for a format that --from does not read, with the command that unpacks it."""
-    quoted = shlex.quote(f"./{path}" if path.startswith("-") else path) if _is_file(path) else ""
+    # `quoted_path` is empty if the input is a pipe, which another command cannot read again.
+    quoted_path = shlex.quote(f"./{path}" if path.startswith("-") else path) if _is_file(path) else ""
+    # `tar -xf` removes gzip compression by itself.
     needs_gunzip = is_gzip and packing.name not in ("tar", "gzip twice")
-    if packing.is_archive and not quoted:
+    if packing.is_archive and not quoted_path:
         hint = f"save it as a file, extract the table with `{packing.command} FILE`, and give the table to --from"
     elif packing.is_archive and needs_gunzip:
-        hint = f"unpack it with `gzip -dc {quoted} > FILE`, and extract the table with `{packing.command} FILE`"
+        hint = f"unpack it with `gzip -dc {quoted_path} > FILE`, and extract the table with `{packing.command} FILE`"
     elif packing.is_archive:
-        hint = f"extract the table with `{packing.command} {quoted}`, and give the table to --from"
+        hint = f"extract the table with `{packing.command} {quoted_path}`, and give the table to --from"
     else:
         steps = ["gzip -dc", packing.command] if needs_gunzip else [packing.command]
-        steps[0] = f"{steps[0]} {quoted}".rstrip()
-        source = "the output of" if quoted else "it through"
+        steps[0] = f"{steps[0]} {quoted_path}".rstrip()
+        source = "the output of" if quoted_path else "it through"
         hint = f"pipe {source} `{' | '.join(steps)}` into this command, with --from -"
 
     verb = "packed" if packing.is_archive else "compressed"

@@ -54,6 +54,7 @@ def take_sample(client: Client, overview: Overview, pages: Collection[str], open
     refused: dict[str, str] = {}
 
     def fetch(page: str, request: Callable[[], T]) -> T | None:
+        """Return the result of `request`, or None if the page is not needed or the broker refuses it."""
         if page not in pages and page != NODES:
             return None
         try:
@@ -99,6 +100,7 @@ class History:
         self._last: Sample | None = None
 
     def add(self, sample: Sample) -> None:
+        """Add the rates of a new sample to the history. The first sample serves only as a starting point."""
         previous = self._last
         if previous is not None and previous.queues is sample.queues:
             # The queue statistics have not been refreshed since the last sample. The user has only switched pages.
@@ -112,12 +114,14 @@ class History:
             commits = sample.status["counters"]["commits"] - previous.status["counters"]["commits"]
             self.commits = max(0, commits) / (sample.at - previous.at)  # The counter resets when the broker restarts.
 
+        # Keep a history for each active queue, and drop it when all its remembered rates are zero.
         for name, counts in sample.queues.items():
             if (counts.published_rate or counts.settled_rate) and name not in self.rates_of:
                 self.rates_of[name] = deque(maxlen=HISTORY_LENGTH)
         for name, rates in [*self.rates_of.items()]:
             rates.append(_rates_of(sample.queues[name]) if name in sample.queues else ZERO_RATES)
-            if not any(map(any, rates)):
+            is_active = any(map(any, rates))
+            if not is_active:
                 del self.rates_of[name]
 
     def average_rates(self, name: str) -> Rates:

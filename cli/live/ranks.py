@@ -80,6 +80,8 @@ def render_pools(pools: Sequence[PoolInfo], now_s: float, width: int, endpoints:
 def _render_pool(
     pool: PoolInfo, columns: Sequence[Column[Rank]], now_s: float, width: int, endpoint: str
 ) -> Iterator[Text]:
+    """Yield a pool's summary line, then a line for each rank and each handler."""
+    # Each part of the summary is a string, or a pair of a string and its style.
     failed = (f"{count_text(pool.failed)} failed", "red" if pool.failed else DIM)
     restarts = (f"{count_text(pool.restarts)} restarts", "yellow" if pool.restarts else DIM)
     phase = (pool.drain or pool.phase, "green" if pool.phase == "ready" and not pool.drain else "yellow")
@@ -89,8 +91,9 @@ def _render_pool(
     yield render_parts((*summary, restarts, uptime, f"{pool.host}:{pool.pid}", " ".join(pool.queues), endpoint), width)
 
     ranks = [Rank(worker, now_s, pool.host_of(worker.rank)) for worker in pool.workers]
-    yield from render_table(columns, ranks, width)[1:]
-    if (unlisted_count := pool.ranks - len(pool.workers)) > 0 and pool.workers:
+    yield from render_table(columns, ranks, width)[1:]  # The caller has already rendered the header.
+    unlisted_count = pool.ranks - len(pool.workers)
+    if unlisted_count > 0 and pool.workers:
         yield Text(f"     and {unlisted_count} more ranks", DIM)
     for handler in pool.handlers:
         yield _render_handler(handler, width)

@@ -24,13 +24,13 @@ class Sampler:
         self._client = client
         self._interval_s = interval_s
         self._on_poll = on_poll
-        self._selection = ("", "")
-        self._wakeup = threading.Event()
+        self._selection = ("", "")  # The page to fetch data for, and the queue whose jobs are shown.
+        self._wakeup = threading.Event()  # Setting this ends the thread's pause between two polls.
         self._is_stopping = False
         # The time at which the current poll of the broker started, or None between polls.
         self._poll_started_s: float | None = None
-        self._error = ""
-        self._crash: BaseException | None = None
+        self._error = ""  # The message of the last poll's error, or "" if that poll succeeded.
+        self._crash: BaseException | None = None  # The unexpected exception that ended the thread.
         self._latest: Sample | None = None
 
     @property
@@ -69,6 +69,7 @@ class Sampler:
         self._wakeup.set()
 
     def _run(self) -> None:
+        """Poll the broker until the sampler is stopped, and store each sample or error for the main thread."""
         overview: Overview | None = None
         # The time of the next queue refresh. A key press does not trigger one, since rates need a full interval.
         next_refresh_s = 0.0

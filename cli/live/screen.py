@@ -57,16 +57,18 @@ def draw(sample: Sample, history: History, view: View, width: int, height: int, 
         scroll = 0
     else:
         body, scroll = _render_body(sample, history, view, width, body_height)
+    # Dim stale rows, but not the header of the table.
     if trouble:
         for line in body[1:]:
             line.stylize(DIM)
 
     body = body[:body_height]
-    lines = [*header, *body, *[Text()] * (body_height - len(body)), *footer]
+    lines = [*header, *body, *[Text()] * (body_height - len(body)), *footer]  # Empty lines fill the body.
     return Picture(lines[:height], scroll)
 
 
 def _render_title(sample: Sample, width: int) -> Text:
+    """Return the title line, with the broker's version and role, the nodes that are down, free space and counts."""
     status = sample.status
     role = (status["role"], "green" if status["role"] == "primary" else "yellow")
     members = sample.cluster.members if sample.cluster is not None else ()
@@ -96,6 +98,7 @@ def _render_title(sample: Sample, width: int) -> Text:
 def _render_rates(sample: Sample, history: History, width: int) -> Iterator[Text]:
     """Yield the two header lines for incoming and outgoing messages, each with a rate, a sparkline and counts."""
     totals = sample.totals
+    # The sparkline gets the width that is left after reserving 56 columns for the text.
     sparkline_width = max(0, min(SPARKLINE_WIDTH, width - 56))
     published, settled = zip(*history.totals, strict=True) if history.totals else ((), ())
     counts = [("ready", totals.ready), ("leased", totals.leased), ("delayed", totals.delayed)]
@@ -120,10 +123,12 @@ def _render_rates(sample: Sample, history: History, width: int) -> Iterator[Text
 
 
 def _render_tabs(sample: Sample, view: View, width: int, stale_reason: str) -> Text:
+    """Return the line with the tabs, followed by the time of the sample and the filter, or by `stale_reason`."""
     parts = [(f" {number} {tab} ", HEADER if tab == view.tab else "") for number, tab in enumerate(TABS, 1)]
     timestamp = time.strftime("%H:%M:%S", time.localtime(sample.at))
     if stale_reason:
         parts.append((f"no data since {timestamp}: {stale_reason}", "bold red"))
+        # Render without a width limit, so that a long reason is shortened instead of left out.
         return _truncate(render_parts(parts, 10**6), width)
     state = (f"frozen at {timestamp}", "yellow") if view.is_frozen else (timestamp, DIM)
     return render_parts(
@@ -149,10 +154,9 @@ def _render_body(sample: Sample, history: History, view: View, width: int, body_
     """Return the header and the visible rows of the current page, and the clamped scroll position."""
     if view.page == QUEUES:
         rows = [sample.queues[name] for name in view.order if name in sample.queues]
-        index = view.order.index(view.selected) if view.selected in view.order else 0
-        first_row = max(
-            0, index - body_height + 2
-        )  # Scroll just far enough that the selected row is the last visible row.
+        selected_index = view.order.index(view.selected) if view.selected in view.order else 0
+        # Scroll just far enough that the selected row is the last visible row. The header takes one line.
+        first_row = max(0, selected_index - body_height + 2)
         selected_row = sample.queues.get(view.selected)
         visible_lines = render_table(
             queue_columns(history, sample.done), rows[first_row : first_row + body_height], width, selected_row
@@ -165,6 +169,7 @@ def _render_body(sample: Sample, history: History, view: View, width: int, body_
 
 
 def _render_other_page(sample: Sample, view: View, width: int) -> Iterator[Text]:
+    """Yield all lines of the jobs, pools, nodes or clients page, or "loading ..." if the sample lacks its data."""
     is_match = make_name_filter(view.filter)
     if view.page == JOBS and sample.opened == view.selected and sample.running is not None:
         if sample.described is not None and sample.described.kind == QUEUE:
@@ -190,6 +195,12 @@ def _render_other_page(sample: Sample, view: View, width: int) -> Iterator[Text]
 
 
 def queue_columns(history: History, done: Mapping[str, int]) -> Sequence[Column[QueueCounts]]:
+    """Return the columns of the table of queues. `done` maps each queue to its number of finished messages.
+
+    A `Column` takes a title, a width, and functions that return a row's text and style. On a narrow screen, columns
+    with a `hide_rank` are left out.
+    """
+
     def format_rates(row: QueueCounts) -> str:
         return sparkline([past_rates.settled for past_rates in history.rates_of.get(row.name, ())], SPARKLINE_WIDTH)
 
@@ -247,7 +258,7 @@ def sort_queues(queues: Mapping[str, QueueCounts], history: History, view: View)
 
     if view.sort in ("in", "out"):
         old_positions = {name: index for index, name in enumerate(view.order)}
-        index = 0 if view.sort == "in" else 1
+        index = 0 if view.sort == "in" else 1  # The position of `published` or `settled` in `Rates`.
         buckets = {name: _rate_bucket(history.average_rates(name)[index]) for name in history.rates_of}
         return sorted(
             names, key=lambda name: (-buckets.get(name, 0), old_positions.get(name, len(old_positions)), name)
@@ -266,6 +277,8 @@ def _rate_bucket(rate: float) -> int:
 
 
 def node_columns(cluster: ClusterInfo) -> Sequence[Column[MemberInfo]]:
+    """Return the columns of the table of nodes. A `Column` takes a title, a width, and functions for text and style."""
+
     def role(member: MemberInfo) -> str:
         if member.node == cluster.primary:
             return "primary"
@@ -305,6 +318,10 @@ def render_majority(cluster: ClusterInfo) -> Text:
 
 
 def client_columns(now_s: float) -> Sequence[Column[ClientInfo]]:
+    """Return the columns of the table of clients. A `Column` takes a title, a width, and a function for the text.
+
+    `now_s` is the current Unix time. On a narrow screen, columns with a `hide_rank` are left out.
+    """
     return (
         Column("ID", 7, lambda client: str(client.id), hide_rank=2),
         Column("NAME", 16, lambda client: client.name, max_width=60, is_left=True),

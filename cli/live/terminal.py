@@ -57,8 +57,10 @@ class Terminal:
         self._console = Console()
         self._live: Live | None = None
         self._input_fd = sys.stdin.fileno() if sys.stdin.isatty() else None
+        # The terminal's original settings, which are restored when the screen is left.
         self._saved_modes = None if self._input_fd is None else termios.tcgetattr(self._input_fd)
         self._pending_signals: list[int] = []
+        # Writing to this pipe interrupts `wait`.
         self._wakeup_in, self._wakeup_out = os.pipe()
         os.set_blocking(self._wakeup_in, False)
         os.set_blocking(self._wakeup_out, False)
@@ -92,7 +94,8 @@ class Terminal:
     def wait(self, seconds: float) -> list[str]:
         """Wait for key presses and return them.
 
-        Return [] after `seconds`, after `wake`, or when the window is resized.
+        Return [] after `seconds`, after `wake`, or when the window is resized. Also handle the signals that have
+        arrived, and set `exit_signal` if the command should exit.
         """
         sources = [self._wakeup_in, *([] if self._input_fd is None else [self._input_fd])]
         readable, _, _ = select.select(sources, [], [], seconds)
@@ -155,6 +158,7 @@ class Terminal:
         """
         self._leave_screen()
         signal.signal(signal.SIGTSTP, signal.SIG_DFL)
+        # The process stops in this call until it receives SIGCONT.
         signal.pthread_kill(threading.get_ident(), signal.SIGTSTP)
         signal.signal(signal.SIGTSTP, self._on_signal)
         self._enter_screen()

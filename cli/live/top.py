@@ -110,6 +110,7 @@ def _print_once(client: Client, view: View, interval_s: float) -> None:
     from rich.console import Console
 
     console = Console()
+    # Choose a height at which all rows fit. The last line, which lists the keys, is not printed.
     pool_lines = sum(2 + pool.ranks + len(pool.handlers) for pool in sample.pools or ())
     height = 20 + len(view.order) + len(sample.clients or ()) + pool_lines
     for line in draw(sample, history, view, console.width, height).lines[:-1]:
@@ -118,6 +119,11 @@ def _print_once(client: Client, view: View, interval_s: float) -> None:
 
 
 def _print_json_samples(client: Client, view: View, interval_s: float, once: bool) -> int:
+    """Print a sample as JSON after each interval, and return the exit code.
+
+    Stop after one sample with `once`, and otherwise when a signal arrives. While the broker is unreachable, keep
+    trying, and say so only once.
+    """
     from .screen import sort_queues
 
     stop_event = threading.Event()
@@ -155,7 +161,7 @@ def _sample_to_json(sample: Sample, view: View) -> dict[str, Any]:
 
 
 def _run_screen(client: Client, view: View, interval_s: float) -> int:
-    """Refresh the screen until the user quits or a signal arrives."""
+    """Refresh the screen until the user quits or a signal arrives, and return the exit code."""
     from ...client.display.lines import render_parts
     from .screen import draw, sort_queues
     from .terminal import Terminal
@@ -166,6 +172,7 @@ def _run_screen(client: Client, view: View, interval_s: float) -> int:
         while not view.has_quit and terminal.exit_signal is None:
             sampler.select_page(view.page, view.selected if view.is_opened else "")
             latest = sampler.latest
+            # Take over a new sample, unless the display is frozen and already has one.
             if latest is not None and latest is not sample and not (view.is_frozen and sample is not None):
                 sample = latest
                 history.add(sample)

@@ -65,6 +65,7 @@ class View:
             self.is_opened = not self.is_opened
         elif self.tab == QUEUES and key in SORTS:
             self.sort = SORTS[key]
+            # Forget the old order, which would otherwise break ties between similar rates.
             self.order = []
             self.scroll = 0
 

@@ -27,9 +27,12 @@ def leave_process_one() -> None:
         return
 
     while True:
-        if (info := signal.sigwaitinfo(signals)).si_signo != signal.SIGCHLD and info.si_code != SI_KERNEL:
+        info = signal.sigwaitinfo(signals)
+        if info.si_signo != signal.SIGCHLD and info.si_code != SI_KERNEL:
             os.kill(child, info.si_signo)
+        # Reap all processes that have exited. `waitpid` returns a pid and a status, with the pid 0 if none is left.
         while (wait_result := os.waitpid(-1, os.WNOHANG))[0]:
             if wait_result[0] == child:
                 code = os.waitstatus_to_exitcode(wait_result[1])
+                # Exit as the child did. A negative code is a signal, which shells report as 128 plus its number.
                 os._exit(code if code >= 0 else 128 - code)

@@ -23,13 +23,16 @@ CALL_WAIT_S: Final = 0.6  # The nodes of a cluster dial a missing node about thr
 
 def check_name(address: Address) -> None:
     """Raise an error if the first node's name does not lead to this host, or if other nodes are calling that name."""
+    # Hold all three ports of the node, which also checks that they are free.
     with listening(address.client, accepts=False), listening(address.publish):
         with listening(address.listen) as reached:
             host = parse(address.client).host
+            # Unless the name is known to be local, connect to it and see whether the connection arrives here.
             if not is_local_host(host) and (first_unreachable([address.listen]) or not reached.wait(CALL_WAIT_S)):
                 example = f"--host {socket.gethostname()}"
                 hint = f"give the name or address by which the other hosts reach it, such as {example}"
                 raise InvalidArgument(f"--host is {host}, but that name does not lead to this host", hint)
+        # Then wait briefly for connections from the nodes of an existing cluster.
         with listening(address.listen, needs_greeting=True) as called:
             if called.wait(CALL_WAIT_S):
                 raise Refused(
@@ -44,6 +47,7 @@ def announce_new_cluster(config: Config, address: Address) -> None:
     """Tell the user what starting a cluster means for the data, the logins and the settings on this host."""
     data = Path(config.node.data)
     default = Config()
+    # Without the DATA file, the broker is new. With it but without ADDRESS_FILE, the broker has had no users so far.
     if not (data / DATA).exists():
         old_logins = []
         with suppress(InvalidArgument):  # Saving the new login will report a damaged file.
@@ -62,6 +66,7 @@ def announce_new_cluster(config: Config, address: Address) -> None:
             "be restarted, and the existing jobs belong to nobody."
         )
 
+    # List the settings that differ from their defaults, because the other hosts need them too.
     is_changed = {
         "election_timeout": config.cluster.election_ms != default.cluster.election_ms,
         "heartbeat": config.cluster.heartbeat_ms != default.cluster.heartbeat_ms,

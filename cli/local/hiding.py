@@ -33,17 +33,20 @@ def hide(paths: Sequence[str]) -> None:
     library = ctypes.CDLL(None, use_errno=True)
     directory = os.getcwd()
     _enter_namespaces(library)
+    # Cover each directory with an empty read-only file system, and each file with /dev/null.
     for path in paths:
         if os.path.isdir(path):
             _check(library.mount(b"tmpfs", os.fsencode(path), b"tmpfs", _MS_RDONLY, b"mode=0500"), path)
         elif os.path.exists(path):
             _check(library.mount(os.fsencode(os.devnull), os.fsencode(path), None, _MS_BIND, None), path)
+    # Entering a second pair of namespaces locks these mounts.
     _enter_namespaces(library)
     # Re-enter the working directory. Otherwise it would stay accessible even if it is under a hidden path.
     os.chdir(directory)
 
 
 def _enter_namespaces(library: ctypes.CDLL) -> None:
+    """Move this process into new user and mount namespaces, in which it keeps its user and group ids."""
     user = os.geteuid()
     group = os.getegid()
     if user == 0:
@@ -68,6 +71,7 @@ def _unshare_with_all_ids(library: ctypes.CDLL) -> None:
     process = os.path.realpath("/proc/self")
     maps = {path: _build_identity_map(path) for path in (f"{process}/uid_map", f"{process}/gid_map")}
     reader, writer = os.pipe()
+    # The child waits until this process has entered the namespaces and closed the pipe. Then it writes the maps.
     mapper = os.fork()
     if mapper == 0:
         try:

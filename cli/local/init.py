@@ -103,6 +103,11 @@ def init(
 
 
 def _write_units(directory: Path, is_copied: bool) -> None:
+    """Write a systemd unit into each node's directory, and print how to install it.
+
+    `is_copied` says that the directories will be copied to INSTALL_DIR on their hosts. EXAMPLE is the name
+    "daemon.toml", and DATA is the data directory that the unit uses.
+    """
     from ...broker.config_file import load
 
     node_directories = [path.parent for path in sorted(directory.glob(f"node-*/{EXAMPLE}"))] or [directory]
@@ -136,6 +141,7 @@ def _init_node(options: Options, directory: Path, node: int, force: bool) -> Non
 
 
 def _init_cluster(options: Options, directory: Path, hosts: Sequence[str], force: bool) -> None:
+    """Create a directory with a key and a daemon.toml for each host, and print the nodes and the next steps."""
     from ...broker.config_file import load
 
     node_directories = {node: directory / f"node-{node}" for node in range(1, len(hosts) + 1)}
@@ -169,6 +175,10 @@ def _init_cluster(options: Options, directory: Path, hosts: Sequence[str], force
 def _init_joining(
     options: Options, directory: Path, node: int | None, cluster_file: Path, host: str, force: bool
 ) -> None:
+    """Create the directory of a node that joins a cluster, and print the command that adds the node.
+
+    `cluster_file` is the daemon.toml of an existing node. If `node` is None, the next free id is used.
+    """
     from ...broker.config import Config
     from ...broker.config_file import load
 
@@ -205,6 +215,8 @@ def _init_joining(
     # for this node alone.
     peers[new_id] = address = address_at(host, new_id, ensure_key(directory), None if config.has_users else "127.0.0.1")
 
+    # Copy the shared settings that differ from their defaults. Each change is a pattern and its replacement. In the
+    # example file, the line of `max_value` is commented out.
     settings = _format_shared_settings(config)
     defaults = _format_shared_settings(Config())
     changes = [

@@ -35,7 +35,10 @@ def read_invitation(file: str, prompt: str = "Invitation: ") -> Token:
 
 
 def _find_token(lines: Iterable[str]) -> Token:
-    """Join the words from the token's prefix on until the checksum is right. Quotes and other marks are skipped."""
+    """Return the token in `lines`, which a mail program may have wrapped or quoted. Raises InvalidArgument.
+
+    Starting at the token's prefix, join the words until the checksum is right. Quotes and other marks are skipped.
+    """
     text = ""
     for line in islice(lines, LINES_MAX):
         start = 0 if text else line.find(TOKEN_PREFIX)
@@ -45,7 +48,7 @@ def _find_token(lines: Iterable[str]) -> Token:
                     return Token.parse(text := text + word)
                 except InvalidArgument:
                     continue
-    return Token.parse(text)
+    return Token.parse(text)  # No token was found, so this raises the error that says what is wrong.
 
 
 def _read_hidden(prompt: str) -> Generator[str, None, None]:
@@ -54,7 +57,7 @@ def _read_hidden(prompt: str) -> Generator[str, None, None]:
 
     old_modes = termios.tcgetattr(sys.stdin)
     silent_modes = termios.tcgetattr(sys.stdin)
-    silent_modes[3] &= ~termios.ECHO
+    silent_modes[3] &= ~termios.ECHO  # Item 3 holds the local modes, `lflag`.
     termios.tcsetattr(sys.stdin, termios.TCSADRAIN, silent_modes)
 
     try:

@@ -58,7 +58,8 @@ def set_up(
 ) -> Config:
     """Make this host a node unless it is one already, and return its configuration.
 
-    If the cluster has no place for a node, a host with a `plan` gets a token for its pool's queues instead.
+    `host` and `join` are the values of --host and --join, and `source` is the path of the configuration file. If the
+    cluster has no place for a node, a host with a `plan` for a pool gets a token for the pool's queues instead.
     """
     system.require_linux("a replicated broker")
     if join is not None and TOKEN_PREFIX in join:
@@ -69,6 +70,7 @@ def set_up(
 
     name = parse_hosts(socket.gethostname() if host is None else host, "--host", 1)[0].strip("[]")
     data = Path(config.node.data)
+    # `is_generated` means that an earlier --host or --join has made this host a node.
     if config.cluster.is_generated:
         return _set_up_again(source, config, name, host is not None, join)
     if config.cluster.peers:
@@ -79,6 +81,7 @@ def set_up(
             "give a new directory with --data; `penstock export` and `penstock import` can move the data afterwards",
         )
 
+    # A host that runs only a pool has a token. It can keep using that token if the new attempt to join fails.
     has_token = (data / HOST_TOKEN).exists()
     if has_token and join is None:
         raise Refused(f"{data} belongs to a host that has joined a cluster", "leave out --host, or give another --data")
@@ -95,8 +98,14 @@ def set_up(
 def _set_up_first(
     source: str | None, config: Config, name: str, invitation: Token | None, plan: PoolPlan | None
 ) -> None:
+    """Set up a host that is not a node yet, and write its CLUSTER_FILE.
+
+    Without an invitation, the host starts a new cluster. With one, it joins as a node. If it can join only to run a
+    pool, it stores a token instead of that file.
+    """
     data = Path(config.node.data)
     with FolderLock(data):
+        # Find the key file that the host will use as a node, and create it if it is missing.
         key_file = key_path(replace(config, cluster=replace(config.cluster, is_generated=True)), source)
         if not key_file.exists() and key_file.name != KEY_FILE:  # The configuration names another file.
             key_file = Path(source or "").parent / config.security.key_file
@@ -118,10 +127,15 @@ def _set_up_first(
 
 
 def _set_up_again(source: str | None, config: Config, name: str, has_explicit_name: bool, join: str | None) -> Config:
-    """Handle --host and --join on a host that is a node already."""
+    """Handle --host and --join on a host that is a node already, and return its configuration.
+
+    Rename the node if the host's name has changed. An invitation is never read. Raise Refused if the data directory
+    belongs to another host, or if --join is given for a cluster that this host has started and is alone in.
+    """
     data = Path(config.node.data)
     current_name = host_of(config)
-    if name != current_name and (has_explicit_name or not is_local_host(current_name)):
+    is_new_name = name != current_name and (has_explicit_name or not is_local_host(current_name))
+    if is_new_name:
         if join is not None or (file_system_of(data).is_shared and not is_local_host(current_name)):
             raise _refuse_name(data, current_name, name)
         return _rename_node(source, config, name)
@@ -136,7 +150,10 @@ def _set_up_again(source: str | None, config: Config, name: str, has_explicit_na
 
 
 def _rename_node(source: str | None, config: Config, name: str) -> Config:
-    """Give the only node of a cluster a new name. The log decides whether it is alone, because no file lists all."""
+    """Give the only node of a cluster a new host name, and return its configuration. Raise Refused if it is not alone.
+
+    No file lists all members, so the broker's log decides whether the node is alone.
+    """
     data = Path(config.node.data)
     node = config.node.id
     current_name = host_of(config)
@@ -149,6 +166,7 @@ def _rename_node(source: str | None, config: Config, name: str) -> Config:
     except Refused as error:  # Other nodes are calling, so this node is not alone.
         raise _refuse_name(data, current_name, name) from error
 
+    # Replace the old endpoints in the text of the cluster file, and build the configuration from that text.
     file = data / CLUSTER_FILE
     old_address = next(peer.address for peer in config.cluster.peers if peer.id == node)
     text = read_text(file)
@@ -159,6 +177,7 @@ def _rename_node(source: str | None, config: Config, name: str) -> Config:
         replace(config, node=replace(config.node, listen=other_endpoints)), config_file.parse(text, "--host")
     )
 
+    # Store the new address in the broker's data too. This fails if the log has other members.
     try:
         if (data / DATA).exists():
             force_new(renamed, only_if_alone=True)
@@ -195,6 +214,7 @@ def replace_lost_key(source: str | None, config: Config) -> Config:
 
 
 def _format_configuration(node: int, peers: dict[int, Address], name: str, *extra_lines: str) -> str:
+    """Return the contents of CLUSTER_FILE for `node`. `name` is the cluster's name, and `extra_lines` follow it."""
     lines = [GENERATED, "[node]", f"id = {node}"]
     lines += [
         "[security]",
@@ -222,7 +242,11 @@ def _member_addresses(info: ClusterInfo) -> dict[int, Address]:
 
 
 def _join_as_pool(invitation: Token, keys: KeyPair, address: Address, data: Path, plan: PoolPlan | None) -> bool:
-    """Store a token for a pool and return True, unless this host can become a node."""
+    """Store a token for a pool and return True, or return False if this host can become a node.
+
+    Only an admin's invitation can add a node, and only while the cluster has a place for one. Raise Refused if the host
+    cannot become a node and has no `plan` for a pool.
+    """
     with _connect(invitation, keys) as client:
         identity = client.whoami()
         is_admin = identity.kind == NODE or (
@@ -233,6 +257,7 @@ def _join_as_pool(invitation: Token, keys: KeyPair, address: Address, data: Path
         if plan is None:
             reason = "the cluster already has three nodes" if is_admin else "only an admin's token can add a node"
             raise Refused(reason, "to run a pool on this host, use `penstock up --tasks MODULE --join -`")
+        # An admin's invitation is exchanged for a token with fewer rights. Any other token is kept as it is.
         if is_admin:
             pool_host.trade_invitation(client, parse(address.client).host, plan, data)
         else:
@@ -241,7 +266,11 @@ def _join_as_pool(invitation: Token, keys: KeyPair, address: Address, data: Path
 
 
 def _join(invitation: Token, keys: KeyPair, node_address: Address, data: Path) -> str:
-    """Become a learner that the primary can reach, and return the contents of CLUSTER_FILE."""
+    """Join the cluster as a learner (a node that cannot vote yet), and return the contents of CLUSTER_FILE.
+
+    Also save a login and the cluster's address. If the primary cannot reach this host's ports, remove the learner again
+    and raise Refused.
+    """
     host = parse(node_address.client).host
     with (
         listening(node_address.client, accepts=False),
@@ -252,6 +281,7 @@ def _join(invitation: Token, keys: KeyPair, node_address: Address, data: Path) -
             node = _add_learner(client, node_address)
             cluster_address = get_published_address(client._connection)
 
+        # Connect to the other nodes with this node's own key, and wait until the cluster has connected to both ports.
         peers_address = cluster_address._replace(
             nodes={endpoint: key for endpoint, key in cluster_address.nodes.items() if key != keys.public}
         )
@@ -263,6 +293,7 @@ def _join(invitation: Token, keys: KeyPair, node_address: Address, data: Path) -
                 write_durably(data / ADDRESS_FILE, f"{get_published_address(client._connection)}\n".encode())
                 return _fetch_configuration(client, node)
 
+            # The cluster has not reached this host. Add the reason that it reports, if any, to the error.
             refusal = next(
                 (
                     f" ({member.refusal})"
@@ -284,6 +315,7 @@ def _join(invitation: Token, keys: KeyPair, node_address: Address, data: Path) -
 
 def _connect(invitation: Token, keys: KeyPair) -> Client:
     """Connect with the invitation, or with the node's key if an earlier attempt has already added the node."""
+    # Give up if no node is reachable. The generator stops probing at the first node that answers.
     problems = (first_unreachable([endpoint]) for endpoint in invitation.address.nodes)
     if (problem := next(problems)) and all(problems):
         raise Refused(problem, f"Penstock must run there, and {PORTS_HINT}")
@@ -301,7 +333,10 @@ def _connect(invitation: Token, keys: KeyPair) -> Client:
 
 
 def _add_learner(client: Client, address: Address) -> int:
-    """Add this node as a learner unless it is one, and return its id."""
+    """Add this node as a learner (a node that cannot vote yet) unless it is one, and return its id.
+
+    Raise Refused if the cluster is full or a voter is unreachable.
+    """
     deadline_s = time.monotonic() + CONNECT_TIMEOUT_S
     while True:
         info = client.cluster()
@@ -336,6 +371,7 @@ def _has_place(info: ClusterInfo, address: Address) -> bool:
     """Return whether this host can be a node, or is a learner already. Raises Refused if the user has to decide."""
     if info.protocol > PROTOCOL:
         raise Refused("the cluster runs a newer version of Penstock", "upgrade this host first")
+    # A broker that runs alone lacks some of the endpoints or the key that the nodes of a cluster have.
     if not all(map(all, _member_addresses(info).values())):
         raise Refused("the invitation is for a broker that runs alone", "start that broker with --host and its name")
 
@@ -349,6 +385,7 @@ def _has_place(info: ClusterInfo, address: Address) -> bool:
                 "another host, and repeat this command. Otherwise give this host its own --host and directory",
             )
 
+    # The cluster has a place until it has NODES members. If it is full but a member is silent, the user has to decide.
     if len(info.members) < NODES:
         return True
     silent_members = [member for member in info.members if not info.answers(member)]
@@ -383,7 +420,8 @@ def wait_for_third(source: str | None, config: Config) -> Config:
                 with connect_with(token, CONNECT_TIMEOUT_S) as client:
                     while reason := _reason_to_wait(client.cluster(), node):
                         if reason != logged_reason:
-                            log.warning("%s. Until then, the data is only on the first host", logged_reason := reason)
+                            logged_reason = reason
+                            log.warning("%s. Until then, the data is only on the first host", logged_reason)
                         time.sleep(POLL_S)
                     write_durably(data / CLUSTER_FILE, _fetch_configuration(client, node).encode())
                     return config_file.with_cluster(config, config_file.load(data / CLUSTER_FILE))

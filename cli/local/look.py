@@ -47,12 +47,17 @@ def run_in(broker: ServedBackup, command: Sequence[str], directory: Path) -> int
 
 @contextmanager
 def follow_study(study: Path) -> Iterator[ServedBackup]:
-    """Like `serve_study_read_only`, but switch to the stored study if the program ends in the meantime."""
+    """Serve a study (the stored calls of an executor) read-only, and yield the broker that serves it.
+
+    While the user's script runs, this shows the script's live broker. If the script ends, a thread switches to the
+    stored study. The yielded endpoint is a symbolic link, so it stays valid across the switch.
+    """
     with TemporaryDirectory(prefix="penstock-look-") as directory, ExitStack() as source:
         link = Path(directory, "socket")
         stop_event = threading.Event()
 
         def open_study() -> ServedBackup:
+            """Start serving the study, and point the link at that broker. `moment` is None if the broker is live."""
             broker = source.enter_context(serve_study_read_only(study))
             link.unlink(missing_ok=True)
             link.symlink_to(broker.endpoint.removeprefix("ipc://"))
@@ -61,6 +66,10 @@ def follow_study(study: Path) -> Iterator[ServedBackup]:
             return broker
 
         def follow(broker: ServedBackup, user: tuple[str, str] | None) -> None:
+            """Open the study again whenever the process that uses it changes, until only the stored study is left.
+
+            `user` identifies that process, and `broker.moment` is None as long as the broker is the live one.
+            """
             while broker.moment is None and not stop_event.wait(POLL_INTERVAL_S):
                 if user != user_of(study):
                     source.close()
@@ -75,7 +84,8 @@ def follow_study(study: Path) -> Iterator[ServedBackup]:
 
         user = user_of(study)
         first_broker = open_study()
-        (thread := threading.Thread(target=follow, args=(first_broker, user), name="penstock look")).start()
+        thread = threading.Thread(target=follow, args=(first_broker, user), name="penstock look")
+        thread.start()
         try:
             yield first_broker._replace(endpoint=f"ipc://{link}")
         finally:

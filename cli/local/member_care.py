@@ -51,11 +51,15 @@ class MemberCare:
         self._is_founding = is_founding
         self.is_founding = is_founding  # Unlike `_is_founding`, this stays true.
         self._data = Path(config.node.data)
-        self._is_complete = False
-        self.has_greeted = threading.Event()
+        self._is_complete = False  # Whether the cluster had all its voters at the last update.
+        self.has_greeted = threading.Event()  # This is set after the first update, even if that has failed for good.
         threading.Thread(target=self._run, name="penstock-members", daemon=True).start()
 
     def _run(self) -> None:
+        """Call `_update_tokens` once the broker is ready, and again whenever the cluster's nodes change.
+
+        The node's token contains the addresses of all nodes, so a changed token shows that the nodes have changed.
+        """
         handled_token = None
         quiet_until_s = time.monotonic() + CONNECT_TIMEOUT_S
         while True:
@@ -68,6 +72,8 @@ class MemberCare:
                         self._update_tokens(client)
                     handled_token = token
             except (PenstockError, OSError) as error:
+                # Retry silently after a temporary error, or if the key is rejected just after the start. Report other
+                # errors once.
                 is_early = isinstance(error, Unauthenticated) and time.monotonic() < quiet_until_s
                 if not (is_early or getattr(error, "retryable", False)):
                     log.warning("the login and the invitation of this node cannot be updated: %s", error)
@@ -75,6 +81,11 @@ class MemberCare:
                     self.has_greeted.set()
 
     def _update_tokens(self, client: Client) -> None:
+        """Save this node's login, and create or revoke invitations to match the size of the cluster.
+
+        When the cluster gets its third voter, revoke all invitations and check that the other nodes are reachable.
+        Before that, the first node creates an invitation, and a restarted voter prints how to get another one.
+        """
         members = client.cluster().members
         node = self._config.node.id
         save_login(client, node, host_of(self._config), self._is_founding)
@@ -113,6 +124,7 @@ class MemberCare:
         self.has_greeted.set()
 
     def _invite(self, client: Client) -> None:
+        """Create an invitation that is valid for an hour, save it in a file, and tell the user how to use it."""
         token = _replace_token(client, INVITATION, "1h")
         file = self._data / INVITATION
         write_durably(file, f"{token}\n".encode())
@@ -125,7 +137,11 @@ class MemberCare:
 
 
 def save_login(client: Client, node: int, host: str, is_new: bool) -> None:
-    """Store an admin's login for the Unix user who owns the node's key, and update the nodes in all such logins."""
+    """Store an admin's login for the Unix user who owns the node's key, and update the nodes in the cluster's logins.
+
+    A token is created if `is_new` says that the node is new, or if no login exists yet. The login becomes the current
+    one unless another is usable. A realm is the random string that identifies a cluster.
+    """
     name = _name_login(host)
     address = get_published_address(client._connection)
     try:
@@ -148,12 +164,15 @@ def save_login(client: Client, node: int, host: str, is_new: bool) -> None:
                 logins.current = name
 
             logins.tokens[name] = token
+
+            # Give all logins of this cluster the current addresses of its nodes.
             cluster_logins = {
                 login_name: login for login_name, login in logins.tokens.items() if login.address.realm == address.realm
             }
             logins.tokens |= {
                 login_name: login._replace(address=address) for login_name, login in cluster_logins.items()
             }
+
             if is_new and logins.tokens.get(logins.current, token).address.realm != address.realm:
                 output.print_note(
                     f"You are logged in to another broker. To use this one, run: penstock context use {name}"

@@ -35,6 +35,7 @@ def address_at(host: str, node: int, public_key: str, client_host: str | None = 
     """
     port = FIRST_PORT + PORT_STEP * (node - 1)
     url_host = f"[{host}]" if ":" in host and not host.startswith("[") else host
+    # The three endpoints are `client`, `listen` and `publish`.
     return Address(
         f"tcp://{client_host or url_host}:{port}",
         f"tcp://{url_host}:{port + 1}",

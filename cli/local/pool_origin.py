@@ -51,10 +51,11 @@ def restore_origin() -> WorkingDirectory:
 
 
 class ReleaseChoice:
-    """Follows a pool's link, unless the pool cannot start there.
+    """Chooses the release in which a pool starts. A release is a directory to which a symbolic link points.
 
-    A pool changes its directory when it restarts itself, so it writes the directory to a file once it is ready. That
-    needs `trusts_pool`, because the directory decides which interpreter confines the next pool.
+    The pool follows the link, unless it cannot start there. A pool changes its directory when it restarts itself, so it
+    writes the directory to a file once it is ready. That needs `trusts_pool`, because the directory decides which
+    interpreter confines the next pool.
     """
 
     def __init__(self, directory: WorkingDirectory, trusts_pool: bool) -> None:
@@ -68,7 +69,11 @@ class ReleaseChoice:
                 self._ready_file = tempfile.NamedTemporaryFile(buffering=0, prefix="penstock-")  # noqa: SIM115
 
     def choose(self, tasks: str) -> WorkingDirectory:
-        """Return the release for the next start of the pool of `tasks`, and warn if the link leads to another one."""
+        """Return the release for the next start of the pool of `tasks`.
+
+        This is normally the link's target. If that is missing or the pool has just failed there, fall back to an
+        earlier release, with a warning.
+        """
         target = self._chosen = self.directory.follow()
         is_missing = not os.path.isdir(target.real)
         if is_missing or target == self._failed:
@@ -102,6 +107,7 @@ class ReleaseChoice:
                 self._ready_file.close()
 
     def _take_ready_directory(self) -> WorkingDirectory | None:
+        """Return the directory in which the pool has last been ready, or None. Empty the file that names it."""
         if self._ready_file is None:
             return None
         self._ready_file.seek(0)

@@ -19,7 +19,8 @@ GREETING_TIMEOUT_S: Final = 0.2
 def listening(endpoint: str, accepts: bool = True, needs_greeting: bool = False) -> Iterator[threading.Event]:
     """Hold the port of an endpoint, and yield an event that is set by its first connection. Raises CannotListen.
 
-    With `needs_greeting`, only connections from ZeroMQ count, and those of port scanners and monitors do not.
+    Without `accepts`, the port is only bound, so the event is never set. With `needs_greeting`, only connections from
+    ZeroMQ count, and those of port scanners and monitors do not.
     """
     address = parse(endpoint)
     reached = threading.Event()
@@ -30,6 +31,7 @@ def listening(endpoint: str, accepts: bool = True, needs_greeting: bool = False)
             while True:
                 with listener.accept()[0] as connection, suppress(OSError):
                     connection.settimeout(GREETING_TIMEOUT_S)
+                    # ZeroMQ's greeting starts with the byte 0xff.
                     if not needs_greeting or connection.recv(1) == b"\xff":
                         reached.set()
 
@@ -60,6 +62,7 @@ def first_unreachable(endpoints: Iterable[str | None]) -> str:
     """Return a sentence about the first TCP endpoint that accepts no connection, or "" if all of them do."""
     for address in map(parse, filter(None, endpoints)):
         try:
+            # An address with a path is a Unix socket, which is skipped.
             if not address.path:
                 socket.create_connection((address.host, int(address.port)), CONNECT_TIMEOUT_S).close()
         except (OSError, UnicodeError) as error:

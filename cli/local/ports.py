@@ -56,6 +56,7 @@ class ReservedPorts:
         self._sockets.append(holder)
         holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, is_ours)
         holder.bind(("127.0.0.1", port))
+        # Now allow the broker to bind the same port.
         holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, True)
         return f"tcp://127.0.0.1:{holder.getsockname()[1]}"
 

@@ -33,6 +33,7 @@ def fetch_present_nodes(options: Options, config: Config) -> PresentNodes:
     from ...client.login.keys import resolve  # Imported late to keep startup fast.
 
     if not options.endpoint:
+        # The second item that `resolve` returns holds the credentials of the login, if there is one.
         if config.has_users and resolve(None, options.user, None, None, 0)[1] is None:
             raise InvalidArgument("you are not logged in", "log in first: penstock login ADDRESS")
         if not config.has_users:

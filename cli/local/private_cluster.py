@@ -43,6 +43,7 @@ class PrivateCluster(Started):
         self._curve = curve
         self.keys: dict[int, str] = {}  # The public key of each node.
         self._ports = ReservedPorts()
+        # The addresses of the cluster's first nodes, by node number. An earlier cluster in the directory keeps its own.
         self._founders = self._restore_addresses() or {node: self._new_address(node) for node in range(1, size + 1)}
         for node in self._founders:
             self._make_directory(node)
@@ -112,6 +113,7 @@ class PrivateCluster(Started):
         primary = 0
 
         def is_settled() -> bool:
+            """Return whether all running members have caught up with a primary, and store its number in `primary`."""
             nonlocal primary
             primary = self.primary() or 0
             info = self.info(primary) if primary else None

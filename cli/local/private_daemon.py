@@ -87,6 +87,7 @@ class PrivateDaemon(Started):
 
         with self.log.open("ab") as log:
             arguments = ["serve", "--config", str(config), "--data", str(self.data), "--listen", self.listen]
+            # With an empty NOTIFY_SOCKET, this broker does not report to systemd in place of its parent.
             self._process = spawn(arguments, log, self.program, {"NOTIFY_SOCKET": ""})
         return self._process
 
@@ -124,8 +125,9 @@ def wait_listening(file: Path, process: Child, log: Path | None = None, timeout_
     while time.monotonic() < deadline:
         if process.poll() is not None:
             raise DaemonEnded(process.returncode, _read_log_tail(log))
-        if lines := file.read_text(encoding="utf-8").split() if file.exists() else []:
-            return lines[0]
+        endpoints = file.read_text(encoding="utf-8").split() if file.exists() else []
+        if endpoints:
+            return endpoints[0]
         time.sleep(POLL_S)
     raise Timeout(f"the broker did not listen within {timeout_s:g} s", _read_log_tail(log))
 

@@ -46,8 +46,10 @@ def relay(options: Options, folder: str | None) -> None:
         )
 
     with _connect_first(_find_endpoints(options, folder)) as daemon, suppress(ConnectionError):
+        # Send the marker that tells the client where the broker's data begins, and then copy in both directions.
         write_all(STDOUT, RELAY_MARK)
         threading.Thread(target=_forward_stdin, args=(daemon,), daemon=True).start()
+        # If stdout breaks, keep reading and discard the data, so that the broker's connection stays open.
         is_stdout_open = True
         while data := daemon.recv(CHUNK_BYTES):
             if is_stdout_open:
@@ -58,7 +60,11 @@ def relay(options: Options, folder: str | None) -> None:
 
 
 def _find_endpoints(options: Options, directory: str | None) -> Sequence[str]:
-    """Return the endpoints of the broker to relay to. Raise Closed if no broker is running in `directory`."""
+    """Return the endpoints of the broker to relay to. Raise Closed if no broker is running in `directory`.
+
+    With a `directory`, change into it and use the broker that runs there. Otherwise use the endpoints that other
+    commands on this machine use. If that is only the default endpoint, prefer a broker in the working directory.
+    """
     from ...client.login.keys import endpoints_despite_login  # Imported late to keep startup fast.
 
     if directory is None:

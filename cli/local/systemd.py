@@ -109,6 +109,7 @@ def write_unit(directory: Path, install_dir: Path) -> Path:
 
     # Do not resolve symlinks, which would lead out of the virtual environment.
     program = Path(os.path.abspath(sys.executable)).with_name("penstock")
+    # The unit hides the home directories, unless the broker needs files there. Then they are read-only.
     is_in_home = any(path.is_relative_to(home) for path in (program, install_dir, data) for home in HOMES)
     unit = directory / UNIT_FILE
     write_private_file(

@@ -9,9 +9,10 @@ from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
 QUANTILES: Final = (0.5, 0.95)
-# The size of a panel in grid units. A row is 24 units wide.
+# The size of a panel and the width of a row, in grid units.
 WIDTH = 6
 HEIGHT = 8
+ROW_WIDTH = 24
 SOURCE: Final = {"type": "prometheus", "uid": "${source}"}
 
 
@@ -124,13 +125,14 @@ def build_dashboard() -> dict[str, Any]:
 
 
 def _lay_out_panels() -> Iterator[dict[str, Any]]:
+    """Yield a heading for each group in PANELS, followed by its panels, each with its position in Grafana's grid."""
     y = 0
     for title, panels in PANELS.items():
-        yield {"type": "row", "title": title, "gridPos": {"x": 0, "y": y, "w": 24, "h": 1}}
+        yield {"type": "row", "title": title, "gridPos": {"x": 0, "y": y, "w": ROW_WIDTH, "h": 1}}
         y += 1
         for index, panel in enumerate(panels):
-            x = index * WIDTH % 24
-            row = index * WIDTH // 24
+            x = index * WIDTH % ROW_WIDTH
+            row = index * WIDTH // ROW_WIDTH
             yield {
                 "type": "timeseries",
                 "title": panel.title,
@@ -138,8 +140,10 @@ def _lay_out_panels() -> Iterator[dict[str, Any]]:
                 "gridPos": {"x": x, "y": y + row * HEIGHT, "w": WIDTH, "h": HEIGHT},
                 "fieldConfig": {"defaults": {"unit": panel.unit, "min": 0}, "overrides": []},
                 "targets": [
+                    # Grafana names the queries of a panel A, B, C and so on.
                     {"refId": chr(ord("A") + number), "datasource": SOURCE, "expr": expression, "legendFormat": legend}
                     for number, (legend, expression) in enumerate(panel.lines.items())
                 ],
             }
-        y += -(-len(panels) * WIDTH // 24) * HEIGHT
+        row_count = -(-len(panels) * WIDTH // ROW_WIDTH)  # This division rounds up.
+        y += row_count * HEIGHT

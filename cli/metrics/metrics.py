@@ -57,7 +57,8 @@ def metrics(options: Options, listen: str | None, queues: str | None, alerts: bo
       penstock metrics --alerts > penstock-alerts.yaml
     """
     if alerts or dashboard:
-        if (listen, queues, alerts and dashboard) != (None, None, False):
+        has_other_options = (listen, queues, alerts and dashboard) != (None, None, False)
+        if has_other_options:
             raise InvalidArgument(
                 "--alerts and --dashboard print a file", "use only one of them, without other options"
             )
@@ -102,6 +103,7 @@ class LiveMetrics:
         self._lock = threading.Lock()  # The HTTP server handles each scrape in its own thread.
 
     def collect(self) -> Iterator[Metric]:
+        """Yield the current metrics, connecting first if necessary. If that fails, yield only `up` with the value 0."""
         from .families import Families
         from .node_metrics import NodeMetrics
 
@@ -137,6 +139,7 @@ class LiveMetrics:
 
 
 def _serve(options: Options, listen: str, queues: str | None) -> int:
+    """Serve the metrics and the health checks over HTTP until a signal arrives, and return the exit code."""
     from prometheus_client import make_wsgi_app, start_http_server
 
     from ..common.health import with_health
@@ -152,6 +155,7 @@ def _serve(options: Options, listen: str, queues: str | None) -> int:
 
     stop_event = threading.Event()
     signals = stop_by_signal(stop_event.set)
+    # Print the port that the server has actually bound, since the user may have given port 0.
     output.print_line(f"serving http://{listen.removesuffix(str(port))}{server.server_port}/metrics")
     stop_event.wait()
 

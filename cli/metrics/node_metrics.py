@@ -60,6 +60,7 @@ class NodeMetrics:
 
 
 def _add_node(families: Families, node_labels: Labels, status: Mapping[str, Any]) -> None:
+    """Add the metrics that a node reports about itself in `status`, the result of `Client.status`."""
     info_labels = {key: str(status[key]) for key in ("version", "cluster", "durability")}
     families.add("info", 1, "Version, cluster and durability of the broker.", {**node_labels, **info_labels})
     families.add("primary", status["role"] == "primary", "Whether it is the primary.", node_labels)
@@ -72,7 +73,7 @@ def _add_node(families: Families, node_labels: Labels, status: Mapping[str, Any]
     ahead_s, offset_s = (status["clock"][name] / 1000 for name in ("ahead_ms", "offset_ms"))
     families.add("clock_ahead_seconds", ahead_s, "How far its wall clock is ahead of that of the primary.", node_labels)
     families.add("clock_offset_seconds", offset_s, "How far the wall clock is ahead of the log.", node_labels)
-    failed = status["failed_entry"]
+    failed = status["failed_entry"]  # If an entry has failed, its index is the first item.
     families.add(
         "failed_entry", failed[0] if failed else 0, "Log entry that the node cannot apply; 0: none.", node_labels
     )

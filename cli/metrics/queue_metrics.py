@@ -50,6 +50,7 @@ def add_queues(
     help = "Queues and topics without metrics of their own; see penstock metrics --queues."
     families.add("queues_omitted", omitted, help, node_labels)
 
+    # Without --queues, a queue's dead letters are reported as a queue of their own.
     names = [queue.name for queue in listed]
     if not is_detailed:
         names += [queue.name + DEAD_SUFFIX for queue in listed if queue.dead]
@@ -83,6 +84,7 @@ def _select_most_urgent(queues: Iterable[QueueCounts]) -> list[QueueCounts]:
         nlargest(LISTED_MAX, rows, key=lambda queue: queue.oldest_s or 0),
         nlargest(LISTED_MAX, rows, key=lambda queue: queue.dead),
     )
+    # Take the first queue of each ranking, then the second of each, and so on, without duplicates.
     ranked_queues = dict.fromkeys(queue for same_rank in zip(*rankings, strict=True) for queue in same_rank)
     return [*islice(ranked_queues, LISTED_MAX)]
 
@@ -124,6 +126,7 @@ def _add_queue(families: Families, node_labels: Labels, info: Info, counts: Queu
     if isinstance(info, QueueInfo):
         help = "How much of its limits the queue has used, from 0 to 1. Only queues that refuse messages then have it."
         families.add("queue_full_ratio", info.fullness, help, labels)
+        # A queue has exactly one group, which holds its counts.
         _add_backlog(families, "queue", labels, info.groups[0], STATES if counts else STATES + CUMULATIVE_STATES)
 
 
@@ -131,6 +134,7 @@ def _add_groups(
     families: Families, node_labels: Labels, groups: Sequence[tuple[str, GroupInfo]], states: Sequence[str]
 ) -> int:
     """Add the metrics of the groups that are furthest behind. Return the number of groups omitted."""
+    # Each entry is a topic's name and a group. Sort by the largest lag, and then by the names.
     listed = nsmallest(LISTED_MAX, groups, key=lambda entry: (-entry[1].lag, entry[0], entry[1].name))
     omitted = len(groups) - len(listed)
     families.add("groups_omitted", omitted, "Groups of the listed topics that are left out.", node_labels)

@@ -27,8 +27,11 @@ QUIET_ERRORS: Final = 5  # This many errors in a row are normal while the broker
 
 
 def keep_running(source: str, settings: Config) -> None:
-    """Start the sender, and restart it whenever it exits. It is killed when this process exits."""
-    program = [sys.executable, "-P", "-m", __name__.rpartition(".")[0]]
+    """Start the process that sends notices, and restart it from a thread whenever it exits.
+
+    The process is killed when this process exits. `source` is the path of the configuration file.
+    """
+    program = [sys.executable, "-P", "-m", __name__.rpartition(".")[0]]  # This runs the package of this module.
     arguments = [str(Path(source).absolute()), str(Path(settings.node.data).absolute())]
 
     def supervise() -> None:
@@ -60,6 +63,7 @@ def main(source: str, data: str, parent_pid: int | None) -> None:
     error_count = 0
     while True:
         try:
+            # If the broker has users, the node's token lists the endpoints. Otherwise try this node first.
             token = node_token(Path(data), key_path(settings, source))
             local_endpoints = (Path(data) / ENDPOINT_FILE).read_text(encoding="utf-8").split()[:1]
             endpoints = None if token else [*local_endpoints, *(peer.client for peer in settings.cluster.peers)]
@@ -67,6 +71,7 @@ def main(source: str, data: str, parent_pid: int | None) -> None:
                 endpoints, token=None if token is None else str(token), name="notices", tracing=False
             ) as client:
                 sender = Sender(client, settings.notify.destinations, Path(source).parent)
+                # The client is connected to the primary. Send notices for as long as that is the parent process.
                 while (status := client.status())["pid"] == parent_pid and status["node"] == settings.node.id:
                     sender.turn(time.time())
                     error_count = 0

@@ -27,6 +27,8 @@ from ...protocol.version import VERSION
 TIMEOUT_S: Final = 30.0
 SMTP_OVER_TLS: Final = 465  # The port on which a mail server expects TLS from the start.
 WEBHOOK_BYTES: Final = 3_500  # ntfy refuses messages above 4,096 bytes.
+SMTP_AUTH_CONTINUE: Final = 334  # The reply with which a mail server asks for the next answer of a login.
+SMTP_AUTH_SUCCEEDED: Final = 235
 
 
 class Notice(NamedTuple):
@@ -87,6 +89,7 @@ def _make_tls_context(destination: Destination, directory: Path) -> ssl.SSLConte
 
 
 def _send_mail(notice: Notice, destination: Destination, directory: Path, recipient: str) -> None:
+    """Send a notice as an e-mail to one recipient. The To header still names all addresses of the destination."""
     sender = destination.sender or destination.email[0]
     message = EmailMessage(SMTP)
     message["From"], message["To"] = sender, ", ".join(destination.email)
@@ -124,10 +127,12 @@ def _log_in(server: smtplib.SMTP, user: bytes, password: bytes) -> None:
 
     is_plain = "PLAIN" in server.esmtp_features.get("auth", "").upper().split()
     code, text = server.docmd("AUTH", "PLAIN" if is_plain else "LOGIN")
-    for response in [b"\0".join((b"", user, password))] if is_plain else [user, password]:
-        if code == 334:  # The server asks for the next answer.
+    # PLAIN sends the name and the password in one response, and LOGIN sends them one after the other.
+    responses = [b"\0".join((b"", user, password))] if is_plain else [user, password]
+    for response in responses:
+        if code == SMTP_AUTH_CONTINUE:
             code, text = server.docmd(b64encode(response).decode())
-    if code != 235:
+    if code != SMTP_AUTH_SUCCEEDED:
         raise _make_smtp_error(code, text)
 
 
@@ -146,7 +151,10 @@ class _NoRedirects(urllib.request.HTTPRedirectHandler):
 
 
 def _post_webhook(notice: Notice, url: str, tls: ssl.SSLContext | None) -> None:
-    """Send JSON from which Slack takes `text`. The headers make ntfy take `title` and `message`."""
+    """Post a notice to a webhook, as JSON that both Slack and the ntfy service understand.
+
+    Slack reads the field `text`. The X- headers make ntfy read the fields `title` and `message`.
+    """
     body = notice.body.encode()[:WEBHOOK_BYTES].decode(errors="ignore")
     fields = {
         "text": escape(f"{notice.subject}\n{body}", quote=False),  # Slack treats <, > and & as markup.
@@ -163,6 +171,7 @@ def _post_webhook(notice: Notice, url: str, tls: ssl.SSLContext | None) -> None:
 
 
 def _run_command(notice: Notice, command: tuple[str, ...], directory: Path) -> None:
+    """Run a command with the notice on its stdin. If it fails, raise NotDelivered with the end of its output."""
     variables = {**os.environ, "PENSTOCK_NOTICE_ID": notice.id, "PENSTOCK_NOTICE_SUBJECT": notice.subject}
     # The output goes to a file, because a pipe would stay open for as long as a background process of the command.
     with tempfile.TemporaryFile() as output:

@@ -15,7 +15,10 @@ if TYPE_CHECKING:
 
 
 def list_pending_notices(client: Client) -> list[dict[str, Any]] | None:
-    """Return a row for each unsent notice and each watch, or None if the broker is too old to list them."""
+    """Return a row for each unsent notice and each watch, or None if the broker is too old to list them.
+
+    A watch is a user's request to be notified about a queue or some of its jobs.
+    """
     rows: list[dict[str, Any]] = []
     page: dict[str, Any] = {"next": ""}
     while page["next"] is not None:

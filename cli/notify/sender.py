@@ -1,4 +1,9 @@
-"""Decides when a watch is due, stores its notice, and sends the stored notices."""
+"""Decides when a watch is due, stores its notice, and sends the stored notices.
+
+A watch is a user's request to be notified about the dead jobs of a queue, or about a study, which here means an array
+of jobs. A notice is the message for the user. The table NOTICES has a row for each watch under the key prefix WATCHES,
+for each unsent notice under OUTBOX, and for the outcome of a notice's deliveries under TRIED.
+"""
 
 from __future__ import annotations
 
@@ -30,9 +35,8 @@ QUEUE_PAUSE_S: Final = 900.0  # The least time between two notices about the dea
 RECHECK_INTERVAL_S: Final = 60.0  # A study is examined this often even if no job of its queue has finished or died.
 REREAD_INTERVAL_S: Final = 20.0  # The pause between two readings of a study of which only retries are unfinished.
 RETRY_PAUSES_S: Final = (2.0, 10.0, 60.0, 300.0, 900.0)  # The pauses after a delivery has failed, in order.
-DESTINATION_BUDGET_S: Final = (
-    5.0  # A destination that has taken this long in one turn gets its other notices in later turns.
-)
+# A destination that has taken this long in one turn gets its other notices in later turns.
+DESTINATION_BUDGET_S: Final = 5.0
 GIVE_UP_S: Final = 7 * 86_400.0
 EXAMPLES_MAX: Final = 100  # The most dead jobs whose errors are read for one notice.
 
@@ -41,9 +45,9 @@ EXAMPLES_MAX: Final = 100  # The most dead jobs whose errors are read for one no
 class _StudyState:
     """What the sender has last seen of a study. After a restart, the hour of a stalled study begins again."""
 
-    changed_s: float
-    checked_s: float = 0.0
-    read_s: float = 0.0
+    changed_s: float  # When the study last made progress.
+    checked_s: float = 0.0  # When its jobs were last counted.
+    read_s: float = 0.0  # When its summary was last read to see whether it has ended.
     queue_counts: Any = None  # The counts of the study's queue.
     job_counts: Any = None  # The counts of the study's jobs.
     progress: float = 0.0
@@ -55,7 +59,8 @@ class _Unsent:
     """A stored notice, and what has become of it for each recipient. A webhook or a command is the recipient ""."""
 
     notice: Notice
-    errors: dict[str, str | None]  # The value of the notice's row under TRIED.
+    # The last error for each recipient, or None if it needs no further attempt. This is stored under TRIED.
+    errors: dict[str, str | None]
     retries: dict[str, tuple[float, int]] = field(default_factory=dict)  # The next attempt, and the failures so far.
 
 
@@ -77,6 +82,7 @@ class Sender:
         except NotFound:  # The broker creates the table for the first watch.
             return
 
+        # Keep the state of each existing watch, and drop the states of the watches that are gone.
         self._study_states = {row.created: self._study_states.get(row.created) or _StudyState(now_s) for row in watches}
         queues: dict[str, Any] = {}
         for row in watches:
@@ -89,6 +95,7 @@ class Sender:
     # -- watches -------------------------------------------------------------------------------------------------------
 
     def _check_watch(self, row: Row, queues: dict[str, Any], now_s: float) -> None:
+        """Store a notice if the watch in `row` is due. `queues` caches the descriptions of queues during one turn."""
         name = row.value["queue"]
         if name not in queues:
             queues[name] = None
@@ -96,10 +103,12 @@ class Sender:
                 queues[name] = self._client._run(ask("describe", name=name))
 
         info = queues[name]
+        # A different id means that the queue was deleted and created again. A queue's counts are in its only group.
         if info is None or info.get("id") != row.value["id"]:
             self._store_notice(row, "deleted", texts.describe_deletion(name), None, now_s)
         elif "jobs" in row.value:
             self._check_study(row, name, info["groups"][0], now_s)
+        # `told_s` is the time of the last notice about this queue.
         elif now_s >= row.value.get("told_s", 0) + QUEUE_PAUSE_S:
             self._check_queue(row, name, info["groups"][0]["dead"], now_s)
 
@@ -110,6 +119,10 @@ class Sender:
             self._store_notice(row, f"dead{dead_count}", text, {"dead": dead_count, "told_s": now_s}, now_s)
 
     def _check_study(self, row: Row, queue: str, totals: dict[str, Any], now_s: float) -> None:
+        """Store a notice if the watched jobs have ended, have their first dead job, or have stalled.
+
+        `totals` has the message counts of the whole queue. While they are unchanged, the jobs are examined only rarely.
+        """
         watch = row.value
         state = self._study_states[row.created]
         spans = [(first, count) for first, count in watch["jobs"]]
@@ -119,28 +132,34 @@ class Sender:
 
         counts = self._client.job_array(array_id(queue, spans)).statuses()
         study = None
+        # If all jobs have finished, read the summary, which also covers their retries, to see whether the study has
+        # ended.
         if not any(counts.get(status) for status in UNFINISHED):
             if now_s < state.read_s + REREAD_INTERVAL_S:
                 return
             study = self._read_summary(queue, spans)
             state.read_s = now_s
-            counts = dict(+study.counts)
+            counts = dict(+study.counts)  # The plus sign drops the counts that are zero.
             if not study.unfinished:
                 self._store_notice(row, "ended", texts.describe_end(study), None, now_s)
                 return
 
+        # Restart the clock for stalls if the counts have changed, or if all unfinished jobs are merely delayed.
         if counts != state.job_counts or counts.keys() & UNFINISHED == {JobStatus.DELAYED}:
             state.job_counts = counts
             state.changed_s = now_s
             state.is_stall_reported = False
 
-        stalls = watch.get("stalls", 0)
+        stalls = watch.get(
+            "stalls", 0
+        )  # The number of stalls that have been reported. Each doubles the time to the next.
         if counts.get(JobStatus.DEAD) and not watch.get("is_told_dead"):
             study = study or self._read_summary(queue, spans)
             if study.unfinished:  # Otherwise the next turn reports the end, including the dead jobs.
                 self._store_notice(row, "dead", texts.describe_first_dead(study), {"is_told_dead": True}, now_s)
             return
 
+        # The counts have not changed for a long time. That is a stall, unless running jobs have reported progress.
         if not state.is_stall_reported and now_s >= state.changed_s + STALLED_S * 2**stalls:
             study = study or self._read_summary(queue, spans)
             if study.progress != state.progress:
@@ -174,7 +193,7 @@ class Sender:
     # -- notices -------------------------------------------------------------------------------------------------------
 
     def _send_all(self, now_s: float) -> None:
-        """Make the deliveries that are due. First attempts come before retries."""
+        """Make the deliveries that are due, with first attempts before retries. Delete notices that need none."""
         stored_errors = {row.key.removeprefix(TRIED): row.value for row in self._table.scan(TRIED)}
         notices = [Notice(*row.value) for row in sorted(self._table.scan(OUTBOX), key=lambda row: row.created)]
         self._unsent = {
@@ -184,11 +203,12 @@ class Sender:
         for id in stored_errors.keys() - self._unsent.keys():  # An admin or an older sender has deleted the notice.
             self._delete(id)
 
+        # List a delivery for each recipient as (time when it is due, notice, recipient). A first attempt has the time
+        # 0.
         deliveries = []
         for id, unsent in self._unsent.items():
-            if not (
-                recipients := self._remaining_recipients(unsent)
-            ):  # The failing address was removed from the configuration.
+            recipients = self._remaining_recipients(unsent)
+            if not recipients:  # The failing address was removed from the configuration.
                 self._delete(id)
             deliveries += [(unsent.retries.get(address, (0.0, 0))[0], unsent, address) for address in recipients]
 
@@ -205,11 +225,15 @@ class Sender:
         return [address for address in dict.fromkeys(addresses or [""]) if unsent.errors.get(address, "") is not None]
 
     def _send(self, unsent: _Unsent, recipient: str, now_s: float) -> None:
+        """Try to deliver a notice to one recipient, and record the outcome.
+
+        After a failure, schedule a retry, unless the notice is too old. Delete the notice when no recipient is left.
+        """
         notice = unsent.notice
         old_errors = dict(unsent.errors)
         target = f"{notice.to} ({recipient})" if recipient else notice.to
 
-        problem = None
+        problem = None  # This stays None if the notice is delivered or given up.
         try:
             if notice.to not in self._destinations:
                 raise NotDelivered(f"the configuration of this node has no [notify.{notice.to}]")

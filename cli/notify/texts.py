@@ -50,11 +50,12 @@ def _describe_study(study: Summary, event: str, extra_lines: Iterable[str] = ())
 def describe_dead_jobs(queue: str, count: int, newest: Iterable[tuple[str, str]]) -> Text:
     """Describe `count` new dead jobs of a queue. `newest` has the ids and errors of some of them."""
     kinds: Counter[str] = Counter()
-    examples: dict[str, tuple[str, str]] = {}
+    examples: dict[str, tuple[str, str]] = {}  # The id and the error of the first job with each kind of error.
     for id, error in newest:
         kinds[kind_of_error(error)] += 1
         examples.setdefault(kind_of_error(error), (id, error))
 
+    # Each line looks like "error: MESSAGE (ID and 3 more)".
     lines = [
         f"error: {examples[kind][1]} ({examples[kind][0]}{f' and {kind_count - 1:,} more' if kind_count > 1 else ''})"
         for kind, kind_count in kinds.most_common(ERRORS_SHOWN)

@@ -45,7 +45,11 @@ class AllocationPlan(NamedTuple):
 def plan_allocations(
     settings: Allocator, nodes: Nodes, learned: Learned, alive: Sequence[Allocation], seen: Observation
 ) -> AllocationPlan:
-    """Compare the allocations of a program with its calls. Wide calls come first, or they might wait forever."""
+    """Return which allocations to submit, and which pending ones are in the way or not needed.
+
+    Wide calls get their nodes first, or they might wait forever. A kind is the calls with the same needs, and its width
+    is the number of nodes that one call occupies.
+    """
     kinds = select_fitting_kinds(seen.demand, nodes)
     now_ms = seen.now_ms
     # All pools of a larger allocation may be stopping only because it is about to join its nodes in another way.
@@ -56,7 +60,9 @@ def plan_allocations(
     }
     node_budget = settings.max_nodes - sum(allocation.nodes for allocation in alive)
 
-    sizes = list[int]()
+    # Place each wide call in the fullest allocation that has room and time for it, or else plan a new allocation. Short
+    # calls can run one after another, so only as many count as are needed to finish within EAGER_HORIZON_S.
+    new_sizes = list[int]()
     is_blocked = False
     for kind, width in (entry for entry in kinds if entry[1] > 1):
         call_count = kind.ready + kind.leased
@@ -75,30 +81,34 @@ def plan_allocations(
             if candidates:
                 free_nodes[min(candidates, key=free_nodes.__getitem__)] -= width
             elif width <= node_budget:
-                sizes.append(width)
+                new_sizes.append(width)
                 node_budget -= width
             else:
                 is_blocked |= number == 0 and not any(allocation.nodes >= width for allocation in (*free_nodes,))
 
+    # Pending allocations that got no wide call must make way if they keep such a call from getting nodes.
     pending = [
         allocation
         for allocation in reversed(free_nodes)
         if allocation.state == WAITING and free_nodes[allocation] == allocation.nodes
     ]
-    if is_blocked and not sizes:
+    if is_blocked and not new_sizes:
         return AllocationPlan([], pending, [])
 
+    # The calls that need a single node use the remaining nodes. Plan more allocations if those are too few.
     narrow = seen._replace(demand=[kind for kind, width in kinds if width == 1])
     leftovers = [replace(allocation, nodes=count, was_busy=False) for allocation, count in free_nodes.items()]
     min_nodes = max(
-        0, settings.min_nodes - sum(allocation.nodes - count for allocation, count in free_nodes.items()) - sum(sizes)
+        0,
+        settings.min_nodes - sum(allocation.nodes - count for allocation, count in free_nodes.items()) - sum(new_sizes),
     )
     missing_count = missing_nodes(replace(settings, min_nodes=min_nodes), learned, leftovers, narrow, is_eager=True)
-    sizes += [settings.nodes] * min(-(-missing_count // settings.nodes), node_budget // settings.nodes)
+    new_sizes += [settings.nodes] * min(-(-missing_count // settings.nodes), node_budget // settings.nodes)
 
+    # A negative `missing_count` is a surplus. Pending allocations are spare as long as it covers their nodes.
     spare = [allocation for allocation in pending if (missing_count := missing_count + allocation.nodes) <= 0]
     queued = sum(allocation.state in (SUBMITTING, WAITING) for allocation in alive)
-    return AllocationPlan(sizes[: max(0, settings.waiting - queued)], [], spare)
+    return AllocationPlan(new_sizes[: max(0, settings.waiting - queued)], [], spare)
 
 
 def select_releasable(
@@ -115,6 +125,8 @@ def select_releasable(
     releasable = []
     retained_nodes = sum(allocation.nodes for allocation in alive if not allocation.reason)
     for allocation in (candidate for candidate in alive if candidate.tag in idle_ms and not candidate.reason):
+        # An idle allocation is in the way if calls are waiting that it is too small for, or that it has not taken for
+        # UNUSED_MS. An allocation with a `reason` is already being cancelled.
         is_blocking = widths and (
             (is_quiet and min(widths) > allocation.nodes) or min(idle_ms[allocation.tag], unused_ms) >= UNUSED_MS
         )
@@ -136,7 +148,12 @@ class Pool(NamedTuple):
 def plan_pools(
     usable_nodes: Sequence[int], pools: Sequence[Pool], kinds: Sequence[tuple[KindDemand, int]]
 ) -> tuple[list[tuple[int, ...]], list[Pool]]:
-    """Return the nodes of each pool that an allocation should start, and the pools that should finish and exit."""
+    """Return the nodes of each pool that an allocation should start, and the pools that should finish and exit.
+
+    `kinds` pairs each kind of calls with its width in nodes. Each wide call needs a pool of exactly that width, and
+    every other node gets a pool of its own.
+    """
+    # `unassigned` holds the pools that no wide call has claimed yet, with the busy ones first.
     unassigned = sorted((pool for pool in pools if not pool.is_leaving), key=lambda pool: not pool.is_busy)
     sizes = Counter(len(pool.nodes) for pool in unassigned)
     missing_widths = list[int]()
@@ -157,6 +174,7 @@ def plan_pools(
             else:
                 unassigned.remove(existing_pool)
 
+    # Unclaimed wide pools exit if single-node calls are waiting. Count the nodes that will then be free.
     free_nodes = [node for node in usable_nodes if not any(node in pool.nodes for pool in pools)]
     to_retire = [pool for pool in unassigned if len(pool.nodes) > 1 and ready[1]]
     available_soon = len(free_nodes) + sum(len(pool.nodes) for pool in pools if pool.is_leaving or pool in to_retire)
@@ -168,15 +186,18 @@ def plan_pools(
             len(pool.nodes) for pool in pools if pool.is_busy and (pool.is_leaving or pool in to_retire)
         )
 
+    # Retire more pools, idle ones first, until there will be enough nodes for the missing wide pools.
     for pool in reversed(unassigned):
         if available_soon < sum(missing_widths) and pool not in to_retire:
             to_retire.append(pool)
             available_soon += len(pool.nodes)
 
+    # Start the wide pools that already have their nodes.
     to_start = []
     for width in [*missing_widths]:
         if width <= len(free_nodes):
             to_start.append(tuple(free_nodes[:width]))
             free_nodes = free_nodes[width:]
             missing_widths.remove(width)
+    # Keep nodes free for the wide pools that are still missing, and start a pool on each of the other nodes.
     return [*to_start, *((node,) for node in free_nodes[sum(missing_widths) :])], to_retire

@@ -1,4 +1,8 @@
-"""Starts the pools of one batch job: one on each node, or one on several nodes while MPI calls need that."""
+"""Starts the pools of one batch job: one on each node, or one on several nodes while MPI calls need that.
+
+The process that does this is the *lead*. A call's *width* is the number of nodes that it needs, and a *wide* pool has
+several nodes. The lead, its pools and the user's program talk through the table TABLE, which `run.py` describes.
+"""
 
 from __future__ import annotations
 
@@ -61,10 +65,11 @@ class Lead:
         self._job_nodes = job_nodes
         self._table, self._log = client.table(TABLE), run.log_of(tag)
         self._children: list[_Child] = []
-        self._usable_nodes = [*range(len(job_nodes))]
+        self._usable_nodes = [*range(len(job_nodes))]  # The indexes of the nodes that may still get a pool.
         self.error = ""  # why the latest node was given up
         self._explain_at_s = math.inf  # when to tell the program that an MPI call is waiting for other calls
 
+        # Build the environments of single-node pools and of wide pools.
         self._environment = {
             name: value
             for name, value in os.environ.items()
@@ -72,6 +77,7 @@ class Lead:
         }
         self._environment["SLURM_EXPORT_ENV"] = "ALL"
         self._wide_environment = self._environment | (_THROUGH_SRUN if run.settings.manager == "slurm" else {})
+        # The variable that lists this host's GPUs must not be copied to the other hosts as it is, so rename it.
         if "SLURM_GPUS_ON_NODE" in os.environ and (variable := gpus_of(os.environ)[0]) in os.environ:
             self._wide_environment[OF_FIRST_HOST + variable] = self._wide_environment.pop(variable)
         with suppress(ManagerFailed):  # If srun does not work, the start of the first pool says why.
@@ -87,11 +93,13 @@ class Lead:
         return not self._children and not self._usable_nodes
 
     def turn(self) -> None:
+        """Handle the pools that have exited, and start or retire pools to suit the calls in the queue."""
         for child in [child for child in self._children if child.process.poll() is not None]:
             self._children.remove(child)
             self._on_pool_exit(child)
 
         kinds = select_fitting_kinds(self._client.demand(FUNCTIONS_QUEUE), self._nodes)
+        # Fail the calls that need more nodes than are left after an error.
         if self.error and any(kind.ready and width > len(self._usable_nodes) for kind, width in kinds):
             self._report(self.error, len(self._usable_nodes) + 1)
 
@@ -106,6 +114,7 @@ class Lead:
         for nodes in to_start:
             self._start_pool(nodes)
 
+        # Tell the program, once, if a wide call has waited for QUIET_S because a leaving pool is still busy.
         width = next((width for kind, width in kinds if kind.ready), 0)
         if not 1 < width <= len(self._usable_nodes) or not any(pool.is_busy and pool.is_leaving for pool in pools):
             self._explain_at_s = time.monotonic() + QUIET_S
@@ -141,6 +150,10 @@ class Lead:
         self._table.put(f"orders/{child.id}", order)
 
     def _start_pool(self, numbers: tuple[int, ...]) -> None:
+        """Start a pool on the nodes with these indexes, with its output in the batch job's log.
+
+        A pool on one node is started there through the node's launcher. A wide pool starts here, and gets its `hosts`.
+        """
         run = self._run
         id = secrets.token_hex(4)
         nodes = [self._job_nodes[number] for number in numbers]
@@ -196,7 +209,10 @@ class Lead:
 
         names = ", ".join(self._job_nodes[number].name for number in child.nodes)
         log_tail = read_log_tail(self._log, child.log_start)
+        # Under PBS, the exit code says nothing, so a pool writes the row `ended/ID` before a normal exit.
         has_died = self._run.settings.manager == "pbs" and self._table.get(f"ended/{child.id}") is None
+        # A pool that was never ready could not start. If it is wide, the wide calls fail. Otherwise its node is given
+        # up, and all calls fail if that was the last node.
         if self._table.get(f"ready/{child.id}") is None:
             text = f"the pool on {names} has not started. {self._log} ends with:\n{log_tail}"
             if len(child.nodes) > 1:
@@ -209,6 +225,7 @@ class Lead:
         elif child.process.returncode or has_died or self._run.job:
             self._report(f"the pool on {names} has died, and is replaced. {self._log} ends with:\n{log_tail}", 0)
         else:
+            # The pool has exited normally, so its time is up.
             self._usable_nodes = [number for number in self._usable_nodes if number not in child.nodes]
 
     def _report(self, text: str, width: int) -> None:
@@ -218,10 +235,14 @@ class Lead:
 
 
 def main(run: Run, tag: str) -> int:
-    """Lead the pools of an allocation. Return the exit code of its batch script."""
+    """Start and replace the pools of an allocation until SIGTERM, or until no node is usable.
+
+    Return the exit code of its batch script, which is 1 if a node was given up after an error.
+    """
     if run.settings.setup:
         mark_variables(run.settings.setup, run.read_exports(), run.path)
     job_nodes = run.list_job_nodes()
+    # With a single node, this process becomes the pool, and the call never returns.
     if len(job_nodes) == 1:
         run_node_pool(run, tag, tag, job_nodes[0].cpus)
 
@@ -231,6 +252,7 @@ def main(run: Run, tag: str) -> int:
         client = run.connect(f"lead of {NAME}/{tag}", CONNECT_TIMEOUT_S)
     except PenstockError as error:
         raise PenstockError(error.message, UNREACHABLE if error.retryable else error.hint) from error
+    # Even requests that normally wait without a limit get a deadline.
     connection_of(client).is_impatient = True
     lead = Lead(run, client, tag, job_nodes)
 

@@ -25,22 +25,20 @@ def record_batch_job(study: Path, manager: Manager, tag: str) -> None:
 def cancel_left_over(study: Path) -> None:
     """Cancel all batch jobs of a study. If the batch system does not answer, log that, and let the next run try."""
     for name, manager in MANAGERS.items():
+        # Each file is named TAG.MANAGER. The ids of the batch jobs are unknown (""), so they are looked up by name.
         files = [*(study / ALLOCATIONS).glob(f"*.{name}")]
         # A copy of a study must not cancel the jobs of the original.
         our_jobs = {job_name(file.stem): "" for file in files if file.read_text() == _identity_of(study)}
         try:
             if our_jobs and shutil.which(manager.CANCEL):
-                cancel_jobs(
-                    manager,
-                    [
-                        listed.job
-                        for listed in manager.query_jobs(run_program, our_jobs).values()
-                        if listed.state != ENDED
-                    ],
-                )
+                live_ids = [
+                    listed.job for listed in manager.query_jobs(run_program, our_jobs).values() if listed.state != ENDED
+                ]
+                cancel_jobs(manager, live_ids)
         except ManagerFailed as error:
             log.warning("the batch jobs %s may still exist: %s", ", ".join(our_jobs), error.message)
             continue
+        # Keep the files if this machine cannot cancel their jobs.
         if not our_jobs or shutil.which(manager.CANCEL):
             for file in files:
                 file.unlink()

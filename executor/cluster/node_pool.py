@@ -42,7 +42,11 @@ UNREACHABLE: Final = (
 
 
 def run_node_pool(run: Run, tag: str, id: str, cpus: int, hosts: str = "") -> NoReturn:
-    """Run a pool on this node, or on `hosts` with at least `cpus` each. Exit with 0 unless the pool has failed."""
+    """Run a pool on this node, or on `hosts` with at least `cpus` each. Exit with 0 unless the pool has failed.
+
+    `hosts` has the form "HOST:RANKS,HOST:RANKS". `tag` identifies the batch job and `id` the pool. They are equal if
+    the batch job has a single node, and therefore no lead (the process that starts pools on several nodes).
+    """
     pass_on_options()
     sys.path[:] = path_after_setup(run.path)
     os.environ[LOG_FILE] = str(run.log_of(tag))
@@ -53,6 +57,7 @@ def run_node_pool(run: Run, tag: str, id: str, cpus: int, hosts: str = "") -> No
 
     settings = run.settings
     status = 1
+    # The positional arguments are the endpoint, no queues, no tasks module, and the number of ranks.
     config = PoolConfig(
         run.endpoint,
         (),
@@ -79,6 +84,7 @@ def run_node_pool(run: Run, tag: str, id: str, cpus: int, hosts: str = "") -> No
         follower = _OrderFollower(run, tag, id, config, directory)
         threading.Thread(target=follower.follow, name="penstock orders", daemon=True).start()
         status = run_with_callbacks(config, None, follower.on_start)
+        # Under PBS, the lead cannot see the exit code, so tell it that the pool has ended normally.
         if not status and settings.manager == "pbs" and not run.job and id != tag:
             follower.record_end()
     except PenstockError as error:
@@ -90,6 +96,7 @@ class _OrderFollower:
     """The second connection of a pool. Raises PenstockError if the program cannot be reached."""
 
     def __init__(self, run: Run, tag: str, id: str, config: PoolConfig, directory: str) -> None:
+        """Connect to the program's broker, with requests that fail after SILENCE_S without an answer."""
         try:
             self._client = run.connect(f"orders of {config.name}", CONNECT_TIMEOUT_S)
         except PenstockError as error:
@@ -113,6 +120,11 @@ class _OrderFollower:
             self._client.table(TABLE).put(f"ended/{self._id}", True)
 
     def follow(self) -> None:
+        """Report that the pool is ready, and then carry out its orders. Exit the process when the program has gone.
+
+        The lead, which has started this pool, writes the orders to a table. STOP stops the pool as SIGTERM does, and
+        RETIRE lets it finish its calls and exit.
+        """
         table = self._client.table(TABLE)
         config = self._config
         has_reported_ready = False
@@ -120,11 +132,14 @@ class _OrderFollower:
             while True:
                 time.sleep(POLL_INTERVAL_S) if has_reported_ready else self._is_ready.wait(POLL_INTERVAL_S)
                 if self._supervisor is not None and not has_reported_ready:
+                    # A pool on one node reports that node's ranks, cores, GPUs and memory, the first four fields of
+                    # `room`.
                     room = None if config.hosts else resources_of(config, os.environ).room(config.ranks)
                     for name in {self._tag, self._id}:
                         has_reported_ready = bool(table.put(f"ready/{name}", room and [*room[:4]]))
 
-                order = (row := table.get(f"orders/{self._id}")) and row.value
+                row = table.get(f"orders/{self._id}")
+                order = row and row.value
                 if order == STOP and not (self._supervisor and self._supervisor.is_stopped):
                     os.kill(os.getpid(), signal.SIGTERM)
                 elif order == RETIRE and self._supervisor is not None:

@@ -36,6 +36,7 @@ def digest_of_setup(setup: str) -> str:
     full_text = "\n".join(_expand_sourced(setup, dict(os.environ), set()))
     # Files such as a virtual environment's `activate` also test many variables that do not matter.
     used_names = re.findall(r"\$\{?(\w+)", "\n".join([setup, *re.findall(r"(?m)^export \w+=.*", full_text)]))
+    # Leave out variables that differ in every session, and search paths that `setup` only extends.
     values = [
         os.environ.get(name)
         for name in used_names
@@ -49,6 +50,7 @@ def warn_of_early_reads(setup: str) -> None:
     full_text = "\n".join(_expand_sourced(setup, dict(os.environ), set()))
     for text in script_texts():
         with suppress(SyntaxError, ValueError):  # A notebook's cell may have a mistake.
+            # Find the assignments to `os.environ[NAME]` anywhere in the script.
             stores = (node for node in ast.walk(ast.parse(text)) if isinstance(getattr(node, "ctx", None), ast.Store))
             for name in (match[1] for node in stores if (match := _READS.match(ast.unparse(node)))):
                 if name not in _EXTENDED.findall(full_text) and re.search(rf"\b{name}=", full_text):
@@ -56,6 +58,8 @@ def warn_of_early_reads(setup: str) -> None:
                         f"both the script and `setup` set {name}: calls get the script's value only once it changes"
                     )
 
+            # Find the variables that the script reads at its top level. `module load` may set any variable that is
+            # missing here.
             reads = (node for node in top_level(ast.parse(text)) if isinstance(node, ast.Call | ast.Subscript))
             reads = (node for node in reads if isinstance(node, ast.Call) or isinstance(node.ctx, ast.Load))
             for name in (match[1] for node in reads if (match := _READS.match(ast.unparse(node)))):
@@ -65,10 +69,14 @@ def warn_of_early_reads(setup: str) -> None:
 
 
 def _expand_sourced(text: str, variables: dict[str, str], seen: set[str]) -> Iterator[str]:
-    """Yield some shell commands, the files that they `source`, and the targets of the links that they assign."""
+    """Yield some shell commands, the contents of the files that they read, and the targets of links that they assign.
+
+    Files are followed recursively. The commands' assignments are added to `variables`, and the visited files to `seen`.
+    """
     yield text
     inherited = dict.fromkeys(_EXTENDED.findall(text), "")  # Search paths differ between shells.
     files = [*_INSERTED.findall(text), *(pattern for _, pattern in _LOOP.findall(text))]
+    # Each step has either a file to read, or the name and the value of an assignment.
     for file, name, value in [*_STEP.findall(text), *((pattern, "", "") for pattern in files)]:
         expanded = _expand_word(file or value, variables | inherited)
         if name:

@@ -1,4 +1,8 @@
-"""Gets nodes for the calls of `Executor.cluster`, and tells the program what it is waiting for and what has failed."""
+"""Gets nodes for the calls of `Executor.cluster`, and tells the program what it is waiting for and what has failed.
+
+An allocation is a batch job, its *size* is its number of nodes, and its `reason` is set once it has ended or is being
+cancelled. A call's *width* is the number of nodes that it needs. A node's *room* is the resources that it offers.
+"""
 
 from __future__ import annotations
 
@@ -70,9 +74,11 @@ def provide(run: Run, nodes: Nodes, endpoint: str, events_fd: int) -> None:
     signal.signal(signal.SIGTERM, lambda number, frame: stop_signals.append(number))
     with connect(endpoint, name="penstock nodes") as client:
         reporter = Reporter(client, nodes, events_fd)
+        # Inside a batch job, use that job's nodes. On a login node, request allocations.
         source = _lead_current_job(run, client, reporter) if run.job else Allocations(run, client, reporter)
         is_idle = False
         logs = run.log_of("").parent
+        # Remember where the logs end, so that only this run's output is searched at the end.
         log_offsets = {path: path.stat().st_size for path in logs.glob("*.log")}
 
         try:
@@ -83,6 +89,7 @@ def provide(run: Run, nodes: Nodes, endpoint: str, events_fd: int) -> None:
             is_idle = not any(queue.leased for queue in client.list_queues())
         finally:
             source.stop(IDLE_STOP_S if is_idle else STOP_S)
+            # UNFINISHED is the message that a pool logs if a worker did not finish its exit handlers.
             if incomplete_logs := [
                 path for path in logs.glob("*.log") if UNFINISHED in read_log_tail(path, log_offsets.get(path, 0))
             ]:
@@ -90,6 +97,10 @@ def provide(run: Run, nodes: Nodes, endpoint: str, events_fd: int) -> None:
 
 
 def _lead_current_job(run: Run, client: Client, reporter: Reporter) -> lead.Lead:
+    """Return a `Lead` that starts pools on the nodes of the batch job in which the program is running.
+
+    Also tell the pools when the job ends, and warn if its nodes have different numbers of GPUs.
+    """
     with suppress(ManagerFailed):  # Without the end, calls are only not told to save their state before it.
         if "SLURM_JOB_END_TIME" not in os.environ and (end := run.manager.query_end_time(run_program, run.job)):
             os.environ.setdefault("PENSTOCK_ENDS", end)
@@ -110,8 +121,8 @@ class Reporter:
         self._client = client
         self._events_fd = events_fd
         self._table = client.create_table(TABLE, exist_ok=True)
-        self._has_room = False
-        self._refused_s = 0.0
+        self._has_room = False  # Whether a pool has reported its node's resources.
+        self._refused_s = 0.0  # When the program was last told to fail the calls that do not fit.
         for row in [*self._table.scan()]:
             self._table.delete(row.key)
 
@@ -123,11 +134,14 @@ class Reporter:
         self._send(error=text, hint=hint, width=width)
 
     def turn(self) -> None:
+        """Tell the program about errors of the pools, the real size of a node, and calls that do not fit."""
+        # An error with the width 0 is only a note. Otherwise it fails the calls that need at least that many nodes.
         for row in [*self._table.scan("errors/")]:
             self._table.delete(row.key)
             text, width = row.value
             self.send_error(text, "", width) if width else self.send_note(text)
 
+        # The first pool that is ready reports its node's resources. The time limit stays as it was.
         if not self._has_room and (room := next((row.value for row in self._table.scan("ready/") if row.value), None)):
             known_room = self.nodes.room
             self._has_room, self.nodes = (
@@ -161,13 +175,16 @@ class Allocations:
         self._learned = Learned()
         self._measured: set[str] = set()  # the tags of the allocations that were compared with their partition
         self._since_ms: dict[object, int] = {}  # for each condition that holds, the time since when
+        # When the allocations last changed, when the batch system was last asked, and when the last note was sent.
         self._changed_ms = self._listed_ms = self._noted_ms = 0
-        self._state: object = None
+        self._state: object = None  # a summary of the allocations, which shows whether they have changed
         self._next_ms: dict[int, int] = {}  # for each size of allocations, the earliest time for the next submission
+        # The consecutive failures of each size, and the sizes that are known to be possible.
         self._failures, self._proven_sizes = Counter[int](), set[int]()
         self._last_note = self._listing_error = self._timeout_error = ""
 
     def turn(self) -> None:
+        """Update the allocations, cancel unneeded ones, submit missing ones, and explain a long wait."""
         now_ms = time.time_ns() // 1_000_000
         nodes = self._reporter.nodes
         demand = self._client.demand(FUNCTIONS_QUEUE)
@@ -190,6 +207,8 @@ class Allocations:
             if all(pool.phase == "ready" and not pool.in_hand for pool in tag_pools)
         ]
         is_waiting = any(kind.ready for kind, _ in select_fitting_kinds(demand, nodes))
+        # Measure for how long each condition has held: an allocation is idle with an unchanged number of finished
+        # calls, a pending allocation is spare, or "calls" are waiting.
         finished_counts = {tag: sum(pool.done + pool.failed for pool in pools[tag]) for tag in idle_tags}
         ages = self._update_ages([*finished_counts.items(), *spare, *["calls"] * is_waiting], now_ms)
         idle_ms = {tag: ages[tag, done] for tag, done in finished_counts.items()}
@@ -216,13 +235,16 @@ class Allocations:
         return {condition: now_ms - since_ms for condition, since_ms in self._since_ms.items()}
 
     def _poll_manager(self, pools: dict[str, list[PoolInfo]], now_ms: int) -> dict[str, Listed] | None:
-        """Ask the batch system about the allocations if that is due, and otherwise return None."""
-        if (
-            state := [
-                (allocation.tag, allocation.state, allocation.reason, allocation.tag in pools)
-                for allocation in self.alive
-            ]
-        ) != self._state:
+        """Return what the batch system says about each allocation, by tag.
+
+        Return None if asking fails or is not yet due.
+
+        The longer the allocations have been unchanged, the less often the batch system is asked.
+        """
+        state = [
+            (allocation.tag, allocation.state, allocation.reason, allocation.tag in pools) for allocation in self.alive
+        ]
+        if state != self._state:
             self._state = state
             self._changed_ms = now_ms
 
@@ -248,6 +270,7 @@ class Allocations:
         }
 
     def _update_allocations(self, seen: Observation) -> None:
+        """Update `alive` from `seen`, and handle the allocations that have ended or cannot start."""
         previous = self.alive
         self.alive = []
         for old in previous:
@@ -256,27 +279,32 @@ class Allocations:
                 self._proven_sizes.add(new.nodes)
                 self._failures[new.nodes] = 0
 
+        # Report each allocation that has just ended or has to end. Cancel it if its batch job still exists.
         for old, new in zip(previous, [*self.alive], strict=True):
             if new.reason and not old.reason:
                 self._report_end(new, seen.now_ms)
                 self._cancel([new] * new.is_alive)
         self.alive = [allocation for allocation in self.alive if allocation.is_alive]
 
-        for allocation in [
+        # A submission without an answer has failed if the batch system still does not list its job.
+        unconfirmed = [
             candidate for candidate in self.alive if candidate.state == SUBMITTING and seen.listing is not None
-        ]:
-            if (
-                seen.now_ms - allocation.made_ms > UNLISTED_MS
-            ):  # If the job appears after all, it is cancelled at the end.
+        ]
+        for allocation in unconfirmed:
+            # If the job appears after all, it is cancelled at the end.
+            if seen.now_ms - allocation.made_ms > UNLISTED_MS:
                 self.alive.remove(allocation)
+                # Moving the time back by PAUSE_MS lets the first retry start at once.
                 self._on_failure(
                     allocation.nodes, self._timeout_error, "", seen.now_ms - PAUSE_MS, True, is_temporary=True
                 )
-        for allocation in [
+
+        maybe_too_wide = [
             candidate
             for candidate in self.alive
             if "PartitionNodeLimit" in candidate.note and candidate.tag not in self._measured
-        ]:
+        ]
+        for allocation in maybe_too_wide:
             self._refuse_if_too_wide(allocation, seen.now_ms)
 
     def _refuse_if_too_wide(self, allocation: Allocation, now_ms: int) -> None:
@@ -295,7 +323,10 @@ class Allocations:
             )
 
     def _report_end(self, allocation: Allocation, now_ms: int) -> None:
-        """Tell the program why an allocation has ended, unless that was to be expected."""
+        """Tell the program why an allocation has ended, unless that was to be expected.
+
+        If no pool has ever started in the allocation, also count it as a failure.
+        """
         reason = allocation.reason
         log = self._run.log_of(allocation.tag)
         job = f"the {self._manager.NAME} job {allocation.job}"
@@ -311,6 +342,7 @@ class Allocations:
                 )
         elif reason == CANCELLED:
             self._proven_sizes.add(allocation.nodes)  # Somebody has cancelled it, so the next one may well work.
+            # Moving the time back by PAUSE_MS lets the first retry start at once.
             self._on_failure(
                 allocation.nodes, f"{job} was cancelled before its pool had started", "", now_ms - PAUSE_MS
             )
@@ -323,7 +355,12 @@ class Allocations:
     def _on_failure(
         self, size: int, text: str, hint: str, now_ms: int, is_submission: bool = False, is_temporary: bool = False
     ) -> None:
-        """Give up the waiting calls that need an allocation of this size, unless there is still hope for them."""
+        """Count a failed allocation of `size` nodes. Schedule another attempt, or fail the calls that need this size.
+
+        There is another attempt if some other allocation can run the calls. Up to FAILURES_MAX attempts are also made
+        if the error `is_temporary` or this size has worked before. `is_submission` says that submitting itself has
+        failed, in which case pending allocations count as alternatives too.
+        """
         self._failures[size] += 1
         alternatives = [
             allocation
@@ -331,15 +368,18 @@ class Allocations:
             if allocation.nodes >= size and not allocation.reason and (allocation.started_ms or is_submission)
         ]
         if alternatives or ((is_temporary or size in self._proven_sizes) and self._failures[size] < FAILURES_MAX):
+            # The pause doubles with each failure, up to 16 times PAUSE_MS.
             self._next_ms[size] = now_ms + (PAUSE_MS << min(self._failures[size] - 1, 4))
             if self._failures[size] == 1 or not alternatives:
                 self._reporter.send_note(text + "; trying again" * is_temporary)
             return
 
         self._failures[size], self._next_ms[size] = 0, time.time_ns() // 1_000_000 + QUIET_MS
+        # If the default size has failed, all calls fail. Otherwise only those fail that need this many nodes.
         self._reporter.send_error(text.strip(), hint, 1 if size == self._run.settings.nodes else size)
 
     def _submit(self, size: int, now_ms: int) -> None:
+        """Submit a batch job of `size` nodes that starts pools, and add it to `alive`, or record the failure."""
         run = self._run
         manager = self._manager
         tag = secrets.token_hex(3)
@@ -379,7 +419,11 @@ class Allocations:
         ]
 
     def _explain_wait(self, demand: Sequence[KindDemand], now_ms: int, is_fresh: bool) -> None:
-        """Say what the calls are waiting for. `is_fresh` means that the batch system has just listed the jobs."""
+        """Tell the program what its widest waiting call is waiting for, unless an allocation for it is already working.
+
+        A note is sent only if it is new, and at most once in NOTE_INTERVAL_MS. `is_fresh` means that the batch system
+        has just listed the jobs.
+        """
         width = max(width for kind, width in select_fitting_kinds(demand, self._reporter.nodes) if kind.ready)
         candidates = [allocation for allocation in self.alive if allocation.nodes >= width and not allocation.reason]
         if any(allocation.state == WORKING for allocation in candidates):

@@ -61,10 +61,14 @@ class Run:
 
     @classmethod
     def plan(cls, directory: Path, request: Mapping[str, Any]) -> Run | None:
-        """Check what a program has asked for, and return None if there is no batch system. Raises InvalidArgument."""
+        """Return the run that a program's `request` describes, or None if there is no batch system.
+
+        Inside a batch job, this also runs the `setup` commands. Raises InvalidArgument.
+        """
         fields = {**request["cluster"], "queues": (), "folder": os.getcwd()}
         address = fields.pop("address")
         manager_name = fields.pop("manager")
+        # The batch systems in whose job this program is running, if any.
         enclosing = [
             name for name, manager in MANAGERS.items() if os.environ.get(manager.JOB) and manager_name in (None, name)
         ]
@@ -83,6 +87,7 @@ class Run:
             if job:
                 run_setup(settings.setup, request["path"])
 
+        # Build the final settings. By default, a node has one rank for each GPU.
         gpus = settings.gpus
         if job:
             gpus = _count_gpus_per_node(
@@ -91,7 +96,7 @@ class Run:
         fields |= {"cpus": 1} if job else {}
         settings = Allocator(**fields | {"ranks": settings.ranks or gpus or None}, manager=manager_name)
         run = cls(directory, settings, job, request["path"], request["jobs_per_process"], address)
-        _ = run.listen
+        _ = run.listen  # This raises InvalidArgument if the address is invalid.
         return run
 
     @classmethod
@@ -139,22 +144,25 @@ class Run:
     def describe_nodes(self) -> Nodes:
         """Return what is known about the nodes before any pool has started. Raises ManagerFailed."""
         settings = self.settings
+        # On a login node, only the settings are known. GPUs that cannot be divided evenly among the ranks do not count.
         if not self.job:
             ranks = settings.node_ranks
             time_ms = settings.time_ms - settings.save_ms - STARTUP_MS
             gpus = settings.gpus // ranks * ranks if ranks else settings.gpus
             return Nodes(Room(ranks, settings.cpus, gpus, settings.memory_bytes, time_ms), settings.max_nodes)
 
+        # In a batch job, describe the smallest node. Its GPUs and memory are known only if this process runs on a node.
         job_nodes = self.list_job_nodes()
         cpus = min(node.cpus for node in job_nodes)
         ranks = settings.ranks or cpus
         is_on_node = "SLURMD_NODENAME" in os.environ or settings.manager == "pbs"
         gpus = _count_gpus_per_node(job_nodes) // ranks * ranks
         room = Room(ranks, cpus, *((gpus, memory_of(os.environ)) if is_on_node else ()))
+        # The arguments after `room` are the number of nodes, `is_in_job`, and the total number of ranks.
         return Nodes(room, len(job_nodes), True, sum(settings.ranks or node.cpus for node in job_nodes))
 
     def write(self, keys: Keys, port: str) -> None:
-        """Write the files that the nodes need, once the broker listens at `port`."""
+        """Write the keys, the settings and the environment that the nodes need, once the broker listens at `port`."""
         hosts = [self.listen.host] if self.listen.host not in ("0.0.0.0", "::") else _find_local_addresses()
         address = Address("", {str(Endpoint(host, port)): keys.broker.public for host in hosts})
         fields = {name: value for name, value in vars(self).items() if name != "directory"}

@@ -37,6 +37,8 @@ _ASSIGNS: Final = re.compile(r"""\s*(export\s+)?(\w+=[\w$/:.,+~{}"'-]*(\s+|$))*"
 
 def trace_sourced_files(setup: str) -> str:
     """Return a bash script that runs `setup`, and exports the names of the files that it has read with `source`."""
+    # bash runs the DEBUG trap before each command, and with `set -T` also in sourced files. The trap appends the
+    # working directory and the current file to the variable, unless they are already in it.
     lines = [
         f"{_SOURCED}=",
         f'_penstock_note() {{ [[ $2 = "$0" || ${_SOURCED} = *"$1\t$2\n"* ]] || {_SOURCED}+="$1\t$2\n"; }}',
@@ -51,6 +53,7 @@ def run_setup(setup: str, path: list[str]) -> None:
     """Run `setup` in the program's own batch job, and take over its variables. Raises InvalidArgument if it fails."""
     old_environment = dict(os.environ)
     with TemporaryFile() as file:
+        # After `setup`, bash becomes a Python process that writes its environment into the temporary file.
         report = f"import json, os; os.write({file.fileno()}, json.dumps(dict(os.environ)).encode())"
         script = f"set -e\n{trace_sourced_files(setup)}\nexec {shlex.join([sys.executable, '-I', '-S', '-c', report])}"
         # The commands are no argument, because all users can read those.
@@ -66,18 +69,24 @@ def run_setup(setup: str, path: list[str]) -> None:
 
 
 def mark_variables(setup: str, old_environment: Mapping[str, str], path: list[str]) -> None:
-    """Tell the workers what `setup` has changed, since the program cannot check that. `path` is its `sys.path`."""
+    """Record in environment variables what `setup` has changed, for the workers, since the program cannot check that.
+
+    `old_environment` is the environment before `setup`, and `path` is the program's `sys.path`.
+    """
+    # Record the state of the files that `setup` has used, unless it only assigns variables.
     files = [(kind, name, state_of(kind, name)) for kind, name in sorted({*_find_used_files(setup, old_environment)})]
     only_assigns = all(map(_ASSIGNS.fullmatch, re.split(r"[;\n]", setup)))
     os.environ[SETUP_FILES] = (
         "" if only_assigns else Record((*files,), "", socket.gethostname(), "", False).pack().hex()
     )
 
+    # Record a digest of each variable that it has changed. Each item is a name and a value.
     changed = (item for item in os.environ.items() if item[0] != SETUP and old_environment.get(item[0]) != item[1])
     os.environ[OF_SETUP] = " ".join(digest_of_variable(*item).hex() for item in changed)
     os.environ[PATH_BEFORE] = old_environment.get("PATH", "")
     os.environ[LIBRARY_PATH_BEFORE] = old_environment.get("LD_LIBRARY_PATH", "")
 
+    # Record the directories that it has added to PYTHONPATH or moved forward, and warnings about conflicts.
     old_entries = _split_path(old_environment.get("PYTHONPATH", ""))
     new_entries = _split_path(os.environ.get("PYTHONPATH", ""))
     added = [
@@ -102,7 +111,10 @@ def path_after_setup(path: list[str]) -> list[str]:
 
 
 def _find_used_files(setup: str, old_environment: Mapping[str, str]) -> Iterator[tuple[int, str]]:
-    """Yield the scripts and environment modules that `setup` has loaded, and the files that select default modules."""
+    """Yield the scripts and environment modules that `setup` has loaded, and the files that select default modules.
+
+    Each item is a kind of use and a path: READ for a file, LINK for a link, or LISTED for a directory with a pattern.
+    """
     paths = (os.path.join(*line.split("\t")) for line in os.environ.pop(_SOURCED, "").splitlines())
     # The scripts of the system may differ between nodes.
     scripts = [path for path in paths if os.path.isfile(path) and is_data(path, os.getcwd())]
@@ -119,6 +131,8 @@ def _find_used_files(setup: str, old_environment: Mapping[str, str]) -> Iterator
         )
     }
 
+    # A module has its default version if only its name without the version is mentioned. A module counts if it is
+    # mentioned, or was not loaded before `setup`. The files that it includes count too.
     for name, file in zip(names, files, strict=False):
         is_default = name not in mentioned_names and os.path.dirname(name) in mentioned_names
         if is_default or name in mentioned_names or file not in ["", *old_environment.get("_LMFILES_", "").split(":")]:
@@ -131,13 +145,17 @@ def _find_used_files(setup: str, old_environment: Mapping[str, str]) -> Iterator
 
 
 def _find_conflicts(added: list[str], path: list[str]) -> Iterator[str]:
-    """Yield a warning if `setup` selects another Python interpreter, or other copies of the program's modules."""
+    """Yield a warning if `setup` selects another Python interpreter, or other copies of the program's modules.
+
+    `added` has the directories that `setup` has put into PYTHONPATH, and `path` is the program's `sys.path`.
+    """
     for name in ("python", "python3"):
         python = shutil.which(name)
         is_new = python != shutil.which(name, path=os.environ[PATH_BEFORE])
         if python and is_new and not os.path.samefile(os.path.dirname(python), os.path.dirname(sys.executable)):
             yield f"`setup` selects {python}, but calls run on the script's {sys.executable}, with its libraries"
             break
+
     names = (module.name for module in pkgutil.iter_modules(added))
     if duplicates := sorted(name for name in names if _file_of(name, path) not in (None, _file_of(name, added))):
         names_text = ", ".join(duplicates[:5]) + " and more" * (len(duplicates) > 5)

@@ -128,7 +128,12 @@ class Call(Sample):
             call = call.twin
 
     def source(self) -> Source:
-        """Describe the job as the parent of a later call."""
+        """Return where this call's result is, for a later call that takes it as an argument.
+
+        Wait until the job is stored.
+
+        The result includes the script's classes that the call has sent, because its pickled result may refer to them.
+        """
         classes = [
             definition
             for definitions in self.code
@@ -136,7 +141,7 @@ class Call(Sample):
             if isinstance(definition, type) and _is_script_class(definition)
         ]
         reader = self.reader
-        spans = [(self.receipt.wait(), 1)]
+        spans = [(self.receipt.wait(), 1)]  # A span is an offset and a number of jobs.
         return Source(
             reader.connection, reader.queue, spans, False, self.is_pickled, classes, self.versioned, self.incarnation
         )
@@ -157,6 +162,7 @@ class Call(Sample):
             with suppress(PenstockError):  # A large result may have been deleted.
                 return self.reader.loader.value_of(self._original, self.is_pickled, self.classes)
 
+        # `result` marks the call as read, but this is not a read by the program, so the flag is restored below.
         was_read = self.is_read
         value = future.result()
         if was_read and type(value) not in (str, bytes):
@@ -172,6 +178,8 @@ class Call(Sample):
         if self.ended is not None:
             self.ended[outcome.status] += 1
 
+        # If the call depends on other calls, `first_error` is the first of them that did not succeed. `refusals` has
+        # the errors of the calls that were cancelled for lack of nodes.
         first_error = first_error_of(outcome) if self.has_inputs else None
         if (refusals := self.reader.refusals) and (cause := first_error_of(outcome)) and cause.id in refusals:
             self.fail(refusals[cause.id])
@@ -186,6 +194,7 @@ class Call(Sample):
         if not self.is_of_map and (self.is_input or len(outcome.data or b"") < COPIED_BYTES):
             self._original = outcome
 
+        # Decode the value, the exception of the earlier call that has failed, or this call's own exception.
         loader = self.reader.loader
         is_pickled = self.is_pickled
         try:

@@ -128,11 +128,13 @@ class StoredResult(Sample):
     def __init__(
         self, reader: Reader, ref: QueueRef, outcome: JobOutcome, pickled: bool, unpack: Unpacker | None
     ) -> None:
+        """Keep a reused `outcome` from the queue `ref`, with what is needed to decode it later."""
         self._reader = reader
         self._ref = ref
         self._outcome = outcome
         self._pickled = pickled
         self._unpack = unpack
+        # This finds the program's classes that the pickled result refers to.
         self._classes = namesakes.reached.get()
         self.unread = None
 
@@ -146,12 +148,14 @@ class StoredResult(Sample):
 
     def future(self) -> JobFuture:
         """Return a real future that has this result."""
-        call = call_of(future := AdoptedFuture(self._reader, self.receipt, self._pickled))
+        future = AdoptedFuture(self._reader, self.receipt, self._pickled)
+        call = call_of(future)
         call.unpack = self._unpack
         call.classes = self._classes
+        # The future takes over the duty of noting when the result is read.
         call.unread = self.unread
         self.unread = None
-        call.is_input = True  # Often only the last stage of a pipeline is read.
+        call.is_input = True  # Load the result only on request. Often only the last stage of a pipeline is read.
         call.settle(self._outcome)
         return future
 

@@ -50,7 +50,10 @@ def make_process_lost_error(message: str, traceback: str = "", rank: int | None 
 
 
 def _unpickle(classes: namesakes.Reached | None, load: Callable[..., Any], *arguments: Any) -> Any:
-    """Call a function that unpickles an outcome. An exception such as SystemExit must not end the calling thread."""
+    """Return `load(*arguments)`, which unpickles an outcome, using `classes` to find the program's own classes.
+
+    An exception such as SystemExit must not end the calling thread, so it is converted. Only Ctrl-C gets through.
+    """
     token = namesakes.reached.set(classes)  # `namesakes.using` is too slow to use for every result.
     try:
         return load(*arguments)
@@ -74,6 +77,10 @@ def exception_of(outcome: JobOutcome, error: Exception, pickled: bool, classes: 
 def _rebuild_exception(
     outcome: JobOutcome, error: Exception, pickled: bool, classes: namesakes.Reached | None
 ) -> Exception:
+    """Return the call's original exception, with `error` as its cause, if it can be rebuilt.
+
+    Otherwise return a `BrokenProcessPool` for a failed initializer or a crash, and `error` itself in all other cases.
+    """
     raised: Exception | None = _unpickle(classes, rebuild_exception, outcome.data, pickled)
     if raised is not None:
         raised.__cause__ = error
@@ -133,6 +140,8 @@ class ResultLoader:
 
     def value_of(self, outcome: JobOutcome, pickled: bool, classes: namesakes.Reached | None) -> Any:
         """Return the value of a job that is done. `classes` is set if the outcome comes from another call."""
+        # A small result is in the outcome itself. A large one is stored separately, and the outcome has only a stub,
+        # which is recognized by MARK.
         if outcome.data is None or not outcome.data.startswith(MARK, MARK_OFFSET):
             return _unpickle(classes, load_result, outcome.value) if pickled else outcome.value
 
@@ -166,7 +175,10 @@ class ResultLoader:
         return value
 
     def detach(self) -> None:
-        """Let the results that are not loaded outlive a private broker. An open file needs no memory."""
+        """Let the results that are not loaded outlive a private broker.
+
+        Up to OPEN_FILES_MAX pickled results are kept as open files, which need no memory. All others are loaded now.
+        """
         files = files_of(self._connection)
         for number, (value, (outcome, pickled, classes)) in enumerate([*self._in_broker.items()]):
             with suppress(PenstockError, OSError):  # The future then raises the error when it loads the result.
@@ -175,7 +187,7 @@ class ResultLoader:
                     value.load = partial(_load_and_close, file, classes)
                     weakref.finalize(value, file.close)
                     continue
-            value.error()
+            value.error()  # This loads the result, and keeps any exception for later.
 
     def _download(self, steps: Callable[[], Steps[T]]) -> T:
         """Read a part of a large result. Keep trying during an outage, as for the outcomes themselves."""
