@@ -152,6 +152,10 @@ class Slurm(Manager):
         return "\n".join(lines)
 
     def list_job_nodes(self, run: Run, environment: Mapping[str, str]) -> list[Node]:
+        """Return the nodes of the current Slurm job.
+
+        Each node has its CPUs, its GPUs, and the `srun` prefix that runs a command there.
+        """
         names = _expand_hosts(run, environment.get("SLURM_JOB_NODELIST", ""))
         # The variable looks like "16(x2),8", which means two nodes with 16 CPUs and one with 8.
         counts = re.findall(r"(\d+)(?:\(x(\d+)\))?", environment.get("SLURM_JOB_CPUS_PER_NODE", ""))
