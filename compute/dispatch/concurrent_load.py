@@ -88,7 +88,8 @@ class ConcurrentLoad:
     def count_free_slots(self, task: str, suspects: int, ranks: Iterable[int]) -> dict[int, int]:
         """Return how many more jobs of this task each rank can take, omitting ranks that can take none.
 
-        Each rank in `ranks` must be idle or running concurrent jobs.
+        Each rank in `ranks` must be idle or running concurrent jobs. `suspects` identifies the jobs' group of suspects,
+        and is 0 for other jobs. A busy rank accepts only jobs with the same value.
         """
         slots_by_rank = {}
         for rank in ranks:
@@ -102,6 +103,7 @@ class ConcurrentLoad:
         """Return the rank that gets the next jobs, and how many of the `count` jobs it gets to balance the ranks."""
         limit = self.limits[task]
         rank = max(free_slots, key=lambda rank: (free_slots[rank], rank))
+        # Count the jobs that each rank would run if the new and the running jobs were spread evenly.
         balanced_load = ceil((count + sum(limit - free for free in free_slots.values())) / len(free_slots))
         return rank, min(count, free_slots[rank], balanced_load - (limit - free_slots[rank]))
 

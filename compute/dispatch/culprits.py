@@ -26,6 +26,7 @@ class Culprits:
 
     def __init__(self, source: JobSource) -> None:
         self._source = source
+        # The (queue, offset) of the most recent culprits. All retries of these jobs run alone.
         self._latest: deque[tuple[str, int]] = deque(maxlen=CULPRITS_MAX)
         # These jobs run only their last attempt alone, because one of them may break the process of the others.
         self._earlier: OrderedDict[tuple[str, int], None] = OrderedDict()
@@ -39,9 +40,14 @@ class Culprits:
             self._earlier.popitem(last=False)
 
     def separate(self, group: Group) -> list[Group]:
-        """Return groups with the jobs that run alone, the last attempts and all other jobs, unless they are empty."""
+        """Split the jobs of a batch task into three groups, and return the groups that are not empty.
+
+        The first group has the retries of culprits, which run alone. The second has the last attempts of jobs that
+        failed together with their whole list. The third has all other jobs. Groups of other tasks are not split.
+        """
         if not group.batch_max:
             return [group]
+        # The keys are the offsets of last retries. A value says whether the job failed with its whole list.
         last_retries = self._source.find_last_retries(group.messages)
         if not (last_retries or self._latest):
             return [group]
@@ -70,7 +76,8 @@ class Culprits:
     def separate_concurrent(self, group: Group, is_probing: bool) -> list[Group]:
         """Cut a group of concurrent jobs wherever last attempts begin or end. The jobs keep their order.
 
-        While a process `is_probing`, all retries are treated as last attempts.
+        `is_probing` means that a process may be broken and is being tested with single jobs. All retries are then
+        treated as last attempts.
         """
         last_retries = self._source.find_last_retries(group.messages)
         only_attempts = self._source.find_only_attempts(group.messages)
@@ -78,6 +85,7 @@ class Culprits:
             return [group]
 
         jobs = self._source.metadata_of(group.messages).iter_jobs()
+        # A retry is a last attempt if no retry follows it. A first attempt is the last if the job has only one.
         are_last = (
             (is_probing or job.offset in last_retries) if job.failures else job.offset in only_attempts for job in jobs
         )

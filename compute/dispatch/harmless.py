@@ -17,12 +17,15 @@ class HarmlessFailures:
     """The failures that the pool knows to be harmless. Each travels with the retries of its job."""
 
     def __init__(self) -> None:
+        # The failures of each job, newest first, by (queue, offset). The job that was updated last is at the end.
         self._by_job: OrderedDict[tuple[str, int], list[Harmless]] = OrderedDict()
-        self._latest: deque[Harmless] = deque(maxlen=LATEST_MAX)
+        self._latest: deque[Harmless] = deque(maxlen=LATEST_MAX)  # The most recent failures of all jobs.
 
     def add(self, failures: Iterable[Harmless]) -> None:
+        """Remember failures that a process has survived. When a limit is reached, the oldest ones are forgotten."""
         for failure in failures:
             _, queue, offset, _ = failure
+            # Removing and inserting the job moves it to the end, so that it is forgotten last.
             job_failures = self._by_job.pop((queue, offset), [])
             self._by_job[queue, offset] = (
                 job_failures if failure in job_failures else [failure, *job_failures[: PER_JOB_MAX - 1]]

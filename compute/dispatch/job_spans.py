@@ -34,12 +34,14 @@ class JobSpans:
     def begin(self, batch: int, index: int, metadata: BatchMetadata, rank: int) -> BatchMetadata:
         """Start the tracing span of a job that runs in several processes.
 
-        Return a copy of `metadata` that makes this span the parent of the spans that those processes create.
+        Return a copy of `metadata` that makes this span the parent of the spans that those processes create. If the job
+        is not traced, return `metadata` unchanged.
         """
         span = None if self._tracing is None else self._tracing.begin([*metadata.iter_jobs()], rank)
         if span is None:
             return metadata
         self._begun[batch, index] = span
+        # `metadata.headers` is None if the job has no headers, and then gets one entry with the span's header.
         return metadata._replace(headers=[{**(headers or {}), **span.header} for headers in metadata.headers or [None]])
 
     def end(self, batch: int, index: int, fault: Fault | None, abort_reason: str = "") -> None:
@@ -64,7 +66,7 @@ class JobSpans:
         if self._tracing is not None:
             for ranks, batch, first, size, since_s, _ in calls:
                 span = self._begun.pop((batch, first), None)
-                if span is None:
+                if span is None:  # The dead process had the span, so create one with the call's start time.
                     assert self._tracing is not None
                     messages = self._in_flight.group(batch).messages[first : first + size]
                     started_ns = 1000 * self._clock.wall_us(since_s)

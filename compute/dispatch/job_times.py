@@ -66,6 +66,7 @@ def compute_chunk_size(waiting: int, ranks: int, per_job_s: float | None, bytes_
     `waiting` is the number of waiting jobs with the same task and resource needs. `per_job_s` is the run time of one
     job, or None if it is unknown.
     """
+    # Start from half of a rank's share of the waiting jobs, and then apply the limits on time and size.
     size = ceil(waiting / (2 * ranks))
     if per_job_s is None:
         size = min(size, FIRST_CHUNK)
@@ -86,9 +87,11 @@ def compute_mpi_batch_size(
     A batch takes as long as its busiest process, so every process gets the same number of jobs if there are enough. The
     time limit applies to the whole batch, so the batch is sized to stay well below it.
     """
+    # Each process gets at least one job, unless the jobs are too large for that.
     min_size = min(processes, max(1, int(MPI_BATCH_BYTES_MAX / max(bytes_per_job, 1))))
     max_by_time = 0 if per_job_s is None else int(min(MPI_BATCH_SECONDS, limit_s / 4) / max(per_job_s, 1e-9))
     size = min(available, max(min_size, min(max_by_time, CHUNK_MAX, max_jobs_by_bytes(bytes_per_job))))
+    # Round down to a multiple of `processes`.
     return size - size % processes if size > processes else size
 
 

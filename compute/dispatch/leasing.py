@@ -129,7 +129,7 @@ class NextLease:
     """
 
     def __init__(self, queues: Collection[str]) -> None:
-        self._per_job_s: dict[str, float] = {}
+        self._per_job_s: dict[str, float] = {}  # The average run time of a job, by queue.
         # How often each queue may be passed over before it counts as empty.
         self._chances = Counter(dict.fromkeys(queues, CHANCES))
         self.untried = {*queues}  # These queues have neither delivered jobs nor been found empty.
@@ -163,6 +163,7 @@ class NextLease:
 
         `jobs_by_queue` counts the pool's jobs by queue.
         """
+        # Estimate the work that the pool already holds. A job counts for at most AHEAD_S.
         pending_s = sum(
             count * min(self._per_job_s.get(name, INITIAL_ESTIMATE_S), AHEAD_S) for name, count in jobs_by_queue.items()
         )

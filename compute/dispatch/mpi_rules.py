@@ -21,19 +21,21 @@ class MpiRules:
         self._ranks = ranks
         self._waiting = waiting
         self._times = times
-        self._recent_rank_sets: dict[
-            int, list[tuple[int, ...]]
-        ] = {}  # The sets of ranks that were chosen lately, by their size.
+        # The sets of ranks that were chosen recently, by their size.
+        self._recent_rank_sets: dict[int, list[tuple[int, ...]]] = {}
 
     def choose_ranks(self, free_ranks: Sequence[int], shape: Shape) -> tuple[int, ...]:
         """Choose ranks among the free ones, preferring ranks that have worked together before.
 
-        If the ranks differ in their hosts or GPUs, only those ranks have a world that is still running.
+        If the ranks differ in their hosts or GPUs, only a set that was used before has MPI processes that are still
+        running.
         """
         recent_sets = self._recent_rank_sets.setdefault(shape.ranks, [])
+        # Among the recent sets whose ranks are all free, take the set with the lowest ranks.
         ranks = min(filter({*free_ranks}.issuperset, recent_sets), default=None)
         if ranks is None:
             ranks = tuple(free_ranks[: shape.ranks])
+            # Remember the new set, and keep only as many older sets as fit into the pool side by side.
             recent_sets[:] = [ranks, *recent_sets[: self._ranks.count // shape.ranks]]
         return ranks
 
@@ -50,20 +52,24 @@ class MpiRules:
         shape = jobs.shape
         if not shape.is_batch or per_job_s is None:
             return ()
+        # Queue a batch only if it is short and there is a job for each of its processes.
         if per_job_s * shape.jobs >= CHUNK_SECONDS or self._waiting.count_of(jobs.kind) < shape.jobs:
             return ()
 
         for running in self._ranks.mpi_chunks.values():
             ranks = running.assignment.ranks
             is_alike = (running.waiting.kind, running.waiting.shape) == (jobs.kind, shape)
-            is_alone = self._ranks.load[ranks[0]] == running.weight
+            is_alone = self._ranks.load[ranks[0]] == running.weight  # Nothing is queued behind it yet.
+            # Ranks from `count` onwards have been removed from the pool, and are only finishing their jobs.
             if is_alike and is_alone and not running.is_long and ranks[-1] < self._ranks.count:
                 return ranks
         return ()
 
     def compute_batch_size(self, jobs: Waiting) -> int:
+        """Return how many of these waiting jobs to put into the next MPI batch."""
         shape = jobs.shape
-        # Leave a fair share of the jobs for other sets of ranks that can run a batch at the same time.
+        # Leave a fair share of the jobs for other sets of ranks that can run a batch at the same time. The share is
+        # rounded up to a multiple of `shape.jobs`, which is the number of processes in a batch.
         fair_size = (
             ceil(self._waiting.count_of(jobs.kind) / (self._ranks.count // shape.ranks * shape.jobs)) * shape.jobs
         )

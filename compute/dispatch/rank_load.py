@@ -83,6 +83,7 @@ class RankLoad:
         else:
             self.worker_chunks[ranks[0]].append(running)
         for rank in ranks:
+            # The work starts now on an idle rank, and after the earlier chunks on a busy rank.
             self.busy_ms[rank] = max(running.since_ms, self.busy_ms[rank] if self.load[rank] else 0.0) + work_ms
             self.load[rank] += running.weight
 

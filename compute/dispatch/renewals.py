@@ -2,7 +2,8 @@
 
 One input can break a process, so that all its later calls fail (see `RecentFailures`). But a new process may take
 minutes to load a model, and is useless if the jobs themselves are at fault. So the task must have succeeded in this
-pool, and each replacement has to be repaid by time. This module has no clock.
+pool, and each replacement has to be *repaid* by time: a replacement that takes t seconds is repaid t / TIME_SHARE
+seconds later. A task with UNPAID_MAX unpaid replacements gets no further ones. This module has no clock.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ COST_MIN_S: Final = 0.5  # A spare process takes over at once, but the start of 
 
 @dataclass(slots=True)
 class _Account:
+    # The times at which the task's latest replacements are repaid, oldest first.
     repaid_s: deque[float] = field(default_factory=lambda: deque([0.0] * UNPAID_MAX, maxlen=UNPAID_MAX))
     counted_s: float = 0.0  # The end of the latest replacement. Time in which replacements overlap counts once.
     warned_s: float = -math.inf
@@ -53,10 +55,15 @@ class Renewals:
             self._accounts[group.queue, group.task] = _Account()
 
     def allows(self, group: Group, now_s: float) -> bool:
-        """Return whether the last retries among these jobs may have their process replaced. Warn at the limit."""
+        """Return whether the last retries among these jobs may have their process replaced.
+
+        Return False if the task has never succeeded in this pool, or has too many unpaid replacements. In the second
+        case, log a warning at most once in WARN_S.
+        """
         if (account := self._accounts.get((group.queue, group.task))) is None:
             return False
 
+        # If even the oldest of the latest UNPAID_MAX replacements is unpaid, the task has reached its limit.
         remaining_s = account.repaid_s[0] - now_s
         if remaining_s > 0 and now_s >= account.warned_s + WARN_S:
             account.warned_s = now_s
@@ -70,12 +77,14 @@ class Renewals:
         return remaining_s <= 0
 
     def begin(self, group: Group, rank: int, now_s: float, is_after_sharing: bool = False) -> None:
-        """Start timing the replacement of a rank's process. It counts at once, with the least possible cost.
+        """Start timing the replacement of a rank's process, and charge the task the minimum cost at once.
 
-        Shared last attempts can break more processes than single ones. That must not use up the replacements that
-        save jobs, so the first such replacement of each rank is free.
+        `is_after_sharing` means that several last attempts have shared a call. That can break more processes than
+        single attempts do, and must not use up the replacements that save jobs. So the first such replacement of each
+        rank is free.
         """
-        if earlier := self._by_rank.get(rank):  # A process may ask before it has reported its first call.
+        # A new process may ask to be replaced before it has reported a call. Finish the earlier replacement first.
+        if earlier := self._by_rank.get(rank):
             self.record_call(rank, earlier.drained_s, 0.0, now_s)
 
         account = self._accounts[group.queue, group.task]
@@ -86,19 +95,21 @@ class Renewals:
         self._by_rank[rank] = _Replacement(group.queue, account, now_s, now_s)
 
     def record_call(self, rank: int, assigned_s: float, run_s: float, now_s: float) -> None:
-        """Record the end of a call. The first call of a new process belongs to its cost, since it may load a model.
+        """Record the end of a call. If it was the first call of a new process, charge the cost of the replacement.
 
-        The time for which that call has waited is charged to the queue that has caused the replacement.
+        That call belongs to the cost, since it may load a model. The time for which it has waited is charged to the
+        queue that has caused the replacement. The call was assigned at `assigned_s`, and ran for `run_s`.
         """
         if (replacement := self._by_rank.get(rank)) is None:
             return
-        if assigned_s < replacement.started_s:
+        if assigned_s < replacement.started_s:  # The call still ran in the old process.
             replacement.drained_s = now_s
             return
 
         account = self._by_rank.pop(rank).account
+        # The cost excludes time in which the rank had no job, and time already charged for another replacement.
         idle_s = max(0.0, assigned_s - replacement.drained_s)
         cost_s = min(now_s - replacement.started_s - idle_s, now_s - account.counted_s)
-        account.repaid_s[-1] += max(0.0, cost_s - COST_MIN_S) / TIME_SHARE
+        account.repaid_s[-1] += max(0.0, cost_s - COST_MIN_S) / TIME_SHARE  # `begin` has charged COST_MIN_S.
         account.counted_s = now_s
         self._shares.add(replacement.queue, 1, max(0.0, now_s - assigned_s - run_s), now_s)

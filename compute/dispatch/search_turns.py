@@ -1,5 +1,7 @@
 """Lets the search for a bad job take turns with other queues, tenants and higher priorities. It has no clock.
 
+A search runs the jobs of a failed call again in smaller calls. These jobs are its *suspects* (`Waiting.is_apart`).
+
 The suspects of a search stay in the pool, because the broker would mix them with other jobs. The broker can therefore
 not put urgent jobs ahead of them. So before a further step, the search **pauses**: its jobs are set aside, and the pool
 asks the broker for its next job. The pause lasts for as long as the answers have jobs that outrank the suspects.
@@ -56,13 +58,17 @@ class SearchTurns:
         return not self.is_due
 
     def pause(self, standing_of: Callable[[Waiting], Standing], now_ms: int) -> None:
-        """Put the waiting jobs in order, and set them aside from the first suspects on."""
+        """Sort the waiting jobs by urgency, and set aside the first suspects and all jobs behind them.
+
+        Also record whether any of the jobs that keep waiting outranks the suspects.
+        """
         self.is_due = False
         self._until_ms = now_ms + REPLY_TIMEOUT_MS
         standings = {jobs: standing_of(jobs) for jobs in self._waiting.take_all()}
 
         def sort_key(jobs: Waiting) -> tuple[tuple[int, int], bool]:
             order, is_fair = standings[jobs]
+            # At equal urgency, suspects come last in a fair queue, and first in any other queue.
             return order, jobs.is_apart if is_fair else not jobs.is_apart
 
         paused = self._waiting.paused

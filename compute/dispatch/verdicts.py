@@ -27,9 +27,9 @@ class Verdict(Enum):
 
     ACCEPT = auto()  # Each job gets its own outcome.
     FAIL = auto()  # Each job gets the error of the call.
-    REPEAT = auto()
-    HALVE = auto()
-    RUN_SINGLY = auto()
+    REPEAT = auto()  # The jobs run again as they are.
+    HALVE = auto()  # The jobs run again in two halves.
+    RUN_SINGLY = auto()  # Each job runs again in a call of its own.
     SHRINK = auto()  # The jobs run again, and the task's calls stay smaller for a while.
     STOP_GROWING = auto()  # The jobs run again, and the task's calls return to their basic size.
 
@@ -55,14 +55,16 @@ def decide(end_kind: EndKind, jobs: int, faults: Sequence[Fault], seconds: float
             return Verdict.SHRINK
         return Verdict.ACCEPT
 
+    # The call has failed as a whole. `has_returned` means that the task returned a value that cannot be stored.
     (fault,) = faults
     if fault.has_returned and sizing.is_grown:
         return Verdict.STOP_GROWING
     if jobs == 1 or fault.interrupted or fault.has_returned:
         return Verdict.FAIL
+    # One of several jobs is to blame, so choose how to search for it.
     if end_kind is EndKind.RAISED or sizing.is_on_mpi:
         return Verdict.HALVE
-    # Halving repeats the crash several times, and single calls pay the fixed cost for every job.
+    # Halving repeats the crash about log2(jobs) times, and single calls pay the fixed cost for every job.
     if jobs * sizing.single_s > max(CALL_S, log2(jobs) * seconds):
         return Verdict.HALVE
     return Verdict.RUN_SINGLY

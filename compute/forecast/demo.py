@@ -110,6 +110,7 @@ def random_jobs(dataset: Series, count: int, skipped: int = 0) -> list[dict[str,
     random = np.random.default_rng(SEED)
     low = min(WINDOWS[0], dataset.steps)
     high = min(WINDOWS[1], dataset.steps + 1)
+    # Shuffle the assets separately for each job, and take the first few.
     all_assets = np.tile(np.arange(skipped, len(dataset.names)), (count, 1))
     assets = random.permuted(all_assets, axis=1)[:, :ASSETS_PER_JOB].tolist()
     windows = random.integers(low, high, count).tolist()
@@ -128,10 +129,11 @@ def largest_error(dataset: Series, arguments: list[dict[str, Any]], results: lis
 
     max_error = 0.0
     for window, indexes in by_window.items():
-        slope, start = np.polyfit(np.arange(window), dataset.values[:, -window:].T, 1)
+        # Fit one line to each asset, and then evaluate the lines of each job's assets at the job's horizon.
+        slope, intercept = np.polyfit(np.arange(window), dataset.values[:, -window:].T, 1)
         assets = np.array([arguments[index]["assets"] for index in indexes])
         horizons = np.array([arguments[index]["horizon"] for index in indexes])[:, None]
-        expected = start[assets] + slope[assets] * (window - 1 + horizons)
+        expected = intercept[assets] + slope[assets] * (window - 1 + horizons)
         max_error = max(max_error, float(np.abs(expected - np.array([results[index] for index in indexes])).max()))
     return max_error
 
@@ -146,7 +148,8 @@ def _wait_for_results(
 ) -> dict[int, list[float] | None]:
     """Wait for all jobs, and return their results by offset, with None for a failed job.
 
-    The results are read only after all jobs have finished, so that reading them does not slow down the pool.
+    The results are read only after all jobs have finished, so that reading them does not slow down the pool. Raises
+    PenstockError if the pool exits, or if no job finishes for STUCK_S.
     """
     done = failed = 0
     last_change_s = time.monotonic()
@@ -157,6 +160,7 @@ def _wait_for_results(
             )
 
         info = client.describe(QUEUE)
+        # Subtract the counts that the queue had before the demo.
         counts = (info.done - initial_info.done, info.dead - initial_info.dead)
         last_change_s = time.monotonic() if counts != (done, failed) else last_change_s
         done, failed = counts
@@ -176,7 +180,7 @@ def _wait_for_final_state(pool: PoolProcess, done: int) -> PoolState:
 
     def is_written() -> bool:
         state = pool.state()
-        if state is not None and state.in_hand == 0 and state.done >= done:
+        if state is not None and state.in_hand == 0 and state.done >= done:  # `in_hand` counts the pool's jobs.
             states.append(state)
         return bool(states)
 
@@ -193,7 +197,9 @@ def _build_report(
     past_error: float,
     jobs_by_rank: list[int],
 ) -> DemoReport:
+    """Return the demo's report, with the job counts, the speed, the accuracy and a few sample results."""
     job_results = [results[job.offset] for job in submitted]
+    # Each entry is (job, arguments, result). A failed job has None as its result.
     succeeded = [
         (job, job_args, result)
         for job, job_args, result in zip(submitted, arguments, job_results, strict=True)
@@ -232,20 +238,28 @@ def plot(report: DemoReport, path: Path) -> None:
 
     rows = report.rows[:6]
     figure = Figure(figsize=(10, 1.8 * max(1, len(rows))), layout="constrained")
-    for axes, row in zip(figure.subplots(max(1, len(rows)), 1, squeeze=False)[:, 0], rows, strict=False):
+    column_of_axes = figure.subplots(max(1, len(rows)), 1, squeeze=False)[:, 0]
+    for axes, row in zip(column_of_axes, rows, strict=False):
         _draw(axes, report.series, row)
     figure.savefig(path, dpi=120)
 
 
 def _draw(axes: Any, dataset: Series, row: SampleRow) -> None:
+    """Draw an asset's series in grey, its fitted line in blue, and the job's forecast as a red dot."""
     values = dataset.values[dataset.index[row.asset]]
     steps = np.arange(dataset.steps)
-    fitted = steps[-row.window :]
-    slope, start = np.polyfit(fitted, values[-row.window :], 1)
-    end = dataset.steps - 1 + row.horizon
+    fitted_steps = steps[-row.window :]
+    slope, intercept = np.polyfit(fitted_steps, values[-row.window :], 1)
+    forecast_step = dataset.steps - 1 + row.horizon
+
     axes.plot(steps, values, color="0.6", linewidth=0.8)
-    axes.plot([fitted[0], end], [start + slope * fitted[0], start + slope * end], color="tab:blue", linewidth=1.2)
-    axes.plot([end], [row.forecast], "o", color="tab:red", markersize=4)
+    axes.plot(
+        [fitted_steps[0], forecast_step],
+        [intercept + slope * fitted_steps[0], intercept + slope * forecast_step],
+        color="tab:blue",
+        linewidth=1.2,
+    )
+    axes.plot([forecast_step], [row.forecast], "o", color="tab:red", markersize=4)
     axes.set_title(
         f"{row.job}: {row.asset}, last {row.window} steps, {row.horizon} ahead: {row.forecast:.6g}", fontsize=8
     )

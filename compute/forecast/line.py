@@ -35,8 +35,10 @@ class Lines:
         """
         width = windows.astype(np.float64)
         sums = self._sums[assets, windows]
-        middle = (width - 1.0) / 2.0
+        middle = (width - 1.0) / 2.0  # The number of steps from the middle of the window to its last step.
+        # The least-squares slope. The squared distances from the middle add up to width * (width**2 - 1) / 12.
         slope = (middle * sums - self._moments[assets, windows]) * 12.0 / (width * (width * width - 1.0))
+        # The line passes through the mean of the window at its middle. Extend it from there to the horizon.
         forecasts: Floats = self._last[assets] + sums / width + slope * (middle + horizons)
         return forecasts
 
@@ -46,7 +48,8 @@ def past_errors(values: Floats, window: int, horizon: int) -> Floats:
 
     The forecast is a weighted sum of its window, and the weights are the same at every step.
     """
-    steps = np.arange(window) - (window - 1) / 2
+    steps = np.arange(window) - (window - 1) / 2  # The distance of each step from the middle of the window.
+    # The first term gives the mean of the window, and the second adds the slope times the distance to the forecast.
     weights = 1 / window + steps * ((window - 1) / 2 + horizon) / (steps @ steps)
     windows = np.lib.stride_tricks.sliding_window_view(values[:, :-horizon], window, axis=1)
     errors: Floats = np.abs(windows @ weights - values[:, window + horizon - 1 :])

@@ -65,6 +65,7 @@ def read_csv(path: Path) -> Series:
     except (FileNotFoundError, IsADirectoryError) as error:
         raise NotFound(f"there is no file {path}", "give a CSV file with one column for each asset") from error
 
+    # Decide from all cells whether the file uses a decimal point or a decimal comma.
     numbers = ((line.number, index, line.cells[index]) for index in indexes for line in table.lines)
     decimal_mark = table.find_decimal_mark(
         numbers, "save the numbers without thousands separators, and with a decimal point"

@@ -37,7 +37,7 @@ def validate(assets: list[int | str], window: int = WINDOW, horizon: int = HORIZ
         raise InvalidArgument("forecast: assets is empty", "give at least one index or column name")
     if not all(isinstance(asset, int) and 0 <= asset < len(dataset.names) for asset in assets):
         for asset in assets:
-            dataset.asset(asset)
+            dataset.asset(asset)  # This raises InvalidArgument for an unknown name or index.
     if not 2 <= window <= dataset.steps:
         raise InvalidArgument(f"forecast: window is {window}", f"give 2 to {dataset.steps} steps")
     if not 1 <= horizon <= HORIZON_MAX:
@@ -54,7 +54,7 @@ def forecast(comm: Any = None, jobs: list[Arguments] | None = None) -> list[Any]
     You can omit the communicator, as in `forecast([{"assets": [1]}])`. A pool without MPI calls the task that way.
     """
     global computed
-    if jobs is None:
+    if jobs is None:  # The communicator was omitted, so the first argument has the jobs.
         comm, jobs = None, comm
     if comm is not None:
         computed += len(jobs)
@@ -62,6 +62,7 @@ def forecast(comm: Any = None, jobs: list[Arguments] | None = None) -> list[Any]
     dataset = series()
     faults = [_find_error(job) for job in jobs] if _needs_validation(jobs, dataset) else [None] * len(jobs)
     valid_jobs = [job for job, fault in zip(jobs, faults, strict=True) if fault is None]
+    # Compute the valid jobs together, and then merge their values with the errors in the original order.
     values = iter(forecast_all(valid_jobs, dataset))
     return [next(values) if fault is None else fault for fault in faults]
 
@@ -73,11 +74,12 @@ forecast._is_mpi_optional = True
 def backtest(comm: Any, window: int = WINDOW, horizon: int = HORIZON) -> float:
     """Return the mean absolute error of all past forecasts with this window and horizon, over all assets."""
     dataset = series()
-    validate([0], window, horizon)
+    validate([0], window, horizon)  # Asset 0 always exists, so this checks only the window and the horizon.
     if window + horizon > dataset.steps:
         raise InvalidArgument(
             f"backtest: window + horizon is {window + horizon}", f"give at most {dataset.steps} steps"
         )
+    # Each rank takes every n-th asset, where n is the number of ranks.
     errors = past_errors(dataset.values[comm.Get_rank() :: comm.Get_size()], window, horizon)
     return float(comm.allreduce(errors.sum()) / comm.allreduce(errors.size))
 

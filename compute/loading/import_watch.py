@@ -40,6 +40,7 @@ def watch_import(module_name: str) -> Iterator[None]:
 
 
 def _watch(module_name: str, thread: int, caller: CodeType, finished: threading.Event) -> None:
+    """Poll the stack of the importing thread until `finished`, and warn once if it stays in one client call."""
     previous = None
     while not finished.wait(POLL_INTERVAL_S):
         frame = sys._current_frames().get(thread)
@@ -57,19 +58,21 @@ def _watch(module_name: str, thread: int, caller: CodeType, finished: threading.
 
 
 def _find_waiting_line(frame: FrameType | None, caller: CodeType) -> tuple[str, int] | None:
-    """Return the file and line of the user's code that is calling a client, or None if no client is being called."""
+    """Return the file and line of the user's code that is calling a client, or None if no client is being called.
+
+    Walk outwards from `frame` to `caller`, and take the first frame of the user's code above a client's frame.
+    """
     in_client = False
     while frame is not None and frame.f_code is not caller:
-        root = root_of(frame)
-        if root in ("importlib", "_frozen_importlib", "_frozen_importlib_external"):
+        package = root_of(frame)
+        if package in ("importlib", "_frozen_importlib", "_frozen_importlib_external"):
             return None  # The innermost module is still loading, and none of its lines is calling a client.
-        if root in _FUTURES:
-            from ...client.connection.base_connection import (
-                has_connections,  # It imports zmq, which workers do not need.
-            )
+        if package in _FUTURES:
+            # This import is late because it loads zmq, which workers do not need.
+            from ...client.connection.base_connection import has_connections
 
             in_client = in_client or has_connections()  # Without a client, the program waits for something else.
-        elif root == _PACKAGE:
+        elif package == _PACKAGE:
             in_client = in_client or str(frame.f_globals["__name__"]).startswith(_CLIENT)
         elif in_client:
             return frame.f_code.co_filename, frame.f_lineno

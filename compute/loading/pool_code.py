@@ -35,6 +35,7 @@ class PoolCode(NamedTuple):
 
         The package that contains a tasks module is read even if it is installed like a library.
         """
+        # Collect the modules that each tasks module has loaded, and all modules that they can import.
         sources = Sources()
         for module_name in module_names(tasks):
             package = module_name.partition(".")[0]
@@ -46,6 +47,7 @@ class PoolCode(NamedTuple):
             }
             sources |= modules.collect_reachable(loaded, [module_name, *allow], sources, package)
 
+        # Add the other modules in the same directories of the import path, until SIBLING_BYTES_MAX is used up.
         roots = {root_of(name, source.path) for name, source in sources.items()} & {*modules.own_path()}
         siblings = Sources()
         free_bytes = SIBLING_BYTES_MAX

@@ -43,25 +43,34 @@ def fork_workers(count: int, is_for_calls: bool = False, closes: Sequence[int] =
 
 
 def _run_worker(stream: socket.socket, arguments: list[str]) -> None:
-    """Do what Python does at the start of a worker, and then run the worker."""
+    """Give this forked process the state of a newly started interpreter, and then run the worker in it.
+
+    `stream` is the socket to the supervisor. `arguments` is not empty if the worker runs a code bundle.
+    """
     from ..rank import worker_process
 
+    # Make the C library's stdout unbuffered, as PYTHONUNBUFFERED does.
     libc = ctypes.CDLL(None)
     libc.setvbuf(ctypes.c_void_p.in_dll(libc, "stdout"), None, _UNBUFFERED, ctypes.c_size_t(0))
 
+    # Create new standard streams, because the old objects still assume the earlier kind of file. Descriptor 0 is stdin,
+    # which is buffered and read. The other two are written without a buffer.
     for descriptor, name in enumerate(("stdin", "stdout", "stderr")):
-        old_stream = getattr(sys, name)  # It still believes that it has the earlier kind of file.
-        raw = io.FileIO(descriptor, mode := "w" if descriptor else "r", closefd=False)
+        old_stream = getattr(sys, name)
+        mode = "w" if descriptor else "r"
+        raw = io.FileIO(descriptor, mode, closefd=False)
         raw.name = f"<{name}>"
+        # The last three arguments are `newline`, `line_buffering` and `write_through`.
         new_stream = io.TextIOWrapper(
             raw if descriptor else io.BufferedReader(raw), old_stream.encoding, old_stream.errors, "\n", False, True
         )
-        vars(new_stream).update(
-            mode=mode, _replaced=old_stream
-        )  # The old stream could close the descriptor when it is dropped.
+        # Keep a reference to the old stream, which could close the descriptor when it is dropped.
+        vars(new_stream).update(mode=mode, _replaced=old_stream)
         vars(sys).update({name: new_stream, f"__{name}__": new_stream})
 
     tempfile.tempdir = None  # The pool may have chosen its own directory.
+
+    # Set `__main__` and `sys.argv` as if the worker had been started with `python -m`.
     assert worker_process.__spec__ is not None
     sys.modules["__main__"] = main = module_from_spec(worker_process.__spec__)
     main.__name__ = "__main__"

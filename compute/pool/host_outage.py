@@ -33,11 +33,11 @@ class HostOutage:
     def __init__(self, hosts: Sequence[str], probe: Callable[[str], subprocess.Popen[bytes]], start_s: float) -> None:
         self._hosts = hosts
         self._probe = probe
-        self._probe_s = PROBE_S + start_s
-        self._hosts_to_probe: list[str] = []
-        self._running: dict[str, tuple[subprocess.Popen[bytes], float]] = {}
-        self._failed: list[str] = []
-        self._since_s = math.inf
+        self._probe_s = PROBE_S + start_s  # The time limit of one probe.
+        self._hosts_to_probe: list[str] = []  # The hosts whose probes have not started in the current round.
+        self._running: dict[str, tuple[subprocess.Popen[bytes], float]] = {}  # Each host's probe, with its deadline.
+        self._failed: list[str] = []  # The hosts whose probes have failed in the current round.
+        self._since_s = math.inf  # When the outage began, or infinity if there is none.
         self._next_round_s = 0.0
         self.missing = ""  # The names of the unreachable hosts.
 
@@ -57,6 +57,7 @@ class HostOutage:
             self._next_round_s = 0.0
 
     def check(self) -> None:
+        """Start the probes that are due, collect the finished ones, and evaluate the round when all have finished."""
         now_s = time.monotonic()
         if not self.is_suspected or now_s < self._next_round_s:
             return
@@ -66,12 +67,14 @@ class HostOutage:
             self._running[host] = self._probe(host), now_s + self._probe_s
         for host, (process, end_s) in [*self._running.items()]:
             if process.poll() is not None or now_s > end_s:
-                self._failed += [host] * bool(_stop(process))
+                self._failed += [host] * bool(_stop(process))  # Add the host if the exit status is not 0.
                 del self._running[host]
         if not self.is_suspected:
             self._conclude(sorted(self._failed), now_s)
 
     def _conclude(self, failed_hosts: list[str], now_s: float) -> None:
+        """End a round of probes: update `missing`, log any change, and schedule a new round for the failed hosts."""
+        # Unless an outage is already known, check whether this host is among the failed ones, by their short names.
         if not self.missing and {"localhost", socket.gethostname().partition(".")[0]} & {
             host.partition(".")[0] for host in failed_hosts
         }:
@@ -85,6 +88,7 @@ class HostOutage:
         elif self.missing and not failed_hosts:
             log.info("%s can be reached again", self.missing)
 
+        # `_since_s` keeps the start of the outage for as long as any host is missing.
         self.missing, self._since_s = ", ".join(failed_hosts), min(self._since_s, now_s) if failed_hosts else math.inf
         self._hosts_to_probe = failed_hosts
         self._failed = []

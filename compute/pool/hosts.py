@@ -49,21 +49,27 @@ def write_host_files(hosts: str, directory: Path) -> dict[str, str]:
     entries = [entry.strip().partition(":") for entry in hosts.split(",")]
     open_mpi_file.write_text("".join(f"{name} slots={count or 1}\n" for name, _, count in entries))
 
+    # The HYDRA variables are for MPICH, and the OMPI variables are for Open MPI.
     mpich = {"HYDRA_RMK": "user", "HYDRA_HOST_FILE": str(mpich_file)}
+    # Make Open MPI ignore Slurm and start the ranks over ssh, unless Slurm was chosen as the launcher.
     over_ssh = {} if os.environ.get("HYDRA_LAUNCHER") == "slurm" else {"OMPI_MCA_ras": "^slurm", "OMPI_MCA_plm": "rsh"}
     return mpich | over_ssh | {"OMPI_MCA_orte_default_hostfile": str(open_mpi_file)}
 
 
 def write_rank_host_files(names: Sequence[str], directory: Path, command: Sequence[str]) -> dict[str, str]:
-    """Write host files, and return the variables that put one rank on each of these hosts. Equal names are adjacent."""
+    """Write host files, and return the environment variables that put one rank on each host in `names`.
+
+    Equal names must be adjacent. `command` is the launcher's command line.
+    """
     counts_file = directory / "ranks-by-host"
     hosts_file = directory / "host-of-each-rank"
     counts_file.write_text("".join(f"{name}:{count}\n" for name, count in Counter(names).items()))
     hosts_file.write_text("".join(f"{name}\n" for name in names))
-    if any(
-        Path(argument).name == "srun" for argument in command
-    ):  # These variables would disturb an srun that mpiexec calls.
+
+    # Set Slurm's variables only if srun is the launcher, because they would disturb an srun that mpiexec calls.
+    if any(Path(argument).name == "srun" for argument in command):
         return {"SLURM_HOSTFILE": str(hosts_file), "SLURM_DISTRIBUTION": "arbitrary"}
+    # The first variable is for MPICH, and the others are for Open MPI.
     return {
         "HYDRA_HOST_FILE": str(counts_file),
         "OMPI_MCA_orte_default_hostfile": str(hosts_file),
@@ -74,14 +80,16 @@ def write_rank_host_files(names: Sequence[str], directory: Path, command: Sequen
 def launcher_names(hosts: str, locations: Sequence[Place], environment: Mapping[str, str]) -> dict[str, str]:
     """Map the names that the pool's hosts call themselves to the names by which the launcher knows them.
 
-    Names that are not alike, such as addresses and aliases, are paired in their order.
+    `locations` says where each rank runs. Names are matched by their part before the first dot. Names that do not
+    match, such as addresses and aliases, are paired in their order.
     """
     host_names = names_of(hosts)
-    if not host_names:
+    if not host_names:  # With --hosts auto, take the names from PBS, or else from Slurm.
         nodes = environment.get("PBS_NODEFILE")
         host_names = (
             Path(nodes).read_text().split() if nodes else [location.node for location in locations if location.node]
         )
+
     by_short_name = {name.partition(".")[0]: name for name in host_names}
     matches = {location.host: by_short_name.get(location.host.partition(".")[0]) for location in locations}
     unmatched = (name for name in dict.fromkeys(host_names) if name not in matches.values())

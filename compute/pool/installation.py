@@ -25,7 +25,7 @@ class Installation:
     def __init__(self, version_file: str = version.__file__) -> None:
         self.release = version.VERSION
         self._file = version_file
-        self._stamp: object = None
+        self._stamp: object = None  # The file's metadata at the last read, which shows whether it has changed.
         self._poll_s = math.inf
         self._replaced_s: float | None = None
 
@@ -58,6 +58,7 @@ class Installation:
         return self._replaced_s is not None
 
     def _read_release(self) -> None:
+        """Update `release` from the version file, unless the file is unchanged since it was last read."""
         stamp = stamp_of(self._file)
         if stamp == self._stamp:
             return

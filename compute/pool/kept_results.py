@@ -7,7 +7,8 @@ It differs from an ordinary consumer in three ways:
 - If a lease has ended, the consumer reclaims it (`broker/commands/reclaim.py`). An outcome is given up only if its job
   has finished, or another consumer has had it.
 
-Unless noted, the methods run with the connection's lock held.
+A *settlement* reports the outcome of some jobs to the broker, for example with "complete" or "release". A *delivery* is
+the jobs of one lease. Unless noted, the methods run with the connection's lock held.
 """
 
 from __future__ import annotations
@@ -79,17 +80,17 @@ class KeepingSender(AckSender):
         self, connection: BaseConnection, queue: str, group: str, lease_ms: int, on_lost: Callable[[int], None]
     ) -> None:
         super().__init__(connection, queue, group, lease_ms, on_lost)
-        self.due_ms = NEVER_MS
-        self.reclaims = True
+        self.due_ms = NEVER_MS  # When the next postponed settlement is offered again.
+        self.reclaims = True  # Whether the consumer asks to get a lease back after it has ended.
         self.gathers = False  # While this is true, settlements are sent only together with a pull.
         # The settlements that the broker has not confirmed. A settlement that was split is replaced by its halves.
         self.unconfirmed: dict[Settlement, Delivery] = {}
         self.refusals: dict[Settlement, PenstockError] = {}  # Why the broker has put off some of them.
-        self._counts: Counter[Delivery] = Counter()
-        self._postponed: list[Settlement] = []
+        self._counts: Counter[Delivery] = Counter()  # The number of unconfirmed settlements of each delivery.
+        self._postponed: list[Settlement] = []  # These settlements wait to be offered again.
         self._reclaiming: dict[Delivery, list[Settlement]] = {}  # These settlements wait for their lease.
-        self._log_ms = 0
-        self._is_abandoned = False
+        self._log_ms = 0  # The earliest time for the next warning about held results.
+        self._is_abandoned = False  # Whether the pool has stopped waiting for the broker.
         connection.timers.append(self)
 
     @property
@@ -130,6 +131,7 @@ class KeepingSender(AckSender):
         return settlements
 
     def _send(self, settlement: Settlement) -> None:
+        """Send a settlement, keep it until its lease is reclaimed, or end it if its jobs have been taken away."""
         delivery = self.unconfirmed.get(settlement)
         if delivery is None:
             super()._send(settlement)
@@ -140,7 +142,7 @@ class KeepingSender(AckSender):
             self._schedule_offer(0)
         elif self.connection.session.id is None:  # The next session has to reclaim the lease first.
             self._postpone(settlement)
-        elif "refused" in settlement.args:
+        elif "refused" in settlement.args:  # The task has refused the job's arguments, so the reply needs a check.
             on_reply = partial(self._on_refusal_reply, settlement)
             self.connection.ask(KeptRequest(settlement.op, settlement.request_args(), then=on_reply))
         else:
@@ -157,17 +159,20 @@ class KeepingSender(AckSender):
         self._on_reply(settlement, request.error)
 
     def _on_reply(self, settlement: Settlement, error: PenstockError | None) -> None:
+        """Handle the broker's reply to a settlement. End the settlement, unless it can be sent again in some form."""
         if self._is_abandoned:
             return
         delivery = self.unconfirmed.get(settlement)
         if error is None or delivery is None or delivery.lost_reason or self.connection.dead is not None:
             self._end(settlement, error)
         elif isinstance(error, (LeaseLost, SessionExpired)):
+            # Get the lease back, and send the settlement again afterwards.
             if self.can_reclaim:
                 self.reclaim(delivery).append(settlement)
             else:
                 super()._on_reply(settlement, error)
         elif isinstance(error, (TooLarge, InvalidArgument)) and settlement.op == "complete":
+            # The broker will never accept these results together. Try halves, or else make the jobs dead letters.
             if isinstance(error, TooLarge) and settlement.count > 1:
                 self._split(settlement)
                 return
@@ -179,6 +184,7 @@ class KeepingSender(AckSender):
             )
             self._send(settlement)
         elif error.message.startswith(MISSING) and settlement.op == "complete":
+            # The broker lacks a large value that a result refers to. Find that job by halving, and let it run again.
             if settlement.count > 1:
                 self._split(settlement)
                 return
@@ -190,6 +196,7 @@ class KeepingSender(AckSender):
             settlement.bodies = None
             self._send(settlement)
         elif error.retryable or isinstance(error, QueueFull):
+            # The refusal is temporary. Offer the settlement again later, in halves, because a half may fit.
             if (now_ms := self.connection.now_ms()) >= self._log_ms:
                 self._log_ms = now_ms + LOG_MS
                 log.warning(
@@ -198,9 +205,8 @@ class KeepingSender(AckSender):
                     _describe_settlement(delivery.queue, settlement),
                     error,
                 )
-            for part in (
-                self._replace_with_halves(settlement) if settlement.count > 1 else (settlement,)
-            ):  # A part may fit.
+            parts = self._replace_with_halves(settlement) if settlement.count > 1 else (settlement,)
+            for part in parts:
                 self.refusals[part] = error
                 self._postpone(part)
         else:
@@ -223,12 +229,17 @@ class KeepingSender(AckSender):
         )
 
     def _on_reclaim_reply(self, delivery: Delivery, request: Request) -> None:
+        """Handle the broker's reply to a request to get a lease back.
+
+        Give up the jobs that the broker has not returned, and send the waiting settlements of the other jobs.
+        """
         if self._is_abandoned:
             return
         if isinstance(request.error, SessionExpired):
             self._request_reclaim(delivery)
             return
 
+        # The reply has the ranges of offsets that this consumer holds again, and the jobs that were cancelled.
         reclaimed = {
             offset for first, count in request.body.get("ranges", ()) for offset in range(first, first + count)
         }
@@ -237,6 +248,7 @@ class KeepingSender(AckSender):
                 delivery.consumer.cancel(delivery, first, count)
         if not reclaimed and not delivery.lost_reason:
             self._on_lost(delivery.lease)
+
         # The broker has taken the other jobs away, so a new delivery of them is no longer a duplicate.
         if reclaimed and delivery.unsettled_count:
             for index in range(len(delivery.settled)):
@@ -245,6 +257,7 @@ class KeepingSender(AckSender):
         if not delivery.unsettled_count and not delivery.lost_reason:
             delivery.consumer.drop(delivery)
 
+        # Split a settlement until either all or none of its jobs have been reclaimed.
         settlements = self._reclaiming.pop(delivery, [])
         while settlements:
             settlement = settlements.pop()
@@ -278,12 +291,17 @@ class KeepingSender(AckSender):
             super().push_if_due()
 
     def _end(self, settlement: Settlement, error: PenstockError | None) -> None:
+        """Finish a settlement that the broker has accepted, or that has failed for good with `error`.
+
+        Forget its delivery if all its jobs are settled and confirmed, and schedule the next postponed settlement.
+        """
         if (delivery := self.unconfirmed.pop(settlement, None)) is not None:
             self._counts[delivery] -= 1
             if not self._counts[delivery]:
                 del self._counts[delivery]
                 if not delivery.unsettled_count and not delivery.lost_reason:
                     delivery.consumer.drop(delivery)
+        # If this settlement had been refused before, the broker may have room again, so offer the next one at once.
         was_refused = self.refusals.pop(settlement, None) is not None
         self._schedule_offer(0 if was_refused else RETRY_MS)
         super()._end(settlement, error)
@@ -328,7 +346,10 @@ class KeepingPrefetcher(Prefetcher):
         super()._on_pulled(request, credit, requested_ms)
 
     def _find_earlier_deliveries(self, body: Mapping[str, Any]) -> list[Delivery]:
-        """Return the deliveries with jobs that have come again although the pool is running or holding them."""
+        """Return the deliveries with jobs that have come again although the pool is running or holding them.
+
+        `body` is the broker's reply to a pull.
+        """
         redelivered = {
             offset
             for first, count, attempt, *_ in body["ranges"]
@@ -337,6 +358,8 @@ class KeepingPrefetcher(Prefetcher):
         }
         if not redelivered or not self._ack_sender.can_reclaim:
             return []
+
+        # Find the deliveries in which such a job has an outcome that the broker has not confirmed.
         deliveries = [
             delivery
             for settlement, delivery in self._ack_sender.unconfirmed.items()
@@ -344,6 +367,7 @@ class KeepingPrefetcher(Prefetcher):
             and any(not redelivered.isdisjoint(range(first, first + count)) for first, count in settlement.ranges)
         ]
 
+        # Add the deliveries in which such a job is unfinished. `start` is the index of a range's first message.
         for delivery in self.open.values():
             for start, (first, count, *_) in zip(delivery.starts, delivery.ranges, strict=True):
                 if any(
@@ -351,6 +375,8 @@ class KeepingPrefetcher(Prefetcher):
                     for offset in redelivered.intersection(range(first, first + count))
                 ):
                     deliveries.append(delivery)
+
+        # Offsets repeat between queues, so keep only the deliveries of the same queue that are not lost.
         return [
             candidate
             for candidate in deliveries

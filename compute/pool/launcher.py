@@ -85,6 +85,7 @@ def command_of(template: str | None, ranks: int) -> list[str]:
             f"launcher {template!r} cannot be filled in: {error!r}", "the placeholders are {bin}, {ranks} and {python}"
         ) from error
 
+    # Insert the interpreter's options after each occurrence of the interpreter.
     arguments = ([argument, *_OPTIONS] if argument == sys.executable else [argument] for argument in argv[1:])
     return [_find_program(argv[0]), *itertools.chain.from_iterable(arguments)]
 
@@ -130,9 +131,11 @@ def start_worker(env: dict[str, str], output: tuple[int, int], is_for_bundle: bo
     Like `start_mpi`, this starts a new session, so that only the supervisor receives Ctrl-C. Call both functions from
     the thread that runs the pool, because the kernel kills the processes when the calling thread exits.
     """
-    arguments = ["bundle"] * is_for_bundle
+    arguments = ["bundle"] * is_for_bundle  # A worker for a code bundle gets one extra argument.
+    # Use a process that was forked in advance if there is one. Otherwise start a new interpreter.
     if (forked := start_forked(TITLE, arguments, env, output)) is not None:
         return StartedWorker(forked, forked.stream)
+
     pool_socket, child_socket = socket.socketpair()
     with child_socket:
         command = [
@@ -161,17 +164,21 @@ def start_mpi(
 ) -> subprocess.Popen[bytes]:
     """Start the MPI launcher, which is killed when the pool exits.
 
-    If `remote` is true, the processes that it uses to reach other hosts, such as ssh, are also killed.
+    If `remote` is true, the processes that it uses to reach other hosts, such as ssh, are also killed. `output` is the
+    file descriptor for its stderr, and for its stdout unless `stdout` is given.
     """
     env = {**UNBOUND, **env}
     setpriv = shutil.which("setpriv")
     before_exec = None
 
     if remote:
+        # Open MPI forwards only the variables in this list to other hosts.
         env.setdefault("OMPI_MCA_mca_base_env_list", ";".join(name for name in env if not HOST_SPECIFIC.match(name)))
+
+    # Choose how the launcher is killed with the pool: by a watching process, or by a signal from the kernel.
     if remote or not system.HAS_PRCTL:
         runner = [sys.executable, "-I", "-S", program_runner.__file__, program_runner.PATIENT, str(os.getpid())]
-        command = [*runner, command[0], *command]
+        command = [*runner, command[0], *command]  # The runner takes the executable, and then the full argv.
     elif setpriv is not None:  # setpriv sets the parent-death signal without running Python code between fork and exec.
         command = [setpriv, "--pdeathsig", "KILL", *command]
     else:
@@ -203,6 +210,7 @@ def environment(extra: Mapping[str, str], ranks: int | None) -> dict[str, str]:
 
 
 def _find_program(name: str) -> str:
+    """Return the path of an executable, preferring the directory of this interpreter. Raises NoMpi if it is missing."""
     if os.sep in name:
         path = shutil.which(name)
     else:

@@ -23,13 +23,18 @@ def find_syntax_error(source: Source) -> SyntaxError | None:
 
 
 def check_lazy_modules(sources: Sources, exempt: Collection[str], allow: Sequence[str]) -> None:
-    """Raise the SyntaxError of a module that an imported or allowed module can reach, unless it is `exempt`."""
+    """Raise the SyntaxError of a module that is not imported yet, but that a job could import.
+
+    Those are the modules that an imported module or a module in `allow` can reach. The modules in `exempt` are not
+    checked.
+    """
     candidates = sorted(sources.keys() - exempt - sys.modules.keys())
     errors = {name: error for name in candidates if (error := find_syntax_error(sources[name]))}
     if not errors:
         return
 
-    # `sources` has whole packages, so it may include files that nothing imports.
+    # `sources` has whole packages, so it may include files that nothing imports. Follow the imports to see whether a
+    # faulty module can be reached.
     prefixes = tuple(f"{name}." for name in allow)
     pending = [name for name in sources if name in sys.modules or f"{name}.".startswith(prefixes)]
     visited = set()
@@ -39,7 +44,7 @@ def check_lazy_modules(sources: Sources, exempt: Collection[str], allow: Sequenc
             raise errors[name]
         if name and name not in visited:
             visited.add(name)
-            pending.append(name.rpartition(".")[0])
+            pending.append(name.rpartition(".")[0])  # Importing a module also imports its package.
             if name in sources:
                 pending += _list_imports(name, sources[name])
 

@@ -52,12 +52,13 @@ class LocalRanks:
         self._selector = selector
         self._output = output
         self._handle = handle
-        self._connecting: list[FrameStream] = []
+        self._connecting: list[FrameStream] = []  # The connections that have not said which rank they belong to.
         self._ranks: dict[int, _Rank] = {}
-        self._hangups = system.Hangups()
+        self._hangups = system.Hangups()  # Records the order in which the ranks' sockets close.
         # The first rank that exited, and the time at which that was noticed.
         self._first_exit: tuple[int, float] | None = None
         self._has_begun = False  # Whether MPI has started in at least one rank.
+
         # Hold back the launcher's output until a rank connects, because a failing launcher repeats its error each time.
         output.hold()
         self._listener = socket.socket(socket.AF_UNIX)
@@ -89,10 +90,14 @@ class LocalRanks:
         self._ranks.clear()
 
     def end(self, status: int | None) -> Cause:
+        """Return why the ranks have ended: which rank exited first and how, and the ranks' stack traces.
+
+        `status` is the launcher's exit status, or None if it is still running.
+        """
         self._detect_first_exit()
-        files = {rank: self._settings.stack_file(process.pid) for rank, process in sorted(self._ranks.items())}
-        fatal_number = None if self._first_exit is None else fatal_signal(files[self._first_exit[0]])
-        stacks = take_stacks(files)  # Ranks that have crashed or were interrupted have dumped their stacks.
+        stack_files = {rank: self._settings.stack_file(process.pid) for rank, process in sorted(self._ranks.items())}
+        fatal_signal_number = None if self._first_exit is None else fatal_signal(stack_files[self._first_exit[0]])
+        stacks = take_stacks(stack_files)  # Ranks that have crashed or were interrupted have dumped their stacks.
 
         if not self._has_begun:
             self._output.copy()
@@ -102,11 +107,13 @@ class LocalRanks:
 
         rank = self._first_exit[0]
         ending = "ended"
-        if fatal_number is not None:
-            ending = describe_status(-fatal_number)
+        if fatal_signal_number is not None:
+            ending = describe_status(-fatal_signal_number)
         elif status is not None:
             self._output.copy()
             signal_numbers = _SIGNAL.findall(self._output.tail)
+            # If the launcher's output names its exit status as a signal, pass it as a negative status, which means a
+            # signal.
             ending = describe_status(-status if signal_numbers and int(signal_numbers[-1]) == status else status)
         return Cause(rank, f"MPI rank {rank} on {socket.gethostname()} {ending}", stacks)
 
@@ -125,6 +132,7 @@ class LocalRanks:
         self._hangups.close()
 
     def _accept(self) -> None:
+        """Accept the connection of an MPI rank. The rank is registered when its first frame tells its number."""
         connection, _ = self._listener.accept()
         self._has_begun = True
         self._output.show()
@@ -134,6 +142,7 @@ class LocalRanks:
             # mismatch.
             if frame.kind in (Kind.CONNECTED, Kind.READY) and frame.rank not in self._ranks:
                 self._connecting.remove(stream)
+                # These frames have the rank's pid in their `size` field.
                 self._ranks[frame.rank] = _Rank(frame.size, started_ticks(frame.size) or 0, stream, connection.fileno())
                 self._hangups.watch(connection.fileno())
             self._handle(frame)

@@ -104,18 +104,20 @@ class MpiWorld:
         self._handle = handle
         self.locations: dict[int, Place] = {}  # The places of the ranks that are ready.
         self.connected = 0  # The number of ranks in which MPI has started.
-        self._stop_s = math.inf
+        self._stop_s = math.inf  # Once `stop` has been called, the time at which the world is killed.
         self.foreign_library = ""
         self._files: set[str] = set()  # The temporary files that MPI has created and not unlinked.
+
         self._ranks = connect(self._receive)
         try:
             self._process = start(self._ranks.variables)
         except OSError:
             self._ranks.close()
             raise
+
         self._launcher_end = ChildEnd(self._process.pid)
         self.started_s = time.monotonic()
-        self.ready_s: float | None = None
+        self.ready_s: float | None = None  # The time at which all ranks were ready, or None until then.
         selector.register(self._launcher_end, EVENT_READ, self._stop_watching_launcher)
 
     @property
@@ -140,8 +142,8 @@ class MpiWorld:
 
     def stop(self) -> bool:
         """Shut down an idle MPI world cleanly, without waiting. Call this again until it returns True."""
-        if self.ready_s is not None:
-            if self._stop_s == math.inf:
+        if self.ready_s is not None:  # A world that never became ready is killed at once.
+            if self._stop_s == math.inf:  # This is the first call.
                 self._stop_s = time.monotonic() + STOP_S
                 self._ranks.stop()
             if self._process.poll() is None and time.monotonic() < self._stop_s:
@@ -161,12 +163,13 @@ class MpiWorld:
 
         remaining = self._ranks.processes  # The ranks may outlive the launcher.
         if self._process.poll() is None:
+            # Suspend the processes first, so that they create no more files while their files are listed.
             remaining |= freeze(self._process.pid)
             self._files |= mpi_files.files_of(remaining)
             system.kill_group(self._process.pid, signal.SIGKILL)
             self._process.wait()
         for pid, ticks in remaining.items():
-            if started_ticks(pid) == ticks:
+            if started_ticks(pid) == ticks:  # The start time shows that the pid has not been reused.
                 with suppress(ProcessLookupError):  # It may have just died with the launcher.
                     os.kill(pid, signal.SIGKILL)
 
@@ -182,6 +185,10 @@ class MpiWorld:
             self._selector.unregister(self._launcher_end)
 
     def _receive(self, frame: Frame) -> None:
+        """Track the start of the ranks from their CONNECTED and READY frames, and pass on the other frames.
+
+        A READY frame is passed on too, unless it shows that the ranks have not formed one world.
+        """
         if frame.kind is Kind.CONNECTED:
             self.connected += 1
             return
@@ -189,6 +196,7 @@ class MpiWorld:
             # If mpiexec belongs to another MPI library than mpi4py, each process believes that it is rank 0 of 1.
             size, library, packed_place = unpack(frame.payload)
             if size != self._size or frame.rank in self.locations:
+                # Keep only the library's name and version from the start of its description, with single spaces.
                 self.foreign_library = " ".join(re.split(r"[,\n\0]", library)[0].split())
                 return
             self.locations[frame.rank] = Place.unpack(packed_place)

@@ -1,10 +1,12 @@
 """Gives each MPI call a world of exactly its size, and keeps idle worlds for later calls.
 
-The first world has all ranks of the pool. It shows that MPI works, and reports the place of each rank (`places.py`).
-Smaller worlds start when calls need them. A world can serve any ranks of the pool that have the same places as its own.
-On one host without GPUs, only their number matters.
+A world is the processes of one run of `mpiexec`. The first world has all ranks of the pool. It shows that MPI works,
+and reports the place (host, cores and GPUs) of each rank (`places.py`). Smaller worlds start when calls need them.
+A world can serve any ranks of the pool that have the same places as its own. On one host without GPUs, only their
+number matters.
 
 If the launcher cannot start a smaller world, all calls **share** one world with all ranks (`rank/shared_world.py`).
+`why_shared` in the settings then has the reason, and is otherwise "".
 """
 
 from __future__ import annotations
@@ -52,7 +54,7 @@ class _World:
     ranks: tuple[int, ...]  # The ranks of the pool that it serves, or served last.
     used_s: float
     bundle: str  # The code that it runs, or "" for the pool's own code.
-    is_verified: bool = False
+    is_verified: bool = False  # Whether its ranks have been ready once, and their places have been checked.
 
 
 class MpiWorlds:
@@ -82,18 +84,20 @@ class MpiWorlds:
         self._selector = selector
         self._dispatcher = dispatcher
         self._calls = dispatcher.mpi
+
         self._worlds: list[_World] = []
         self._leaving: list[_World] = []  # These worlds finish their calls and exit.
         self._locations: list[Place] = []  # The place of each rank of the pool, once the first world is ready.
-        self._host_order: dict[str, int] = {}
+        self._host_order: dict[str, int] = {}  # The position of each host in the first world.
         self._sizes: set[int] = set()  # The sizes of the smaller worlds that the launcher has managed to start.
-        self._trial_s = math.inf
-        self._checked_s = 0.0
-        self._is_check_due = True
+        self._trial_s = math.inf  # How long the first smaller world may take to start.
+        self._checked_s = 0.0  # The time of the latest check.
+        self._is_check_due = True  # Whether `check` should be called again soon.
         self.failed: MpiRanks | None = None
         self.outage: HostOutage | None = None  # It is set once a pool on several hosts has worked.
         self.restarts = 0
         self.state: dict[str, Any] = {}
+
         self._calls.worlds = self
         if plan.config.launcher and "{ranks}" not in plan.config.launcher and plan.config.ranks > 1:
             self._switch_to_shared_world("the launcher has no {ranks}")
@@ -119,13 +123,19 @@ class MpiWorlds:
         return bool(self._worlds) and self._worlds[0].processes.ready
 
     def take(self, ranks: tuple[int, ...], bundle: str) -> Team | None:
+        """Return the MPI processes for these ranks of the pool, or None if they are not ready yet.
+
+        A suitable world is started if there is none. `bundle` identifies the code, and is "" for the pool's own code.
+        """
         if self._settings.why_shared:
+            # If the shared world has other code, replace it as soon as it is idle.
             if not self._worlds or self._worlds[0].bundle != bundle:
                 if self._worlds and not self._calls.in_world(self._worlds[0].processes):
                     self._bundle = bundle
                     self._dismiss(self._worlds[0])
                 return None
             shared = self._worlds[0].processes
+            # An earlier job may have remembered the size of the whole world, so a smaller job needs new processes.
             if shared.knows_world_size and len(ranks) < len(self._locations):
                 shared.is_spent = self._is_check_due = True
             return Team(shared, {rank: rank for rank in ranks}) if shared.ready else None
@@ -144,6 +154,7 @@ class MpiWorlds:
 
     def check(self) -> None:
         """Start, replace and remove worlds. Raises NoMpi if MPI does not work."""
+        # If the last check was too recent, skip this one, and ask to be called again soon.
         self._is_check_due = time.monotonic() < self._checked_s + CHECK_MIN_S
         if self._is_check_due:
             return
@@ -154,11 +165,14 @@ class MpiWorlds:
                 self._leaving.remove(world)
                 world.processes.close()
 
+        # Start a world with all ranks if one is needed. It waits for the leaving worlds to exit if worlds are shared,
+        # or if a custom launcher has not yet started a smaller world.
         may_overlap = not self._settings.why_shared and (self._sizes or not self._plan.config.launcher)
         is_needed = self._plan.needs_mpi or self._settings.why_shared or not self._locations
         if not self._worlds and is_needed and (may_overlap or not self._leaving):
             self._add_world(tuple(range(self._plan.config.ranks)), self._bundle)
 
+        # Check each world. While hosts are being probed, a world that has died is not started again.
         if self.outage is not None:
             self.outage.check()
         for world in [*self._worlds]:
@@ -190,10 +204,10 @@ class MpiWorlds:
         free_bytes = self._plan.resources.memory_bytes // MEMORY_SHARE
         for world in sorted(self._list_idle(), key=lambda world: -world.used_s):
             process_count += len(world.ranks)
-            if (
-                process_count > ranks and world.processes.world is not None
-            ):  # The first process for each rank is always kept.
+            # The first process for each rank is always kept, so only further processes count against the memory.
+            if process_count > ranks and world.processes.world is not None:
                 free_bytes -= sum(map(system.resident_bytes, world.processes.world.pids))
+            # A world with the pool's own code never gets too old if the pool's tasks need MPI.
             is_old = (world.bundle or not self._plan.needs_mpi) and time.monotonic() - world.used_s > UNUSED_S
             if (
                 (is_old and not self._settings.why_shared)
@@ -212,6 +226,7 @@ class MpiWorlds:
         return any(world.processes.is_unwinding for world in (*self._worlds, *self._leaving))
 
     def close(self, at_once: bool) -> None:
+        """Shut down all worlds. Unless `at_once` is true, first wait for their processes to exit cleanly."""
         all_processes = [world.processes for world in (*self._worlds, *self._leaving)]
         while not at_once and any(processes.world is not None for processes in all_processes):
             for processes in all_processes:
@@ -248,10 +263,12 @@ class MpiWorlds:
         ]
 
     def _find_world(self, ranks: tuple[int, ...], bundle: str) -> _World | None:
-        """Return the world that these ranks already have, or an idle one that fits. A ready world is preferred."""
+        """Return the world that these ranks already have, or an idle one that fits, or None.
+
+        A ready world is preferred.
+        """
         worlds = [world for world in self._worlds if world.bundle == bundle]
         current = max((world for world in worlds if world.ranks == ranks), key=lambda world: world.used_s, default=None)
-
         if current is not None and (current.processes.ready or self._calls.in_world(current.processes)):
             return current
 
@@ -261,10 +278,15 @@ class MpiWorlds:
             world for world in worlds if world.locations == locations and not self._calls.in_world(world.processes)
         ]
         ready = (world for world in fitting if world.processes.ready)
+        # Take a ready world, or else the ranks' own starting world, or else a starting world that no call waits for.
         return next(ready, current) or next((world for world in fitting if world.ranks not in requested), None)
 
     def _add_world(self, ranks: tuple[int, ...], bundle: str = "") -> _World:
-        locations = self._locations_of(ranks)
+        """Add and return a world for these ranks of the pool. Its processes start at the next `check`.
+
+        First dismiss the idle worlds that use the same GPUs, and those that exceed the limits on idle worlds.
+        """
+        locations = self._locations_of(ranks)  # This is empty for a world with all ranks.
         gpus = {gpu for location in locations or self._locations for gpu in location.gpus}
         if gpus:
             for world in self._list_idle():  # A process keeps the memory of its GPUs until it exits.
@@ -272,9 +294,11 @@ class MpiWorlds:
                     self._dismiss(world)
         self.end_surplus()
 
+        # Each world gets a new number.
         self._settings = replace(self._settings, world=self._settings.world + 1)
         settings = replace(self._settings, is_for_bundle=bool(bundle))
         start = WorldStart(self._plan, settings, self._variables, self._cancel_flags, locations, self._locations)
+        # The first smaller world is a trial of the launcher, and has a time limit for its start.
         is_trial = locations and not self._sizes and not self._plan.resources.overbooks
         trial_s = self._trial_s if is_trial else math.inf
         processes = MpiRanks(start, self._selector, self._dispatcher, self._count_death, trial_s, self._output_fds)
@@ -295,8 +319,12 @@ class MpiWorlds:
         self._leaving.append(world)
 
     def _check_world(self, world: _World) -> str:
-        """Check a world. If it shows that the launcher cannot start smaller worlds, return the reason."""
+        """Check a world. If it shows that the launcher cannot start smaller worlds, return the reason, or else "".
+
+        When a world is ready for the first time, record what it shows about the hosts and the launcher.
+        """
         processes = world.processes
+        # A smaller world is a trial if the launcher has not started a world of its size before.
         is_trial = bool(world.locations) and len(world.ranks) not in self._sizes
         is_trial &= not self._plan.resources.overbooks  # A shared world could not be larger than the pool.
         if is_trial and processes.world is not None and processes.world.foreign_library:
@@ -317,31 +345,36 @@ class MpiWorlds:
 
         world.is_verified = True
         locations = [location for _, location in sorted(processes.world.locations.items())]
-        if not self._locations:
+        if not self._locations:  # This is the first world, which has all ranks.
             start_s = time.monotonic() - processes.world.started_s
             self._trial_s = TRIAL_S + TRIAL_FACTOR * start_s
             if (hosts := self._plan.config.hosts) and self.outage is None:
                 names = dict.fromkeys(names_of(hosts) or launcher_names(hosts, locations, os.environ).values())
                 self.outage = HostOutage([*names], partial(start_probe, self._plan, self._settings.folder), start_s)
             self._adopt_locations(locations)
-        elif world.locations:
+        elif world.locations:  # This is a smaller world.
             self._sizes.add(len(world.ranks))
             if sorted(entry.host for entry in locations) != sorted(entry.host for entry in world.locations):
                 return "it chose other hosts than the pool"
         return ""
 
     def _adopt_locations(self, locations: list[Place]) -> None:
-        """Take over the places of the first world, and try at once whether a custom launcher starts a smaller one."""
+        """Record the place of each rank, as the first world has reported it.
+
+        With a custom launcher, also start the smallest world that a task needs, to see at once whether that works.
+        """
         self._locations = locations
         hosts = [location.host for location in locations]
         self._host_order = {host: number for number, host in enumerate(dict.fromkeys(hosts))}
         self._dispatcher.set_hosts(hosts if self._plan.config.hosts else [])
+
         sizes = [task.ranks for task in self._plan.all_tasks.values() if isinstance(task.ranks, int)]
         smallest = min(sizes, default=len(locations))
         if self._plan.config.launcher and not self._settings.why_shared and smallest < len(locations):
             self._add_world(tuple(range(smallest)))
 
     def _switch_to_shared_world(self, reason: str) -> None:
+        """Log a warning, and replace all worlds with one world that all MPI jobs share from now on."""
         log.warning(
             "%s, so all MPI jobs share one world of %d ranks. A smaller job fails if it uses MPI.COMM_WORLD in Python. "
             "The pool cannot check compiled code: with MPI_COMM_WORLD, such a job can hang or return a wrong result. "

@@ -15,7 +15,7 @@ class OutageLog:
     """Logs one line at the start of each broker outage, and one line at its end."""
 
     def __init__(self) -> None:
-        self._since_s: float | None = None
+        self._since_s: float | None = None  # When the current outage began, or None if there is none.
         self._is_logged = False
 
     def update(self, outage: str, now_s: float) -> None:

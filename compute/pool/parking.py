@@ -36,6 +36,7 @@ class Parking(NamedTuple):
         """
         free_bytes = self.memory_bytes // MEMORY_SHARE
         retained = 0
+        # Keep the newest processes until one of the limits is reached.
         for pid in reversed(pids):
             free_bytes -= system.resident_bytes(pid)
             if free_bytes < 0 or retained == PARKED_PER_RANK * ranks:

@@ -31,12 +31,13 @@ class JobPrefetcher:
 
     def __init__(self, source: JobSource) -> None:
         self._source = source
-        self._changed = threading.Condition()
-        self._limit = 0
-        self._leased_count = 0
-        self._step = 1
+        self._changed = threading.Condition()  # Wakes the thread when it may lease more jobs or should stop.
+        self._limit = 0  # The thread leases jobs until `_leased_count` reaches this number.
+        self._leased_count = 0  # The number of jobs that have been leased since the start.
+        self._step = 1  # The thread waits until it may lease at least this many jobs.
+        # `_waits_long` is true while a request may wait for longer than the minimum of WAIT_S.
         self._stopping = self._waits_long = False
-        self._batches: deque[Sequence[Any]] = deque()
+        self._batches: deque[Sequence[Any]] = deque()  # The leased jobs that `take_batches` has not returned yet.
         self.wakeup_socket, self._wakeup_out = socket.socketpair()
         self.wakeup_socket.setblocking(False)
         self.error: PenstockError | None = None
@@ -49,7 +50,9 @@ class JobPrefetcher:
         return self._leased_count
 
     def allow(self, limit: int, step: int = 1) -> None:
+        """Let the thread lease jobs until `taken` reaches `limit`, at least `step` jobs at a time."""
         with self._changed:
+            # A long request that was made for another limit is interrupted, so that it is repeated with the new one.
             is_outdated = self._waits_long and limit != self._limit
             self._limit = limit
             self._step = step
@@ -82,6 +85,10 @@ class JobPrefetcher:
         self.wakeup_socket.close()
 
     def _run(self) -> None:
+        """Lease jobs whenever `allow` permits it, and wake the supervisor after each reply or fatal error.
+
+        The time that a request waits doubles while the queues are empty.
+        """
         wait_s = WAIT_S[0]
         try:
             while (allowance := self._wait_for_allowance(wait_s)) > 0:
@@ -92,6 +99,7 @@ class JobPrefetcher:
                         raise
                     self._wait_after(error)
                     continue
+
                 if batch:
                     self.first_ms = self.first_ms or time.time_ns() // 1_000_000
                     self._leased_count += len(batch)
@@ -101,6 +109,8 @@ class JobPrefetcher:
                 with self._changed:
                     self._waits_long = False
                     self._batches.append(batch)
+                    # After only a few jobs, pause until the next `allow`, because an early request would delay their
+                    # results.
                     if len(batch) <= FEW_JOBS:
                         self._limit = 0
                 self._wakeup_out.send(b"!")

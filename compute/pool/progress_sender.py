@@ -39,9 +39,9 @@ class ProgressSender:
     """Sends the progress and log lines of jobs to the broker. Each job is tracked by the `id` of its message object."""
 
     def __init__(self) -> None:
-        self._sent: dict[int, _Sent] = {}
-        self._waiting: dict[int, tuple[Message, JobReport]] = {}
-        self._warned: dict[int, _Warned] = {}
+        self._sent: dict[int, _Sent] = {}  # The latest report that was sent for each job.
+        self._waiting: dict[int, tuple[Message, JobReport]] = {}  # The reports that wait for the previous answer.
+        self._warned: dict[int, _Warned] = {}  # The jobs whose logs have warnings from the pool.
 
     @property
     def waiting(self) -> bool:
@@ -65,7 +65,10 @@ class ProgressSender:
                 self._send(*self._waiting.pop(key))
 
     def flush(self, messages: Sequence[Message]) -> None:
-        """Send the pending progress and log lines of these jobs immediately, because the jobs are about to finish."""
+        """Send the pending progress and log lines of these jobs immediately, because the jobs are about to finish.
+
+        Also repeat the pool's warnings about a job if later lines have pushed them out of its log.
+        """
         if self._waiting:
             for message in messages:
                 if id(message) in self._waiting:

@@ -44,19 +44,23 @@ class QueueWatch:
         self._prepare = prepare
 
     def run(self, client: Client, consumer: PoolConsumer) -> Steps[None]:
-        """Follow the broker's events until the client is closed."""
+        """Follow the broker's events until the client is closed, and handle cancelled jobs and deleted queues.
+
+        Stop early after an error that a retry would not fix.
+        """
         stream = EventStream((CANCELLED, DELETED, CREATED), "now", None)
         has_all_events = False
         while True:
             try:
                 yield from stream.begin()
+                # Check the missing queues. At the start, or if the broker has dropped events, check all queues.
                 yield from self.check([*(self.missing if has_all_events else self._created_ms)])
                 events = yield from stream.more(LONG_POLL_MS)
                 has_all_events = all(event.type != DROPPED for event in events)
                 for event in events:
                     self._handle(event, consumer)
             except Timeout:  # The pool reports an outage itself.
-                yield Wait(lambda: False, RETRY_S)
+                yield Wait(lambda: False, RETRY_S)  # The condition is never true, so this sleeps for RETRY_S.
             except PenstockError as error:
                 if isinstance(error, Closed) and client._connection.session.state is State.CLOSED:
                     return
@@ -72,9 +76,10 @@ class QueueWatch:
                 yield Wait(lambda: False, RETRY_S)
 
     def _handle(self, event: Event, consumer: PoolConsumer) -> None:
+        """Cancel the leased jobs that an event names, or all leased jobs of a queue that was deleted."""
         if event.queue is None or event.queue not in self._created_ms:
             return
-        index = int(event.cursor.partition(".")[0])
+        index = int(event.cursor.partition(".")[0])  # The index of the log entry that has caused the event.
         if event.type == DELETED:
             consumer.cancel_before(index, event.queue, 0, sys.maxsize)
             self._mark_missing(event.queue)
@@ -83,14 +88,16 @@ class QueueWatch:
             consumer.cancel_before(index, event.queue, event.first, event.count)
 
     def check(self, queues: Iterable[str]) -> Steps[None]:
-        """Ask the broker whether these queues exist, and prepare the new ones."""
+        """Ask the broker whether these queues exist, prepare the new ones, and update `missing`."""
         for queue in queues:
             is_new = queue in self.missing
             try:
-                if not isinstance(info := (yield from operations.describe(queue)), QueueInfo):
+                info = yield from operations.describe(queue)
+                if not isinstance(info, QueueInfo):  # The name now belongs to something else, such as a topic.
                     self._mark_missing(queue)
                     continue
-                # A queue that has stayed the same may have the options of a pool with newer code.
+                # Prepare only a queue that was created again. A queue that has stayed the same may have the options of
+                # a pool with newer code.
                 if self._prepare is not None and info.created_ms != self._created_ms[queue]:
                     is_new = True
                     yield from self._prepare(info)

@@ -126,7 +126,8 @@ class StateWriter:
         """Write the state if it has changed, at most once every `WRITE_INTERVAL_S`, or immediately with `at_once`.
 
         Call this in every loop iteration, because it adds up the time for which `busy` ranks were busy. `reports` is
-        the number of progress reports so far; a new report means that the result of `running` has changed.
+        the number of progress reports so far; a new report means that the result of `running` has changed. `figures`
+        has new values for other fields of `PoolState`.
         """
         now_s = time.monotonic()
         self._busy_s += self._busy * (now_s - self._since_s)
@@ -218,11 +219,11 @@ class StateFile:
         self._replace(_beat_file(self.path), json.dumps([time.monotonic() if is_expected else None, is_connected]))
 
     def _replace(self, path: Path, text: str) -> bool:
+        """Replace a file atomically, and return whether that worked. Only the first failure is logged."""
         draft = self.path.with_suffix(".new")
         try:
-            ensure_state_directory(
-                self.path.parent
-            )  # Recreate the directory, in case a cleanup of temporary files has removed it.
+            # Recreate the directory, in case a cleanup of temporary files has removed it.
+            ensure_state_directory(self.path.parent)
             draft.write_text(text)
             os.replace(draft, path)
         except OSError as error:  # Keep running jobs, because only the `penstock pool` commands need this file.
@@ -283,6 +284,7 @@ def read_state(path: Path) -> PoolState | None:
     except (FileNotFoundError, json.JSONDecodeError):
         return None
     field_names = {state_field.name for state_field in fields(PoolState)}
+    # The file must have exactly the fields of `PoolState`, except that `handlers` may be left out.
     if not isinstance(stored, dict) or stored.keys() | {"handlers"} != field_names:
         return None
     return PoolState(**stored)
@@ -308,16 +310,19 @@ def _with_true_phase(path: Path, state: PoolState) -> PoolState:
 
 
 def _find_running(state_dir: Path | None) -> dict[Path, PoolState]:
-    """Return the state of each pool that is running on this machine, by the path of its state file."""
+    """Return the state of each pool that is running on this machine, by the path of its state file.
+
+    Also remove the files of pools that have died.
+    """
     states = {}
     for path in ensure_state_directory(state_dir).glob("*.json"):
-        _, _, space = path.stem.partition("-")
-        if space not in (pid_space(), ""):  # Versions up to 0.2.0 did not put the pid namespace in the file name.
+        _, _, namespace = path.stem.partition("-")
+        if namespace not in (pid_space(), ""):  # Versions up to 0.2.0 did not put the pid namespace in the file name.
             continue
         state = read_state(path)
         if state is not None and state.alive:
             states[path] = state
-        elif state is not None and space:
+        elif state is not None and namespace:
             _remove_dead(path, state)
     return states
 
@@ -368,13 +373,14 @@ def stop_and_count(name_or_pid: str | int, state_dir: Path | None, timeout_s: fl
         pool = read_state(path) or pool
         return not pool.alive
 
-    with _count_file(path).open("a+") as count:
+    # The pool writes the number to this file when it exits, but only if the file exists.
+    with _count_file(path).open("a+") as count_file:
         try:
             os.kill(pool.pid, signal.SIGTERM)
             wait_until(has_exited, timeout_s, f"pool {pool.name} (pid {pool.pid}) to exit; it is still shutting down")
         finally:
             _count_file(path).unlink(missing_ok=True)
-        return replace(pool, phase="ended", processes={}, running=[]), int(count.read() or 0)
+        return replace(pool, phase="ended", processes={}, running=[]), int(count_file.read() or 0)
 
 
 def retire_pool(pid: int, state_dir: Path | None = None) -> bool:
@@ -405,7 +411,8 @@ def scale_pool(name_or_pid: str | int, ranks: int, state_dir: Path | None = None
     if ranks < pool.ranks_min:
         raise InvalidArgument(f"a task of the pool {pool.name} needs {pool.ranks_min} ranks", "give at least as many")
     hosts = max(1, len({*pool.processes.get("hosts", ())}))
-    check_ranks(ranks, hosts, pool.processes.get("launcher") is not None, pool.pid)
+    has_mpi_launcher = pool.processes.get("launcher") is not None
+    check_ranks(ranks, hosts, has_mpi_launcher, pool.pid)
     _request_ranks(path, pool.pid, ranks)
 
     def is_done() -> bool:

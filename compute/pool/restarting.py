@@ -1,7 +1,8 @@
 """Restarts a pool: for `pool restart`, for `--reload`, and after an upgrade of Penstock.
 
-A separate process first imports the new code. If that succeeds, the pool lets its running jobs finish, and re-executes
-itself with exactly the code that was tried. So a further edit in the meantime cannot break the restart.
+A separate process first imports the new code, which is called a *trial*. If that succeeds, the pool lets its running
+jobs finish, and re-executes itself with exactly the code that was tried. So a further edit in the meantime cannot break
+the restart. The pool's working directory may be a symbolic link, whose *target* changes when a new release is deployed.
 See docs/internals/decisions/0072-deploys.md.
 """
 
@@ -70,26 +71,27 @@ class Restarter:
     """
 
     def __init__(self, config: PoolConfig) -> None:
+        # After a restart, the previous process of this pool has left its settings in the environment.
         handover = json.loads(os.environ.pop(HANDOVER_VARIABLE, "{}"))
         self.config = replace(config, **handover.get("config", {}))
         self.queues: Sequence[str] = ()
-        self._ready_file: str = handover.get("ready_file", "")
+        self._ready_file: str = handover.get("ready_file", "")  # See `announce_directory`.
         self._is_announced = False
 
         if "directory" in handover:
             self._directory = WorkingDirectory.from_json(handover["directory"])
         else:
             self._directory = WorkingDirectory.find()
-        self._first_target = self._directory.follow()
+        self._first_target = self._directory.follow()  # Where the directory's link pointed at the start.
         self.answer = self._make_answer(handover.get("request", 0), "")
 
         self._environment = _find_operator_environment()
         self._searches_here_first = sys.path[:1] == [os.getcwd()]
-        self._supervisor: Supervisor | None = None
-        self._tried: _TriedCode | None = None
+        self._supervisor: Supervisor | None = None  # None while no requests are accepted.
+        self._tried: _TriedCode | None = None  # The code of the latest successful trial.
         self._trial_lock = threading.Lock()  # `--reload` and `pool restart` take turns.
-        self._trial: subprocess.Popen[bytes] | None = None
-        self._thread: threading.Thread | None = None
+        self._trial: subprocess.Popen[bytes] | None = None  # The process of the latest trial.
+        self._thread: threading.Thread | None = None  # The thread that serves the latest request.
 
     def start(self, supervisor: Supervisor) -> None:
         """Accept requests from now on, and let them restart this supervisor.
@@ -120,7 +122,8 @@ class Restarter:
     def request(self, number: int, on_answer: Callable[[], None]) -> None:
         """Try the code on the disk in a thread, and restart the pool if it imports. Then call `on_answer`.
 
-        The request is ignored while an earlier one is in progress, whose code may be older. The client repeats it.
+        `number` identifies the request, so that it is served only once. The request is ignored while an earlier one is
+        in progress, whose code may be older. The client repeats it.
         """
         supervisor = self._supervisor
         is_trying = self._thread is not None and self._thread.is_alive()
@@ -131,8 +134,9 @@ class Restarter:
         self._thread.start()
 
     def _serve_request(self, number: int, supervisor: Supervisor, on_answer: Callable[[], None]) -> None:
+        """Try the code on the disk, record the answer to request `number`, and restart the pool if the code works."""
         error = self.try_code([])
-        if error is None:
+        if error is None:  # The pool is stopping.
             return
         self.answer = self._make_answer(number, error)
         if error:
@@ -148,9 +152,10 @@ class Restarter:
         return Answer(number, error[-ERROR_MAX:], directory[-ERROR_MAX:])
 
     def try_code(self, edited: Sequence[str]) -> str | None:
-        """Import the code on the disk, and keep it for `execute`. Return the error, "", or None if the pool stops.
+        """Import the code on the disk in a separate process, and keep it for `execute`.
 
-        The `edited` files are compiled even if no task imports them at once.
+        Return "" on success, the error message on failure, or None if the pool is stopping. The `edited` files are
+        compiled even if no task imports them at once.
         """
         with self._trial_lock:
             supervisor = self._supervisor
@@ -181,11 +186,13 @@ class Restarter:
         request = 0 if self.answer.error else self.answer.number
         handover = {"config": settings, "request": request, "directory": target, "ready_file": self._ready_file}
 
+        # Repeat the command line, with the paths of the interpreter and the script moved into the new release.
         command = [self._directory.move_program(sys.executable, target), *sys.orig_argv[1:]]
-        script = len(sys.orig_argv) - len(sys.argv)
-        if script > 0:
-            command[script] = self._directory.move_program(command[script], target)
+        script_index = len(sys.orig_argv) - len(sys.argv)
+        if script_index > 0:
+            command[script_index] = self._directory.move_program(command[script_index], target)
 
+        # The new process reads the code from an inherited file descriptor.
         with tempfile.TemporaryFile() as file:
             file.write(code)
             file.seek(0)
@@ -202,15 +209,18 @@ class Restarter:
         """Return what a trial needs in order to load the code as the successor will. `reloading.check` reads it."""
         from .lazy_modules import find_syntax_error  # Most pools never need this module.
 
+        # A syntax error does not fail the trial if the module is unchanged, or already had such an error.
         exempt = []
         for name, source in supervisor.source_files.sources.items():
             moved = Source(self._directory.move(source.path, target), source.text)
             if moved.read_again() == moved or find_syntax_error(source):
                 exempt.append(name)
+
         description: dict[str, Any] = {"exempt": exempt, "queues": self.queues}
         if not own_main.may_repeat_command():  # With --reload, the user's program has built the search path.
             return description
 
+        # Work out the entries that will come first in the successor's `sys.path`.
         script = self._directory.move_program(sys.argv[0], target)
         first_paths = [target.real] if self._searches_here_first else []
         if not sys.flags.safe_path:
@@ -241,7 +251,7 @@ class Restarter:
             return str(failure)
         if error:
             return error
-        if code in (description, b""):
+        if code in (description, b""):  # The process has exited with status 0, but has not written the code.
             return "the import has ended the process"
         self._tried = _TriedCode(code, target)
         return ""

@@ -20,8 +20,8 @@ class SourceFiles:
     def __init__(self, code: PoolCode, imported: Path) -> None:
         self._code = code
         self._marker_directory = imported
-        self._stamps: dict[str, object] = {}
-        self._reported: set[str] = set()
+        self._stamps: dict[str, object] = {}  # The metadata of each file when it was last compared, by path.
+        self._reported: set[str] = set()  # The paths that `take_changed` has already reported.
 
     @property
     def in_use(self) -> list[Source]:
@@ -39,12 +39,13 @@ class SourceFiles:
     def list_added(self) -> list[tuple[str, str]]:
         """Return the name and path of each module that is new in one of the packages of the pool's code."""
         sources = self._code.modules
+        # Collect each top-level package, and whether it is the user's own code rather than installed like a library.
         packages = {(name.partition(".")[0], is_own(name, source.path, "")) for name, source in sources.items()}
         return [
             file
             for top, is_user_code in packages
             for file in files_of(top, "" if is_user_code else top)
-            if file[0] not in sources
+            if file[0] not in sources  # `file` is (module name, path).
         ]
 
     def take_changed(self) -> list[str]:
@@ -55,6 +56,7 @@ class SourceFiles:
         names = []
         for path, text in self.in_use:
             with suppress(OSError):  # The file may be missing while an editor replaces it.
+                # Read a file only if its metadata has changed since the last comparison.
                 if path not in self._reported and (stamp := stamp_of(path)) != self._stamps.get(path):
                     self._stamps[path] = stamp
                     if Path(path).read_bytes() != text:

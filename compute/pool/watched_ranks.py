@@ -53,16 +53,19 @@ class WatchedRanks:
         self._code = code
         self._host_files = host_files
         self._cancel_flags = cancel_flags
+
         # The set of cancelled jobs, in the encoding in which it was last sent to the other hosts.
         self._cancelled = cancel_flags.content
         self._stop_s = math.inf  # The end of the pool's grace period, as the other hosts know it.
-        self._lost: set[str] = set()
+        self._lost: set[str] = set()  # The hosts that have been silent for too long.
         self._kill_s = math.inf  # Once a host is lost, the time until which the other ranks may clean up.
         self._handle = handle
+
         self._watchers: dict[bytes, _Watcher] = {}  # Keyed by the ZeroMQ routing id of the connection.
-        self._by_rank: dict[int, bytes] = {}
+        self._by_rank: dict[int, bytes] = {}  # The routing id of each rank that is ready.
         self._ends: dict[bytes, RankEnd] = {}  # How the ranks exited, in the order in which the reports arrived.
-        self._secret = secrets.token_urlsafe()
+
+        self._secret = secrets.token_urlsafe()  # A watcher must send this in its first message.
         keys = new_keys()
         self._link = Link(f"tcp://{address}:*", silence_s, selector, self._receive, keys)
         settings = LinkSettings(self._link.endpoint, keys.public, self._secret, silence_s)
@@ -81,6 +84,10 @@ class WatchedRanks:
         self._link.send(self._by_rank[frame.rank], frame.encode())
 
     def alive(self) -> bool:
+        """Return False once a rank has exited, or a host is lost and the other ranks have had time to clean up.
+
+        Also tell the watchers about cancelled jobs and the pool's stop, and interrupt all tasks when a host is lost.
+        """
         if self._cancelled != self._cancel_flags.content:
             self._cancelled = self._cancel_flags.content
             self._send_all(Frame(Kind.CANCELLED, payload=self._cancelled))
@@ -100,6 +107,11 @@ class WatchedRanks:
         self._send_all(Frame(Kind.CLOSE))
 
     def end(self, status: int | None) -> Cause:
+        """Have the watchers kill their ranks, wait for their reports, and return why the ranks have ended.
+
+        The cause is a lost host, a rank that has exited by itself, or a start that hung. Otherwise its text is empty.
+        `status` is the launcher's exit status, or None if it is still running.
+        """
         self._secret = secrets.token_urlsafe()  # Refuse late watchers, which would be killed before they can clean up.
         self._send_all(Frame(Kind.KILL))
         silent = self._find_silent_hosts()
@@ -109,17 +121,19 @@ class WatchedRanks:
 
         ends = [(self._watchers[name].rank, end) for name, end in self._ends.items()]
         stacks = {rank: end.stack for rank, end in ends if rank is not None and end.stack}
-        # If the launcher cannot start the ranks of one host, it kills the watchers on the healthy hosts.
-        if lost := ", ".join(sorted(self._lost or (self._find_unreported_hosts() if self._by_rank else silent))):
+        # A host that has not reported counts as lost only if a rank has been ready. If the launcher cannot start the
+        # ranks of one host, it kills the watchers on the healthy hosts.
+        lost_hosts = self._lost or (self._find_unreported_hosts() if self._by_rank else silent)
+        if lost := ", ".join(sorted(lost_hosts)):
             return Cause(text=f"nothing was heard of {lost} any more", stacks=stacks, is_outside=True)
 
         self_exits = [(rank, end) for rank, end in ends if rank is not None and end.by_itself]
         if not self_exits:
             connected_hosts = ", ".join(sorted({watcher.host for watcher in self._watchers.values()}))
-            is_hung = status is None and not self._by_rank
-            return Cause(
-                text=f"MPI did not start, and only {connected_hosts or 'no host'} answered" * is_hung, stacks=stacks
-            )
+            is_hung = status is None and not self._by_rank  # The launcher is running, but no rank became ready.
+            text = f"MPI did not start, and only {connected_hosts or 'no host'} answered" * is_hung
+            return Cause(text=text, stacks=stacks)
+
         # Blame a rank that died from a signal, if any. The other ranks probably exited because they lost contact with
         # it.
         rank, end = min(self_exits, key=lambda entry: entry[1].status >= 0)
@@ -129,29 +143,34 @@ class WatchedRanks:
         self._link.close()
 
     def _receive(self, parts: list[bytes]) -> None:
-        name = parts[0]
+        """Handle a ZeroMQ message from a watcher.
+
+        A watcher's first message has the parts [routing id, secret, host name], and is answered with what the rank
+        needs to start. Later messages have the parts [routing id, frame].
+        """
+        routing_id = parts[0]
         message = parts[1]
         now_s = time.monotonic()
-        watcher = self._watchers.get(name)
+        watcher = self._watchers.get(routing_id)
         if watcher is None:
             # Accept new watchers only until the first rank is ready. By then all ranks have started, so a later
             # connection belongs to another run of mpiexec.
             if not self._by_rank and len(parts) == 3 and secrets.compare_digest(message, self._secret.encode()):
-                self._watchers[name] = _Watcher(parts[2].decode(), now_s)
+                self._watchers[routing_id] = _Watcher(parts[2].decode(), now_s)
                 start = RankStart(now_s, _read_token(), self._code, self._host_files)
-                self._link.send(name, Frame(Kind.START, payload=pack(start)).encode())
+                self._link.send(routing_id, Frame(Kind.START, payload=pack(start)).encode())
             return
 
         watcher.last_received_s = now_s
         frame = frame_of(message)
         match frame.kind:
-            case Kind.ALIVE:
-                self._link.send(name, message)
+            case Kind.ALIVE:  # Echo the heartbeat.
+                self._link.send(routing_id, message)
             case Kind.RANK_ENDED:
-                self._ends[name] = RankEnd(*unpack(frame.payload))
+                self._ends[routing_id] = RankEnd(*unpack(frame.payload))
             case Kind.READY:
                 watcher.rank = frame.rank
-                self._by_rank[frame.rank] = name
+                self._by_rank[frame.rank] = routing_id
                 self._handle(frame)
             case _:
                 self._handle(frame)

@@ -38,6 +38,7 @@ class ForkedProcess:
         self._has_exited = False
 
     def poll(self, flags: int = os.WNOHANG) -> int | None:
+        """Return the exit code, or None if the process is still running. With `flags=0`, wait until it exits."""
         if not self._has_exited:
             try:
                 pid, status = os.waitpid(self.pid, flags)
@@ -99,11 +100,12 @@ def fork_ahead(title: str, load: Callable[[], Main], closes: Iterable[int] = ())
         pid = os.fork()
     except OSError:  # A limit has been reached. The usual start reports it.
         return
-    if pid:
+    if pid:  # This is the parent.
         child_socket.close()
         _waiting.append(ForkedProcess(title, pid, parent_socket))
         return
 
+    # The rest runs in the child, which detaches itself and closes what it has inherited.
     os.setsid()
     # After a fork, Python 3.11 still reports the thread id of the parent.
     vars(threading.current_thread())["_native_id"] = threading.get_native_id()
@@ -119,17 +121,23 @@ def fork_ahead(title: str, load: Callable[[], Main], closes: Iterable[int] = ())
             if descriptor > 2 and (descriptor in closes or os.get_inheritable(descriptor)):
                 os.close(descriptor)
     _move_descriptor(os.open(os.devnull, os.O_RDONLY), 0)
+    # This exception unwinds the parent's call stack, and makes `run_main` call the function.
     raise own_main.StartOver(partial(_wait_and_run, child_socket, load()))
 
 
 def start_forked(
     title: str, arguments: Sequence[str], env: Mapping[str, str], output: Sequence[int] = (1, 2)
 ) -> ForkedProcess | None:
-    """Let a waiting process run, with `output` as its stdout and stderr. Return None if there is no suitable one."""
+    """Let a waiting process run, with `output` as its stdout and stderr. Return None if there is no suitable one.
+
+    A process is unsuitable if the environment or the limits have changed since it was forked. All waiting processes
+    with this title are then stopped.
+    """
     process = next((candidate for candidate in _waiting if candidate.title == title), None)
     if process is not None and process.inherited == _get_inheritable_state():
         data = marshal.dumps(([*arguments], {**env}))
         with suppress(OSError):  # The process has died, and a new interpreter takes its place.
+            # Send the length of the data together with the descriptors, and then the data.
             socket.send_fds(process.stream, [len(data).to_bytes(4)], output)
             process.stream.sendall(data)
             _waiting.remove(process)
@@ -175,10 +183,11 @@ def _move_descriptor(descriptor: int, target: int) -> None:
 
 
 def _wait_and_run(stream: socket.socket, main: Main) -> NoReturn:
-    size, output, _, _ = socket.recv_fds(stream, 4, 2)
+    """Wait in a forked process for `start_forked`, adopt the output and environment that it sends, and run `main`."""
+    size, output, _, _ = socket.recv_fds(stream, 4, 2)  # The data's length in 4 bytes, and 2 descriptors.
     if size:  # Otherwise the parent has gone.
         arguments, own_main.environment = marshal.loads(stream.recv(int.from_bytes(size), socket.MSG_WAITALL))
-        for target, descriptor in enumerate(output, 1):
+        for target, descriptor in enumerate(output, 1):  # These become stdout (1) and stderr (2).
             _move_descriptor(descriptor, target)
         os.environ.clear()
         os.environ.update(own_main.environment)

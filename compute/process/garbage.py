@@ -18,9 +18,8 @@ from typing import Final
 
 from ...common.system import system
 
-PAUSE_FACTOR: Final = (
-    50  # A collection is repeated after this many times its duration, or after the growth of GROWTH_BYTES.
-)
+# A collection is repeated after this many times its duration, or after the growth of GROWTH_BYTES.
+PAUSE_FACTOR: Final = 50
 GROWTH_BYTES: Final = 32 << 20
 
 
@@ -28,9 +27,9 @@ class Garbage:
     """What failed calls have left. Call `add` with each exception, and `collect` once it has been handled."""
 
     def __init__(self) -> None:
-        self.has_garbage = False
-        self._next_s = 0.0
-        self._resident_bytes = 0
+        self.has_garbage = False  # Whether a call has failed since the last collection.
+        self._next_s = 0.0  # The time at which the next collection is due.
+        self._resident_bytes = 0  # The memory of this process after the last collection.
         self.clears_frames = False  # Only a pool's processes set this. Elsewhere, a debugger may need the variables.
         self._errors: dict[int, list[BaseException]] = {}  # The keys are thread ids.
 
@@ -49,6 +48,7 @@ class Garbage:
             frame.f_locals  # noqa: B018  # Before Python 3.13, this updates the copy that an earlier reader has left.
 
     def collect(self) -> None:
+        """Clear the frames of failed calls, and run the garbage collector if it is due or the memory has grown."""
         if not self.has_garbage:
             return
         self.clear_frames()

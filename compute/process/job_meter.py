@@ -41,10 +41,10 @@ class JobMeter:
     def __init__(self) -> None:
         self.before_sample: Callable[[], None] = lambda: None  # The sampling thread calls this before each sample.
         self._is_enabled = False
-        self._publish: Callable[[Used], None] | None = None
+        self._publish: Callable[[Used], None] | None = None  # See `enable`.
         self._lock = threading.Lock()
         self._woken = threading.Event()
-        self._is_asleep = False
+        self._is_asleep = False  # Whether the sampling thread waits for `_woken`, because there are no jobs.
         self._since_s: float | None = None  # The time of the last `start` or `lap`, or None after `stop`.
         self._own_us = self._reaped_us = self._reaped_bytes = 0  # The kernel's counters at that time.
         self._children_us: dict[int, int] = {}  # The CPU time of each live descendant when a job last ended, by pid.
@@ -52,6 +52,7 @@ class JobMeter:
         self._sampled_bytes = 0  # The largest sample of the memory.
         self._runner = 0  # The pid of the process that starts the command, if the job runs a command.
         self._command = Used()  # What the runner has reported for that command.
+        # Whether the peak has been read since it was last reset, and since the last `start`.
         self._was_read = self._was_read_in_series = True
 
     def enable(self, publish: Callable[[Used], None] | None = None) -> None:
@@ -70,6 +71,7 @@ class JobMeter:
             self._woken.set()
 
     def lap(self) -> None:
+        """Start measuring the next job: read the CPU counters, and reset the peak memory if it has been used."""
         if not self._is_enabled:
             return
         self._own_us, self._reaped_us, self._reaped_bytes = _read_counters()
@@ -101,19 +103,20 @@ class JobMeter:
         self._children_us = {pid: cpu_us for pid, cpu_us in self._children_us.items() if pid != runner}
 
     def read_usage(self, started_s: float | None = None) -> Used:
-        """Return what the job that has just ended has used.
+        """Return the CPU time and the peak memory of the job that has just ended. Both are None for a tiny job.
 
         `started_s` is its start by `time.perf_counter`, if tiny jobs have preceded it since the last `start` or `lap`.
         """
         since_s = self._since_s
         if since_s is None or time.perf_counter() - since_s < MEASURED_S:
             return Used()
-        if self._runner:
+        if self._runner:  # The job has run a command, whose CPU time the runner has reported.
             return Used(self._command.cpu_us, self.peak_bytes())
 
         children = _read_children_cpu()
         cpu_us = self._cpu_us(children)
         self._children_us = children
+        # Subtract the time that the preceding tiny jobs have taken.
         earlier_us = 0 if started_s is None else max(0, int(1e6 * (started_s - since_s)))
         return Used(max(0, cpu_us - earlier_us), self.peak_bytes())
 
@@ -122,8 +125,9 @@ class JobMeter:
         self._was_read = self._was_read_in_series = True
         if not self._is_enabled:
             return None
-        if self._runner:
-            # A new process starts with the peak of its parent, so only a larger value can be the command's.
+        if self._runner:  # The job has run a command.
+            # A new process starts with the peak of its parent, so only a value more than 1 MiB above that peak can be
+            # the command's. A result of 0 means that nothing was measured.
             reported_bytes = self._command.memory_bytes or 0
             return (
                 max(
@@ -133,6 +137,8 @@ class JobMeter:
                 or None
             )
 
+        # Take the largest of this process's peak, the samples, and the peak of the children that have exited. A peak
+        # that has not risen belongs to an earlier job, so it does not count.
         process_bytes = system.peak_bytes()
         reaped_bytes = system.MAXRSS_BYTES * getrusage(RUSAGE_CHILDREN).ru_maxrss
         process_bytes = process_bytes if process_bytes > self._old_peak else system.resident_bytes(os.getpid())
@@ -145,6 +151,7 @@ class JobMeter:
         return max(0, own_us - self._own_us) + max(0, children_us)
 
     def _sample_forever(self) -> None:
+        """Sample the memory of the running job in a loop, and sleep while there are no jobs. Runs in a thread."""
         idle_samples = 0
         pause_s = SAMPLE_S
         children = dict[int, int]()
@@ -152,13 +159,13 @@ class JobMeter:
             time.sleep(pause_s)
             self.before_sample()
             since_s = self._since_s
-            cpu_s = time.thread_time()
+            cpu_before_s = time.thread_time()
             idle_samples = idle_samples + 1 if since_s is None else 0
             if idle_samples >= IDLE_SAMPLES:
                 self._sleep()
             elif since_s is not None and time.perf_counter() - since_s >= MEASURED_S:
                 children = self._sample(since_s, children)
-            pause_s = max(SAMPLE_S, PAUSE_FACTOR * (time.thread_time() - cpu_s))
+            pause_s = max(SAMPLE_S, PAUSE_FACTOR * (time.thread_time() - cpu_before_s))
 
     @property
     def running_s(self) -> float:
@@ -173,15 +180,20 @@ class JobMeter:
         self._woken.clear()
 
     def _sample(self, since_s: float, previous_children: dict[int, int]) -> dict[int, int]:
-        """Take a sample, and return the live descendants. `previous_children` is the result of the previous call."""
+        """Sample the memory of the job that started at `since_s`, and keep the sample if it is the largest so far.
+
+        Return the CPU time of each live descendant, by pid. `previous_children` is the result of the previous call.
+        """
         children = _read_children_cpu()
         runner = self._runner
+        # Collect candidates for the peak in `sizes`: first the peak of each process that this job has started.
         pids = [*system.with_descendants([runner])][1:] if runner else [*children]
         sizes = [system.peak_bytes(pid) for pid in pids if pid not in self._children_us]
         if runner:  # Until the command has started, its process shows the peak of the runner.
             sizes = [size for size in sizes if size != system.peak_bytes(runner)]
 
-        # A brand-new child may still use its parent's address space, which would then be counted twice.
+        # Then the memory of all processes together. A brand-new child is left out, because it may still use its
+        # parent's address space, which would then be counted twice.
         shared_pids = [pid for pid in pids if pid in previous_children] + ([] if runner else [os.getpid()])
         if len(shared_pids) > 1:
             sizes.append(sum([system.proportional_bytes(pid) for pid in shared_pids]))
@@ -191,7 +203,7 @@ class JobMeter:
 
         cpu_us = self._cpu_us(children)
         with self._lock:
-            if (self._since_s, self._runner) == (since_s, runner):
+            if (self._since_s, self._runner) == (since_s, runner):  # The same job is still running.
                 self._sampled_bytes = max(self._sampled_bytes, *sizes, 0)
                 if self._publish is not None and self._sampled_bytes:
                     self._publish(Used(cpu_us, self._sampled_bytes))

@@ -81,7 +81,7 @@ class LoneMpi:
 
     def __init__(self) -> None:
         self.works: bool | None = None
-        self._has_started = False
+        self._has_started = False  # Whether `is_spoiled` has seen that MPI is initialized.
 
     def is_spoiled(self) -> bool:
         """Return whether a job has finalized MPI, or has sent itself a message that the next job would receive."""
@@ -89,10 +89,10 @@ class LoneMpi:
             return False
         mpi = sys.modules[_MODULE]
         if not self._has_started:
-            if not getattr(mpi, "Is_initialized", bool)():
+            if not getattr(mpi, "Is_initialized", bool)():  # `bool()` gives False if the function is missing.
                 return False
             self._has_started = True
-            _unlink_segment()
+            _unlink_segment()  # Otherwise a killed process would leave MPICH's shared memory file behind.
         # Open MPI may show a message only to the second probe.
         return is_finalized() or any(comm.Iprobe() for comm in (mpi.COMM_WORLD, mpi.COMM_SELF, mpi.COMM_WORLD))
 
@@ -102,17 +102,20 @@ class LoneMpi:
         if _MODULE in sys.modules:
             yield
             return
+        # Hide the launcher's variables. In a batch job, also add NO_DAEMON, unless one of its variables is set.
         hidden = {name: os.environ.pop(name) for name in [*os.environ] if RANK_VARIABLE.match(name)}
         is_batch_job = "SLURM_JOB_ID" in os.environ or "PBS_JOBID" in os.environ
-        os.environ.update(added := NO_DAEMON if is_batch_job and NO_DAEMON.keys().isdisjoint(os.environ) else {})
-        sys.meta_path.insert(0, self)
+        added = NO_DAEMON if is_batch_job and NO_DAEMON.keys().isdisjoint(os.environ) else {}
+        os.environ.update(added)
+        sys.meta_path.insert(0, self)  # Python now calls `find_spec` before it imports mpi4py.
+
         try:
             yield
         finally:
             sys.meta_path.remove(self)
             for name in added:
                 os.environ.pop(name, None)
-            if _MODULE in sys.modules:
+            if _MODULE in sys.modules:  # MPI was imported in the block, so remove its variables and its file.
                 _unset_variables_of_mpi()
                 _unlink_segment()
             os.environ.update(hidden)

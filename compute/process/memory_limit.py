@@ -54,6 +54,7 @@ class MemoryLimit:
 
         warning = ""
         if used_bytes > self._limit_bytes / 2 and "overmemorykill" in self._enforcement:
+            # Slurm kills the whole pool at the limit. Measure as Slurm does, and kill the largest tree before that.
             measure = (
                 system.proportional_bytes if re.search("usepss|noshare", self._enforcement) else system.resident_bytes
             )
@@ -67,9 +68,11 @@ class MemoryLimit:
                         os.kill(pid, signal.SIGKILL)
         elif used_bytes > WARN_SHARE * self._limit_bytes and started_s >= self._next_warning_s:
             self._next_warning_s = started_s + WARN_INTERVAL_S
+            # Resident sizes count shared memory in every process, so confirm with proportional sizes.
             if (used_bytes := sum(map(system.proportional_bytes, pids))) > WARN_SHARE * self._limit_bytes:
                 warning = f"the jobs on this node use {size_text(used_bytes)} of memory, and {self._limit_text}"
 
+        # Check less often if measuring is slow, but at least once a second.
         self.next_check_s = time.monotonic() + min(
             1.0, max(POLL_INTERVAL_S, PAUSE_FACTOR * (time.monotonic() - started_s))
         )

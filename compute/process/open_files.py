@@ -15,9 +15,8 @@ from ...common.system import system
 
 BASE_FILES = 100  # The number of file descriptors that the supervisor or the launcher needs regardless of the ranks.
 FILES_PER_WORKER = 2  # The number of file descriptors that the supervisor needs per worker process.
-FILES_PER_RANK = (
-    5  # The number of file descriptors that MPICH's launcher needs per local rank. Other launchers need fewer.
-)
+# The number of file descriptors that MPICH's launcher needs per local rank. Other launchers need fewer.
+FILES_PER_RANK = 5
 MPICH_VARIABLE = "PMI_FD"  # An environment variable that MPICH's launcher sets.
 
 
@@ -30,7 +29,7 @@ def close_foreign_pipes() -> None:
         return
     for descriptor in system.descriptors():
         with suppress(OSError):  # The descriptor that was used to list them is already closed.
-            if descriptor > 2 and system.is_pipe(descriptor):
+            if descriptor > 2 and system.is_pipe(descriptor):  # Keep stdin, stdout and stderr.
                 os.close(descriptor)
 
 

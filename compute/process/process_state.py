@@ -45,7 +45,7 @@ class ProcessState:
         if self._directory_fd >= 0:
             os.close(self._directory_fd)
         self._directory_fd = os.open(".", os.O_RDONLY | os.O_DIRECTORY)
-        self._umask = os.umask(0o077)
+        self._umask = os.umask(0o077)  # The umask can be read only by setting it, so it is set back at once.
         os.umask(self._umask)
         self._locale = locale.setlocale(locale.LC_ALL)
         self._handlers = [*map(getsignal, SIGNALS)]
@@ -61,17 +61,20 @@ class ProcessState:
             self._variables.update(dict.fromkeys([name], *value) if value else {})
 
     def restore(self) -> None:
-        signal.setitimer(signal.ITIMER_REAL, 0)
+        """Bring back the saved signal handlers, umask, locale, environment and working directory."""
+        signal.setitimer(signal.ITIMER_REAL, 0)  # Cancel any alarm that a job has set.
         if [*map(getsignal, SIGNALS)] != self._handlers:
             for number, handler in zip(SIGNALS, self._handlers, strict=True):
                 if getsignal(number) != handler:
                     signal.signal(number, handler)
+
         if not self.is_private:
             os.umask(self._umask)
             if locale.setlocale(locale.LC_ALL) != self._locale:
                 locale.setlocale(locale.LC_ALL, self._locale)
             if self.is_touched:
                 self._restore_variables()
+
         with suppress(OSError):  # The permission to enter the directory may have been removed.
             # Restore the working directory even if no change was seen, because the audit hook misses a chdir in C code.
             os.fchdir(self._directory_fd)

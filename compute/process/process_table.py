@@ -37,6 +37,7 @@ def find_family(root: int) -> dict[int, int]:
     for pid in system.pids():
         if (parent := system.parent_of(pid)) is not None:
             children.setdefault(parent, []).append(pid)
+
     start_ticks: dict[int, int] = {}
     pending = [root]
     while pending:
@@ -54,6 +55,7 @@ def freeze(root: int) -> dict[int, int]:
     Return {pid: start time}.
     """
     frozen: dict[int, int] = {}
+    # Repeat until no new process appears, because a process may fork before it is suspended.
     while new_processes := find_family(root).items() - frozen.items():
         for pid, _ in new_processes:
             with suppress(*GONE):

@@ -47,12 +47,18 @@ class ProgramEnd:
 
     @contextmanager
     def running(self, limit_s: float) -> Iterator[None]:
-        """Run a job that has this time limit in the block. The block of its hooks may enclose this block."""
+        """Run a job with the time limit `limit_s` in the block, and then clean up as if its process had exited.
+
+        That means waiting for its threads, running its exit handlers, flushing its output, and restoring the standard
+        streams and `sys.argv`. Set `is_spoiled` if something cannot be undone. The block of the job's hooks may enclose
+        this block.
+        """
+        # Remember the state before the job, and collect its exit handlers in `handlers`.
         streams = (sys.stdin, sys.stdout, sys.stderr)
         arguments = sys.argv[:]
-        targets = _identify_streams()
+        stream_identities = _identify_streams()
         threads = threading.enumerate()
-        half_time_s = time.monotonic() + limit_s / 2
+        half_limit_deadline_s = time.monotonic() + limit_s / 2
         handlers: list[partial[Any]] = []
         outer_handlers = self._handlers
         self._handlers = handlers
@@ -61,9 +67,10 @@ class ProgramEnd:
 
         try:
             yield
-            _wait_for_threads(threads, min(half_time_s, time.monotonic() + THREADS_S))
+            _wait_for_threads(threads, min(half_limit_deadline_s, time.monotonic() + THREADS_S))
         finally:
             self._handlers = outer_handlers
+            # Run the exit handlers, newest first. The script's `weakref.finalize` callbacks count as handlers too.
             handlers += (partial(_call_handler, finalizer, (), {}) for finalizer in _finalizers_of_script(finalizers))
             # The handlers may tear down what a module has cached for later jobs.
             self.is_spoiled |= bool(handlers)
@@ -72,14 +79,17 @@ class ProgramEnd:
                     handlers.pop()()
             finally:
                 flush_output()
+                # Keep the job's own wrappers of the standard streams alive, because collecting one would close its
+                # descriptor.
                 self._wrappers += (
                     stream
                     for stream in (sys.stdin, sys.stdout, sys.stderr)
                     if stream not in streams and _is_standard(stream)
                 )
-                (sys.stdin, sys.stdout, sys.stderr) = streams
+                sys.stdin, sys.stdout, sys.stderr = streams
                 sys.argv = arguments
-                self.is_spoiled |= bool(self._wrappers) or _identify_streams() != targets
+
+                self.is_spoiled |= bool(self._wrappers) or _identify_streams() != stream_identities
                 for log_handler in _find_new_log_handlers(log_handlers):
                     self.is_spoiled = True
                     with suppress(ValueError):  # The job has closed the handler's file.
@@ -106,7 +116,10 @@ def _call_handler(function: Callable[..., Any], args: tuple[Any, ...], kwargs: d
 
 
 def _finalizers_of_script(old_finalizers: set[Any]) -> list[Any]:
-    """Return the new finalizers whose function is in a script. Such a function keeps the script's objects alive."""
+    """Return the `weakref.finalize` objects that are new, run at exit, and call a function of `__main__`.
+
+    Such a function keeps the script's objects alive. `old_finalizers` are those that existed before the job.
+    """
     new_finalizers = [
         (finalizer, info) for finalizer, info in _FINALIZERS.copy().items() if finalizer not in old_finalizers
     ]
@@ -130,9 +143,14 @@ def _is_standard(stream: Any) -> bool:
 
 
 def _find_new_log_handlers(old_references: list[Any]) -> list[logging.Handler]:
-    """Return the new handlers that are attached to a logger, except those that would suit the next job too."""
+    """Return the log handlers that the job has created and attached to a logger.
+
+    `old_references` has weak references to the earlier handlers. Null handlers and handlers for the standard streams
+    are left out, because they would suit the next job too.
+    """
     if not (new_handlers := {reference() for reference in _LOG_HANDLERS if reference not in old_references}):
         return []
+
     loggers = logging.root, *logging.root.manager.loggerDict.values()
     attached = new_handlers.intersection(handler for logger in loggers for handler in getattr(logger, "handlers", ()))
     return [
@@ -151,6 +169,7 @@ def _identify_streams() -> list[object]:
 
 
 def _wait_for_threads(old_threads: list[threading.Thread], deadline_s: float) -> None:
+    """Wait until the non-daemon threads that the job has started are finished or idle. Warn at `deadline_s`."""
     # A thread pool's worker looks idle just before it takes its next call, so all must look idle twice.
     was_idle = False
     while new_threads := [

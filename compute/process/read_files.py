@@ -27,9 +27,11 @@ class ReadFiles:
         return any(stamp_of(path) != stamp for path, stamp in self._stamps.copy().items())
 
     def _on_open(self, event: str, event_args: tuple[Any, ...]) -> None:
+        """Handle the audit event "open": remember the modification time and size of a file that is read."""
         if len(self._stamps) >= FILES_MAX:
             return
         name, _, flags = event_args
+        # Skip file descriptors, files that are opened for writing, and directories.
         if isinstance(name, int) or flags & os.O_ACCMODE != os.O_RDONLY or flags & os.O_DIRECTORY:
             return
         try:

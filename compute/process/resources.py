@@ -80,25 +80,28 @@ def gpus_of_mpi_process(environment: Mapping[str, str]) -> dict[str, str]:
     if not gpus or (position := _find_local_rank(environment)) is None:
         return {}
     rank, ranks = position
+    # Only the GPUs matter here, so the cores and the memory are placeholders.
     return {variable: ",".join(Resources(1, 1, gpus).gpus_of((rank,), ranks))}
 
 
 def _find_local_rank(environment: Mapping[str, str]) -> tuple[int, int] | None:
     """Return this process's local rank and the number of MPI processes on this host, or None if they are unknown."""
-    for rank, ranks in LOCAL_RANKS:
-        if rank in environment and ranks in environment:
-            return int(environment[rank]), int(environment[ranks])
+    for rank_variable, count_variable in LOCAL_RANKS:
+        if rank_variable in environment and count_variable in environment:
+            return int(environment[rank_variable]), int(environment[count_variable])
     if "SLURM_GPUS_PER_TASK" in environment:  # srun has already assigned GPUs to each process.
         return None
     if "SLURM_LOCALID" in environment and "SLURM_STEP_TASKS_PER_NODE" in environment:
+        # Expand a value such as "2(x3),1" to the number of processes on each node: [2, 2, 2, 1].
         parts = TASKS.findall(environment["SLURM_STEP_TASKS_PER_NODE"])
-        nodes = [int(tasks) for tasks, times in parts for _ in range(int(times or 1))]
-        return int(environment["SLURM_LOCALID"]), nodes[int(environment.get("SLURM_NODEID", "0"))]
+        tasks_by_node = [int(tasks) for tasks, times in parts for _ in range(int(times or 1))]
+        return int(environment["SLURM_LOCALID"]), tasks_by_node[int(environment.get("SLURM_NODEID", "0"))]
     return None
 
 
 def memory_of(environment: Mapping[str, str], root: Path = ROOT) -> int:
     """Return how many bytes of memory this process may use. `root` is the directory that contains proc and sys."""
+    # The result is the lowest of the physical memory, the limits of the cgroups, and Slurm's limits.
     limits = [os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")]
     for directory in cgroups_of("memory", root):
         for name in MEMORY_FILES:
@@ -123,7 +126,7 @@ def cores_of(root: Path = ROOT) -> int:
         with suppress(OSError, ValueError):  # In cgroups version 2, the file contains "50000 100000" or "max 100000".
             quota, period = (directory / "cpu.max").read_text().split()
             limits.append(int(quota) / int(period))
-        with suppress(OSError, ValueError):
+        with suppress(OSError, ValueError):  # Version 1 has the quota and the period in separate files.
             quota_us = int((directory / "cpu.cfs_quota_us").read_text())
             if quota_us > 0:  # -1 means no limit.
                 limits.append(quota_us / int((directory / "cpu.cfs_period_us").read_text()))
@@ -134,12 +137,13 @@ def cgroups_of(controller: str, root: Path) -> Iterator[Path]:
     """Yield the directories of this process's cgroups for a controller, and of their ancestors."""
     with suppress(OSError):
         for line in (root / "proc/self/cgroup").read_text().splitlines():
+            # Each line is "id:controllers:path". In cgroups version 2, the list of controllers is empty.
             _, controllers, path = line.split(":", 2)
             if controllers and controller not in controllers.split(","):
                 continue
-            mounted = root / "sys/fs/cgroup" / (controller if controllers else "")
-            directory = mounted / path.lstrip("/")
+            mount_point = root / "sys/fs/cgroup" / (controller if controllers else "")
+            directory = mount_point / path.lstrip("/")
             for ancestor in (directory, *directory.parents):
                 yield ancestor
-                if ancestor == mounted:
+                if ancestor == mount_point:
                     break
