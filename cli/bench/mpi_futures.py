@@ -41,6 +41,7 @@ def measure_best_rate(
 
 
 def main(tiny_jobs: int, millisecond_jobs: int, file: Path) -> None:
+    """Measure the job rates of tiny jobs and of 1 ms jobs, and write the best rates to `file` as JSON."""
     from mpi4py.futures import MPIPoolExecutor
 
     with MPIPoolExecutor() as executor:

@@ -49,7 +49,10 @@ def run_processes(workloads: Sequence[Work], timeout_s: float) -> list[Any]:
 
 
 def _gather(readers: Sequence[Connection], deadline_s: float) -> list[Any]:
-    """Return the result of each process, in the order of the pipes in `readers`."""
+    """Return the result of each process, in the order of the pipes in `readers`.
+
+    Raise Refused if a process fails, or Timeout if a result is still missing at `deadline_s`.
+    """
     results: dict[Connection, Any] = {}
     has_failed = False
     while len(results) < len(readers):
@@ -73,6 +76,7 @@ def _gather(readers: Sequence[Connection], deadline_s: float) -> list[Any]:
 
 
 def _receive(reader: Connection) -> tuple[bool, Any]:
+    """Return (True, result) or (False, error message) for one process. The message may be None; see `_run`."""
     try:
         is_ok, value = reader.recv()
     except EOFError:
@@ -83,6 +87,10 @@ def _receive(reader: Connection) -> tuple[bool, Any]:
 def _run(
     function: Callable[..., Any], arguments: tuple[Any, ...], barrier: Barrier, writer: Connection, parent_pid: int
 ) -> None:
+    """Run `function` in a child process, and send (True, result) or (False, error message) to the parent.
+
+    The message is None if the barrier broke, because another process failed or was not ready in time.
+    """
     from threading import BrokenBarrierError
 
     end_with_parent(parent_pid)
@@ -91,5 +99,6 @@ def _run(
     except BrokenBarrierError:
         writer.send((False, None))
     except Exception as error:  # Send any error to the parent, which raises it as Refused.
+        # Release the processes that are waiting for this one.
         barrier.abort()
         writer.send((False, f"{type(error).__name__}: {error}"))

@@ -28,7 +28,7 @@ def price(number: int) -> dict[str, float]:
 def measure_reuse(setting: Setting) -> Row:
     """Compute the calls once. Then time a `map` of the same calls, reading their results by job id, and joblib."""
     calls = setting.messages or CALLS
-    level = log.level
+    saved_log_level = log.level
     expected = [*map(price, range(calls))]
 
     def measure_rate(run: Callable[[], list[Any]], expected_results: list[Any] = expected) -> float:
@@ -45,22 +45,25 @@ def measure_reuse(setting: Setting) -> Row:
             TemporaryDirectory() as directory,
             Executor.local(directory, max_workers=2, pickled_results=False) as study,
         ):
+            # The first run computes and stores the results. Only the second run, which reuses them, counts.
             measure_rate(lambda: [*study.map(price, range(calls))])
-            rate = measure_rate(lambda: [*study.map(price, range(calls))])
+            reuse_rate = measure_rate(lambda: [*study.map(price, range(calls))])
             client = submitter_of(study).client
+            # `next` is the queue's next offset, and so the number of jobs that were ever submitted.
             if client.describe(FUNCTIONS_QUEUE).next != calls:
                 raise Refused("the second run has submitted jobs")
             read_rate = measure_rate(client.job_array(f"{FUNCTIONS_QUEUE}/0-{calls - 1}").results)
     finally:
-        log.setLevel(level)
+        log.setLevel(saved_log_level)
 
-    row: Row = {"case": "reuse", "nodes": 1, "jobs": calls, "rate": round(rate), "read_rate": round(read_rate)}
-    row["over_reading"] = round(read_rate / rate, 2)
+    row: Row = {"case": "reuse", "nodes": 1, "jobs": calls, "rate": round(reuse_rate), "read_rate": round(read_rate)}
+    row["over_reading"] = round(read_rate / reuse_rate, 2)
 
     if find_spec("joblib") is not None:
         with TemporaryDirectory() as directory:
             cached = import_module("joblib").Memory(directory, verbose=0).cache(price)
             sample = expected[:JOBLIB_CALLS]
-            rates = [measure_rate(lambda: [*map(cached, range(len(sample)))], sample) for _ in range(2)]
-        row |= {"joblib_rate": round(rates[1]), "over_joblib": round(rate / rates[1], 2)}
+            # Again, the first run fills the cache and only the second run counts.
+            joblib_rates = [measure_rate(lambda: [*map(cached, range(len(sample)))], sample) for _ in range(2)]
+        row |= {"joblib_rate": round(joblib_rates[1]), "over_joblib": round(reuse_rate / joblib_rates[1], 2)}
     return row

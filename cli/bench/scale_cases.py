@@ -30,6 +30,7 @@ KINDS: Final = 60  # The number of distinct tasks in the `demand` benchmark.
 KINDS_BATCH: Final = 10_000  # The number of jobs that the `demand` benchmark publishes in each request.
 KINDS_BATCHES: Final = 100
 DEMAND_QUERIES: Final = 20  # How many times the `demand` benchmark repeats its query.
+# The number of "parked" pulls: requests that wait at the broker until a message arrives.
 PARKED: Final = 1_000
 SESSIONS: Final = 20
 SEND_RATE: Final = 100  # The send rate of the benchmark with many waiting consumers, in messages per second.
@@ -76,7 +77,10 @@ def measure_groups(setting: Setting) -> Row:
 
 
 def measure_parked(setting: Setting) -> Row:
-    """Measure the time from publish to delivery while 1,000 pulls from 20 sessions are waiting."""
+    """Measure the time from publish to delivery while 1,000 pulls from 20 sessions are waiting.
+
+    Raise Refused unless every message was published and acked.
+    """
     queue = setting.create_queue("parked")
     messages = max(1, round((setting.seconds or 10.0) * SEND_RATE))
     _, received = run_processes(
@@ -91,7 +95,8 @@ def measure_parked(setting: Setting) -> Row:
     if (info.next, info.done) != (messages, messages):
         raise Refused(f"{queue}: only {info.done} of {messages} messages are done")
     setting.client.delete(queue)
-    return setting.make_row("parked", PARKED, [received], received.count / (received.last_s - received.first_s), 1)
+    rate = received.count / (received.last_s - received.first_s)
+    return setting.make_row("parked", PARKED, [received], rate, 1)
 
 
 def measure_restarts(setting: Setting) -> Row:
@@ -123,6 +128,7 @@ def measure_overview(setting: Setting) -> Row:
     with PrivateDaemon() as daemon, connect(daemon.endpoint) as client:
         _create_queues(daemon.endpoint, range(QUEUES))
 
+        # Run `action`, store the broker's CPU time for it in `row[column]`, and return its result.
         def measure(column: str, action: Callable[[], Any]) -> Any:
             client.snapshot_node()  # Write a checkpoint now, so that none happens during the measurement.
             before_s = read_cpu_s(daemon.pid)
@@ -132,6 +138,8 @@ def measure_overview(setting: Setting) -> Row:
 
         measure("list_cpu_ms", client.list_queues)
         client_overview = measure("first_cpu_ms", client.overview)
+
+        # Change one queue and then all queues, by publishing one message to each, and time the refresh.
         for column, changed_count in (("one_cpu_ms", 1), ("all_cpu_ms", QUEUES)):
             body = wire.pack_payload([bytes(setting.size)])
             _request_all(
@@ -159,6 +167,7 @@ def measure_demand(setting: Setting) -> Row:
                 before_s = read_cpu_s(daemon.pid)
                 client.demand("kinds")
                 took_ms.append((read_cpu_s(daemon.pid) - before_s) * 1000)
+                # Finish a few jobs, so that the demand changes between the queries.
                 consumer.ack_many(consumer.receive_many(10)).wait()
     return {
         "case": "demand", "nodes": 1, "durability": setting.durability, "made": KINDS_BATCHES * KINDS_BATCH,
@@ -212,15 +221,18 @@ def wait_parked(
         for _ in range(sessions)
     ]
 
+    # Send one pull request, which waits ("parks") at the broker until there is a message.
     def park(connection: Connection) -> None:
         args = {"queue": queue, "messages": 1, "wait_ms": WAIT_MS}
         connection.ask(Request("pull", args, wait_ms=WAIT_MS, then=lambda request: on_delivery(connection, request)))
 
     def on_delivery(connection: Connection, request: Request) -> None:
+        """Record the latency of the delivered message, ack the message, and send a new pull request."""
         now_s = monotonic()
         if request.error is not None or request.body["lease"] is None:
             return  # The connection is closing.
         (body,), _ = wire.unpack_payload(request.data or b"")
+        # The sender puts the time of sending at the start of the body.
         latencies_s.append(now_s - TIMESTAMP.unpack_from(body)[0])
 
         ranges = [[first, count] for first, count, *_ in request.body["ranges"]]
@@ -265,11 +277,14 @@ def _compare_with_lone(
 ) -> Row:
     """Compare publishing on a broker that has `count` extra queues or groups with publishing on a broker without them.
 
-    The measurements alternate, so that other load on the machine affects both brokers.
+    `create_extra(number)` creates one extra on the broker of `setting`. `create_lone(client)` creates the queue or
+    topic `name` on a second broker, where it is the only ("lone") one. The measurements alternate, so that other load
+    on the machine affects both brokers.
     """
     if setting.daemon is None:
         raise Refused(f"the case {case} measures the memory of a broker", "leave out --endpoint: it starts its own")
 
+    # Create the extras, and measure the time and memory that they cost.
     rss_bytes = rss_anon_bytes(setting.daemon.pid)
     started_s = monotonic()
     for number in range(count):
@@ -277,6 +292,7 @@ def _compare_with_lone(
     create_rate = count / (monotonic() - started_s)
     rss_growth_bytes = rss_anon_bytes(setting.daemon.pid) - rss_bytes
 
+    # Measure the publishing rate and the latency on both brokers.
     rates: dict[str, list[float]] = {"lone": [], "one of many": []}
     latency_runs: dict[str, list[Measurement]] = {"lone": [], "one of many": []}
     with PrivateDaemon() as daemon, connect(daemon.endpoint) as client:

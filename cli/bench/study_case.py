@@ -50,6 +50,7 @@ def measure_study(setting: Setting) -> Row:
     with PrivateDaemon() as daemon, connect(daemon.endpoint) as client, _track_peak_memory(daemon.pid, row):
 
         def measure(step: str, action: Callable[[], object]) -> None:
+            """Run `action`, and store the CPU time per job of the broker and of this process in `row`."""
             daemon_s = read_cpu_s(daemon.pid)
             client_s = process_time()
             action()
@@ -61,6 +62,7 @@ def measure_study(setting: Setting) -> Row:
         _run_workers(daemon.endpoint, jobs)
         array = client.job_array(f"{QUEUE}/0-{jobs - 1}")
         measure("wait", array.wait)
+        # Read all outcomes. Only a successful job has data that is longer than RESULT_BYTES.
         measure(
             "read",
             lambda: _record_failed_count(
@@ -74,6 +76,7 @@ def measure_study(setting: Setting) -> Row:
 
 
 def _record_failed_count(row: Row, done: int) -> None:
+    """Store the number of failed jobs in `row`. Raise Refused unless it is one in FAIL_EVERY, rounded up."""
     row["failed"] = row["jobs"] - done
     if row["failed"] != -(-row["jobs"] // FAIL_EVERY):
         raise Refused(f"{done} of {row['jobs']} results were read")
@@ -127,8 +130,10 @@ def finish_jobs(ready: Ready, endpoints: list[str], jobs: int) -> None:
                 raise ValueError(f"{jobs} jobs did not come")
             jobs -= len(messages)
 
+            # One job in FAIL_EVERY fails.
             consumer.reject_many([message for message in messages if message.offset % FAIL_EVERY == 0], error="no disk")
             successes = [message for message in messages if message.offset % FAIL_EVERY]
+            # Order the results as if each rank had received every RANKS-th run of RANKS consecutive jobs.
             successes.sort(key=lambda message: (message.offset // RANKS % RANKS, message.offset))
             for first in range(0, len(successes), RESULTS_PER_REQUEST):
                 chunk = successes[first : first + RESULTS_PER_REQUEST]

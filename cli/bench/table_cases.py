@@ -60,11 +60,13 @@ def measure_tables(setting: Setting) -> Row:
         with connect(daemon.endpoint) as client:
             client.create_queue(TABLE + ".queue")
 
+        # Load the table, and measure what it adds to the broker's memory and restart time.
         before_bytes = rss_anon_bytes(daemon.pid)
         (loaded,) = run_processes([(load, (daemon.endpoint, rows, setting.size))], TIMEOUT_S)
         growth_bytes = rss_anon_bytes(daemon.pid) - before_bytes
         restart_s = _time_restart(daemon)
 
+        # In each round, record how long a publisher waits while rows change, and then time some bare LMDB commits.
         endpoints = [daemon.endpoint]
         round_s = seconds / ROUNDS
         with _open_bare_lmdb(daemon.folder, rows, setting.size) as commit:
@@ -109,12 +111,13 @@ def _connect(endpoint: str) -> Iterator[Connection]:
 
 
 def _make_put_request(keys: list[int], value: bytes) -> Request:
+    # Each entry is [table, key, expected version, TTL, lease].
     puts: list[list[Any]] = [[TABLE, _format_key(number), None, None, None] for number in keys]
     return Request("transact", {"put": puts}, wire.pack_payload([values.pack(value)] * len(keys)))
 
 
 def load(ready: Ready, endpoint: str, rows: int, size: int) -> Measurement:
-    """Create the table and write `rows` rows in key order."""
+    """Create the table, write `rows` rows in key order, and return the timing. Raise Refused if rows are missing."""
     value = os.urandom(size)
     with _connect(endpoint) as connection:
         connection.do_all([Request("create", {"name": TABLE, "kind": "table"})])

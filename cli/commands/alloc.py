@@ -57,7 +57,11 @@ def _read_file(ctx: click.Context, param: click.Parameter, path: Path | None) ->
 
 
 def _to_option_value(path: Path, option: click.Parameter, value: Any) -> Any:
-    """Convert a value from the TOML file to its command-line form. A repeatable option accepts a list or one value."""
+    """Convert a value from the TOML file to its command-line form. A repeatable option accepts a list or one value.
+
+    Raise InvalidArgument if the value has the wrong type for the option.
+    """
+    # `nargs == -1` is an argument with any number of values. --tasks takes several modules, separated by commas.
     takes_several = option.nargs == -1 or getattr(option, "multiple", False) or option.name == "tasks"
     values = value if takes_several and isinstance(value, list) else [value]
     if invalid_items := [item for item in values if not isinstance(item, (str, int, float))]:
@@ -233,6 +237,7 @@ def add(options: Options, /, name: str, table: str, replace: bool, **values: Any
     from ...alloc.managers import MANAGERS, check_options, detect_manager
     from ...alloc.records import Records
 
+    # Convert the options to the field names and units of `Allocator`.
     for key in ("time", "idle", "save"):
         values[f"{key}_ms"] = round(values.pop(key) * 1000)
     values |= {"queues": values.pop("queue"), "memory_bytes": values.pop("memory")}
@@ -240,6 +245,7 @@ def add(options: Options, /, name: str, table: str, replace: bool, **values: Any
     values |= {"manager": values["manager"] or detect_manager(), "folder": str(directory.absolute())}
 
     settings = Allocator(**values, resumed_ms=_now_ms())
+    # Reject invalid sbatch or qsub options and invalid grants before anything is stored.
     check_options(MANAGERS[settings.manager], settings.options)
     for grant in settings.scope:
         Grant.parse(grant)
@@ -266,6 +272,7 @@ def list_(options: Options, table: str) -> None:
     with options.connect() as client:
         records = Records(client, table)
         allocators = [records.get(name) for name in records.names()]
+        # The demand has one entry for each kind of job, and `ready` counts the jobs that could start now.
         job_counts = [sum(kind.ready for kind in records.demand(allocator.settings)) for allocator in allocators]
         rows = [
             _make_row(allocator) | {"jobs": job_count}
@@ -288,11 +295,13 @@ def show(options: Options, name: str, table: str) -> None:
     with options.connect() as client:
         records = Records(client, table).get(name)
 
+    # `state` is already in the row, and `resumed_ms` is not a setting that the user chooses.
     settings = {key: value for key, value in records.settings.to_row().items() if key not in ("state", "resumed_ms")}
     row = _make_row(records) | {"settings": settings}
     allocations = [
         allocation.to_row() for allocation in sorted(records.allocations, key=lambda allocation: allocation.made_ms)
     ]
+    # JSON output includes the allocations in the item. Plain output lists them in a table below it.
     output.print_item(row | ({"allocations": allocations} if options.json else {}), options.json)
     if not options.json:
         output.print_section("allocations", allocations, ALLOCATION_COLUMNS)
@@ -343,6 +352,7 @@ def script(options: Options, name: str, table: str) -> None:
 
     with options.connect() as client:
         settings = Records(client, table).get(name).settings
+    # Make up an allocation, with placeholders for its tag and its token.
     allocation = Allocation("TAG", settings.nodes, settings.time_ms, 0, output=output_of(settings, "TAG"))
     output.print_text(script_of(name, settings, allocation, MANAGERS[settings.manager], {"PENSTOCK_TOKEN": "..."}))
 
@@ -392,6 +402,7 @@ def log(options: Options, allocation: str, table: str) -> None:
     if record is None:
         raise NotFound(f"there is no allocation {allocation}", f"`penstock alloc show {name}` lists them")
     if text is None:
+        # The broker has no copy of the output, so read the allocation's output file.
         try:
             text = Path(record.output).read_text(errors="replace")
         except OSError as error:
@@ -461,13 +472,17 @@ def agent(options: Options, once: bool, every: float, table: str) -> int:
     signals = stop_by_signal(stopping.set)
     waits_for_broker = not once and options.timeout is None
     client = connect_when_available(options.connect, stopping) if waits_for_broker else options.connect()
+    # `client` is None if a signal arrived while the agent was waiting for the broker.
     if client is not None:
         with client:
             run_agent(client, options.endpoints, table, every, once, stopping)
-    return SIGNALLED + signals[0] if signals else OK
+    if signals:
+        return SIGNALLED + signals[0]
+    return OK
 
 
 def _update_settings(options: Options, name: str, table: str, **changes: Any) -> None:
+    """Change fields of an allocator's settings, and print the allocator."""
     from dataclasses import replace
 
     from ...alloc.records import Records
@@ -479,7 +494,9 @@ def _update_settings(options: Options, name: str, table: str, **changes: Any) ->
 
 
 def _make_row(records: AllocatorRecords) -> dict[str, Any]:
+    """Return the summary row of an allocator. `working` and `waiting` count its running and its pending nodes."""
     live_allocations = [allocation for allocation in records.allocations if allocation.is_alive]
+    # `started_ms` is 0 until the allocation gets its nodes.
     working_nodes = sum(allocation.nodes for allocation in live_allocations if allocation.started_ms)
     return {
         "name": records.name,

@@ -134,6 +134,7 @@ def verify(options: Options, file: Path | None, data: Path | None, hashes: tuple
     """
     if file is not None and data is not None:
         raise click.UsageError("--file and --data cannot be used together")
+    # The report's `faults` are the invalid records.
     report = _verify_log(options, file, data, hashes)
     if not report.records and not report.faults:
         raise InvalidArgument(
@@ -154,7 +155,11 @@ def verify(options: Options, file: Path | None, data: Path | None, hashes: tuple
 
 
 def _describe_proof(report: Report, is_file: bool) -> str:
-    """Return a sentence that tells the user what `audit verify` has proven about the audit records."""
+    """Return a sentence that tells the user what `audit verify` has proven about the audit records.
+
+    `report.proven` is the number of the last record that matches a hash given with --hash, or 0 if none does. Without
+    such a record, the check only shows that each record contains the hash of the previous one.
+    """
     if report.faults:
         return "nothing, since there are faults"
     if report.proven:
@@ -175,6 +180,10 @@ def _describe_proof(report: Report, is_file: bool) -> str:
 
 
 def _verify_log(options: Options, file: Path | None, data: Path | None, hashes: tuple[str, ...]) -> Report:
+    """Verify the audit log in the exported `file`, in the directory `data`, or else in the running broker.
+
+    Each of `hashes` must be the SHA-256 of one of the records.
+    """
     if file is not None:
         from ...protocol.users.audit import Verifier
 

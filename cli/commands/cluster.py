@@ -90,10 +90,13 @@ def status(options: Options, wait: bool) -> int:
 
 
 def _wait_for_nodes(options: Options) -> ClusterInfo:
-    """Return the primary's view once all nodes have caught up. Raise Timeout after --timeout."""
+    """Return the primary's view once all nodes have caught up. Raise Timeout after --timeout.
+
+    Print the reason for waiting whenever it changes, except with --json.
+    """
     started_s = time.monotonic()
     poll_options = replace(options, timeout=min(options.connect_timeout_s, DEFAULT_TIMEOUT_S))
-    reported = ""
+    reported_obstacle = ""
     while True:
         try:
             earlier = fetch_cluster_info(poll_options)
@@ -112,9 +115,9 @@ def _wait_for_nodes(options: Options) -> ClusterInfo:
                 f"the nodes have not caught up within {options.timeout:g} s: {obstacle}",
                 "do not stop another node yet; `penstock cluster status` shows the lag",
             )
-        if obstacle != reported and not options.json:
+        if obstacle != reported_obstacle and not options.json:
             output.print_note(f"Waiting, because {obstacle}.")
-            reported = obstacle
+            reported_obstacle = obstacle
 
 
 def _find_obstacle(earlier: ClusterInfo, info: ClusterInfo) -> str:
@@ -126,6 +129,7 @@ def _find_obstacle(earlier: ClusterInfo, info: ClusterInfo) -> str:
         return "no primary answers"
     if earlier.role != "primary" or earlier.term != info.term:
         return "the primary is new"
+    # A member's `match` is the index of its last log entry, and `heard_ms` is the time since its last message.
     last_entry = max(member.match or 0 for member in earlier.members)
     for member in info.members:
         if not member.connected:
@@ -219,6 +223,7 @@ def remove(options: Options, node: int | str, yes: bool) -> None:
     with options.connect() as client:
         info = client.cluster()
         if isinstance(node, str) and not _find_members_on_host(info, node):
+            # The host is not a node, so it can only be a host that runs just a pool.
             _remove_pool_host(options, client, node, yes)
             return
 
@@ -240,6 +245,7 @@ def remove(options: Options, node: int | str, yes: bool) -> None:
 
 
 def _remove_pool_host(options: Options, client: Client, host: str, yes: bool) -> None:
+    """Remove a host that runs only a pool, by revoking its token after confirmation."""
     from ..local.pool_host import find_given_token, find_tokens
 
     (name, user), *others = find_tokens(client, host) or [find_given_token(client, host)]
@@ -285,6 +291,7 @@ def snapshot(options: Options, number: int | str | None) -> int:
     Columns: node, applied, floor (the log starts after this entry), entries (number deleted), freed_bytes, ms. The exit
     code is 5 if a node does not answer.
     """
+    # Each node writes its own checkpoint, so connect to the nodes one by one.
     info = fetch_cluster_info(options)
     members = (
         [_find_member(info, number)]
@@ -390,7 +397,10 @@ def crash(options: Options, number: int | str | None, yes: bool) -> None:
 
 
 def fetch_cluster_info(options: Options) -> ClusterInfo:
-    """Return the primary's view of the cluster, or the view of the first node that answers if the primary does not."""
+    """Return the primary's view of the cluster, or the view of the first node that answers if the primary does not.
+
+    Print a note if the node that answered first has been removed from the cluster.
+    """
     with options.connect(read_only=True) as client:
         info = client.cluster()
     # A node that was removed or cut off knows no primary, although the others may have one.
@@ -400,6 +410,7 @@ def fetch_cluster_info(options: Options) -> ClusterInfo:
             if (
                 peer_view
                 and peer_view.primary
+                # Make sure that the answer is from this cluster: it must list the member at the same address.
                 and (member.node, member.listen)
                 in [(other_member.node, other_member.listen) for other_member in peer_view.members]
             ):
@@ -410,9 +421,11 @@ def fetch_cluster_info(options: Options) -> ClusterInfo:
 
     if info.primary is None or info.role == "primary":
         return info
-    # If the primary does not answer, it is down, and the other nodes have not noticed yet.
+    # Ask the primary. If it does not answer, it is down, and the other nodes have not noticed yet.
     peer_view = _fetch_view(options, _find_member(info, info.primary))
-    return peer_view if peer_view and peer_view.term >= info.term and _is_same_cluster(peer_view, info) else info
+    if peer_view and peer_view.term >= info.term and _is_same_cluster(peer_view, info):
+        return peer_view
+    return info
 
 
 def _fetch_view(options: Options, member: MemberInfo) -> ClusterInfo | None:
@@ -432,6 +445,10 @@ def _is_same_cluster(first: ClusterInfo, second: ClusterInfo) -> bool:
 
 
 def _find_member(info: ClusterInfo, node: int | str | None) -> MemberInfo:
+    """Return the member with this node number or on this host.
+
+    Raise NotFound if there is none, and InvalidArgument if the host name matches several members.
+    """
     matches = (
         _find_members_on_host(info, node)
         if isinstance(node, str)
@@ -468,6 +485,10 @@ def _make_member_row(info: ClusterInfo, member: MemberInfo) -> dict[str, Any]:
 
 
 def _fetch_node_row(options: Options, info: ClusterInfo, member: MemberInfo) -> dict[str, Any]:
+    """Ask one node for its status, and return its row for `node list`.
+
+    If the node does not answer, its role is "down" or "waiting", and the row has only what `info` knows about it.
+    """
     row = {"node": member.node, "role": "down", "term": None, "applied": None, "lag": member.lag}
     row |= {"lag_bytes": member.lag_bytes, "heard_ms": member.heard_ms, "pid": None, "endpoint": member.endpoint}
     row["version"] = None
@@ -478,10 +499,12 @@ def _fetch_node_row(options: Options, info: ClusterInfo, member: MemberInfo) -> 
     except PenstockError:
         from ..local.port_checks import first_unreachable  # Imported late to keep startup fast.
 
+        # The second host of a new cluster opens its port, but does not answer until a third host has joined.
         if may_wait(info, member) and not first_unreachable([member.endpoint]):
             return row | {"role": "waiting"}
         return row
 
+    # A learner copies the log but cannot vote yet.
     role = status["role"] if member.voter else "learner"
     if status["failed_entry"] is not None:  # The node has a log entry that it cannot apply.
         role = "failed"

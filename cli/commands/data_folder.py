@@ -62,6 +62,7 @@ def check(options: Options, config: str | None, data: str | None, set_aside: boo
 
 
 def _set_aside(options: Options, settings: Config) -> int:
+    """Move the damaged data out of the broker's database into a file, print what is lost, and return OK."""
     from ...broker.offline.salvage import salvage
 
     salvaged = salvage(settings)
@@ -72,6 +73,7 @@ def _set_aside(options: Options, settings: Config) -> int:
     messages = sum(item.count or 0 for item in salvaged.given_up if item.holds == "messages")
     results = sum(item.count or 0 for item in salvaged.given_up if item.holds == "results")
     output.print_note(f"lost: {messages} messages and {results} results; the damaged bytes are in {salvaged.file}")
+    # `cut` is the index of the entry at which the log was truncated. `behind` counts the intact entries after it.
     if salvaged.cut is not None:
         output.print_note(
             f"the log was cut at entry {salvaged.cut}: {salvaged.behind} undamaged entries after it are lost, too, "
@@ -110,6 +112,7 @@ def backup(options: Options, folder: Path, with_key: bool, config: str | None, d
     directory = Path(settings.node.data)
     key = key_path(settings, source).absolute()
     has_users = (directory / ADDRESS_FILE).exists()
+    # If the node has users, the key must also be the one that belongs to the node's address.
     is_key_found = os.access(key, os.R_OK) and (not has_users or is_key_of(directory / ADDRESS_FILE, read_keys(key)))
     if with_key and has_users and not is_key_found:
         raise InvalidArgument(
@@ -188,9 +191,12 @@ def look(options: Options, folder: Path, command: tuple[str, ...]) -> int:
         hint = "give a backup, a data directory, or the directory that a script has passed to its executor"
         data_folder.check_data(folder, hint)
 
+    # Get a read-only broker for the directory. Its `moment`, if any, is the time of the state that it shows.
     with follow_study(folder.absolute() / OWN) if is_study else shown(folder) as broker:
+        # Drop a leading "--". A leading "penstock" is optional.
         if argv := [argument for index, argument in enumerate(command) if index or argument != "--"]:
             argv = [*PENSTOCK, *(argv[1:] if argv[0] == "penstock" else argv)]
+            # `web` and `top` look like live views, so say that they will not change.
             if broker.moment is not None and argv[len(PENSTOCK) :][:1] in (["web"], ["top"]):
                 output.print_note(f"this shows {folder} as of {broker.moment:%Y-%m-%d %H:%M:%S}, and no later changes")
         else:
@@ -198,4 +204,5 @@ def look(options: Options, folder: Path, command: tuple[str, ...]) -> int:
             output.print_note(f"`penstock` shows {folder}{as_of} now, until `exit`")
             argv = [os.environ.get("SHELL") or "/bin/sh"]
         exit_code = run_in(broker, argv, folder)
+    # A negative exit code is the negated number of the signal that killed the command.
     return exit_code if exit_code >= 0 else SIGNALLED - exit_code

@@ -58,6 +58,7 @@ def events(options: Options, patterns: tuple[str, ...], after: str, about: str |
     with options.connect() as client:
         watch = client.watch(patterns or "*", after=after, about=about)
         signals = stop_by_signal(watch.stop)
+        # A `number` of 0 means no limit.
         while not number or received_count < number:
             event = receive(watch, deadline)
             if event is None:
@@ -71,7 +72,10 @@ def events(options: Options, patterns: tuple[str, ...], after: str, about: str |
 
 
 def receive(stream: Reader[E], deadline: float) -> E | None:
-    """Return the next event or table change. If no broker answers, print one note and keep waiting until `deadline`."""
+    """Return the next event or table change, or None if the stream was stopped or `deadline` has passed.
+
+    If no broker answers, print one note and keep trying. Raise that error if there is still no broker at `deadline`.
+    """
     has_warned = False
     while True:
         try:
@@ -92,6 +96,7 @@ def _print(event: Event, as_json: bool) -> None:
     else:
         if sys.stdout.isatty():
             row["at"] = output.time_of(round(event.at * 1000))
+        # An event is about `count` messages, starting at the offset `first`. Show unused fields as empty.
         row |= {"more": event.more or None, "first": event.first if event.count else None, "count": event.count or None}
         output.print_line("\t".join(output.format_cell(row[column]) for column in COLUMNS))
     sys.stdout.flush()

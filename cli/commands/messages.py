@@ -68,42 +68,52 @@ def push(options: Options, /, name: str, body: str | None, file: Path | None, on
     if "id" in message_options and once is not None:
         raise InvalidArgument("--id and --once cannot be used together", "use only one of them")
 
-    repeated_count = 0
+    already_published_count = 0
     with options.connect() as client, client.producer(name) as producer:
         single_body = (
             (body or "").encode(errors="surrogateescape") if file is None else read_bytes(file, client.max_message)
         )
+        # `--once KEY` makes a repeated command skip the messages that it has already published.
         if body == "-":
             send_all = partial(producer.send_all, once=once, timeout=options.timeout, **message_options)
             receipt = _send_stdin(send_all, once, client.max_message, options.json)
             (sent_count, last_offset) = receipt
-            repeated_count = receipt.repeated
+            already_published_count = receipt.repeated
         elif once is not None:
             receipt = producer.send_all([single_body], once=once, timeout=options.timeout, **message_options)
             (sent_count, last_offset) = receipt
-            repeated_count = receipt.repeated
+            already_published_count = receipt.repeated
         else:
             sent_count = 1
             last_offset = producer.send(single_body, **message_options).wait(timeout=options.timeout)
 
         if options.json:
             extra_fields = {} if last_offset is None else {"last": last_offset}
-            extra_fields |= {} if once is None else {"pushed_before": repeated_count}
+            extra_fields |= {} if once is None else {"pushed_before": already_published_count}
             output.print_json({"name": name, "pushed": sent_count, **extra_fields})
-            warn_of_skipped(once, repeated_count, sent_count, "message", as_json=True)
+            warn_of_skipped(once, already_published_count, sent_count, "message", as_json=True)
         else:
-            new_count = sent_count - repeated_count
+            new_count = sent_count - already_published_count
             summary = "1 message published" if new_count == 1 else f"{new_count} messages published"
-            output.print_note(f"{summary}; {repeated_count} had been published before" if repeated_count else summary)
+            output.print_note(
+                f"{summary}; {already_published_count} had been published before"
+                if already_published_count
+                else summary
+            )
 
 
 def _send_stdin(send_all: Callable[..., Sent], once: str | None, size_max: int, as_json: bool) -> Sent:
-    """Publish the lines of stdin. After a signal, say which line was stored last, and exit."""
+    """Publish the lines of stdin with `send_all`, and return its receipt.
+
+    Without `once`, lines are sent as they arrive. After a signal, say which line was stored last, and exit.
+    """
     from ..common.arriving_lines import READ_BYTES, ArrivingInput, send_arriving  # Imported late to keep startup fast.
 
     source = ArrivingInput(sys.stdin.buffer)
+    # A signal stops the input, which makes the reading raise Interrupted.
     source.signals, stdin = stop_by_signal(source.stop), io.BufferedReader(source, READ_BYTES)
     try:
+        # After an error, the hint shows a pipeline that sends the remaining lines. UTF-16 input needs iconv in it.
         iconv_prefix = "iconv -f UTF-16 -t UTF-8 | " if is_utf16(stdin) else ""
         raw_lines = byte_lines(stdin, size_max=size_max)
         with output.show_count(raw_lines, "lines") as lines, report_stored_lines(once, before_tail=iconv_prefix):
@@ -111,6 +121,7 @@ def _send_stdin(send_all: Callable[..., Sent], once: str | None, size_max: int, 
     except Interrupted as error:
         stored_text = f"lines 1 to {error.stored} are stored; {error.hint}" if once else error.hint
         output.warn(f"{error.message}, and {stored_text if error.stored else 'no line is stored'}", as_json)
+        # Exit with the code for the received signal, which defaults to SIGINT.
         raise click.exceptions.Exit(SIGNALLED + next(iter(source.signals), signal.SIGINT)) from None
 
 
@@ -160,6 +171,7 @@ def pull(
         client.consumer(name, group=group, start=start, lease=lease, prefetch=0) as consumer,
     ):
         consumer._unprotect()  # Messages stay unsettled on purpose, and are not to blame if printing fails.
+        # Keep waiting past the timeout while a delivery is arriving, so that the queue does not look empty.
         consumer._prefetcher.awaits_arrivals = True
         signals = stop_by_signal(consumer.stop)  # After a signal, closing the consumer releases its messages.
         for messages in _receive_batches(consumer, number, wait):
@@ -192,11 +204,13 @@ def message_row(message: Message) -> dict[str, Any]:
         "headers": {name: value for name, value in message.all_headers.items() if name != KEY},
     }
     text = output.text_of(message.body)
+    # `text_of` returns base64 for a body that is not valid UTF-8.
     row["body" if text.encode() == message.body else "body_base64"] = text
     return row
 
 
 def _receive_batches(consumer: Consumer, number: int, wait: float) -> Iterator[list[Message]]:
+    """Yield batches of messages until `number` have arrived (0 means no limit), or none arrives within `wait`."""
     received_count = 0
     while not number or received_count < number:
         messages = consumer.receive_many(min(number - received_count, BATCH_MAX) if number else BATCH_MAX, timeout=wait)

@@ -90,6 +90,7 @@ def show(options: Options, name: str) -> None:
         output.print_item(_make_row(info, options), options.json)
         if not options.json and info.kind == QUEUE and info.tenants:
             rows = (info_row(tenant) | {"name": tenant.name or None} for tenant in info.tenants)
+            # The heading names what the queue is fair to, as set by its option `fair_by`.
             output.print_section(info.options["fair_by"] + "s", rows, ("name", "waiting", "leased"))
 
 
@@ -196,6 +197,7 @@ def peek(options: Options, name: str, limit: int) -> None:
     with options.connect_for_reading() as client:
         items = [message_row(message) for message in client.peek(name, limit=limit)]
         if not options.json:
+            # A body that is not valid UTF-8 comes as `body_base64`. Show only its size.
             for item in items:
                 item.setdefault("body", f"({len(b64decode(item.get('body_base64', '')))} bytes)")
         output.print_rows(items, ("offset", "key", "body"), options.json)
@@ -221,7 +223,8 @@ def configure(options: Options, /, name: str, **values: Any) -> None:
 def _make_row(info: QueueInfo | TopicInfo, options: Options) -> dict[str, Any]:
     """Return a queue's properties for output.
 
-    Text output summarizes the histograms and omits the queue's unnamed group, whose counts equal the queue's.
+    Text output summarizes the histograms and omits the queue's unnamed group, whose counts equal the queue's. It also
+    omits the list of tenants, and `tenant_count` and `blocking_key` if they are None.
     """
     row = info_row(info)
     if not options.json:

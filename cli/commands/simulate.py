@@ -16,9 +16,8 @@ from ..common import output
 from ..common.exit_codes import FAILED, OK
 from ..common.options import Command, Options
 
-HASH_SEED_VARIABLE: Final = (
-    "PYTHONHASHSEED"  # This variable fixes the order in which Python iterates over a set of strings.
-)
+# This variable fixes the order in which Python iterates over a set of strings.
+HASH_SEED_VARIABLE: Final = "PYTHONHASHSEED"
 
 
 class SimulateCommand(Command):
@@ -65,6 +64,7 @@ def simulate(
     Example:
       penstock simulate shop_simulation.py --seeds 5000
     """
+    # Restart Python with a fixed hash seed, so that runs are reproducible. Do not restart under a debugger or tracer.
     if HASH_SEED_VARIABLE not in os.environ and sys.gettrace() is None:
         os.environ[HASH_SEED_VARIABLE] = "0"
         os.execv(sys.executable, [sys.executable, "-P", "-m", "penstock.cli", *sys.argv[1:]])

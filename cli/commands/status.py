@@ -36,6 +36,7 @@ def status(options: Options, is_all: bool) -> None:
     with options.connect(read_only=True) as client:
         broker_status = client.status()
         cluster = client.cluster()
+        # A terminal gets the summary first, and the full status only with --all.
         if sys.stdout.isatty() and not options.json:
             output.print_item(_summarize_status(client, broker_status), False)
             if not is_all:
@@ -65,11 +66,13 @@ def _summarize_status(client: Client, broker_status: Mapping[str, Any]) -> dict[
         if name in broker_status["storage"]
     }
     overview["room_bytes"] = broker_status["storage"].get("room_bytes")
+    # Show these fields only if they report a problem.
     problems = ("failed_entry", "skipped_entries", "stopped_schedules")
     return overview | {name: broker_status[name] for name in problems if broker_status.get(name)}
 
 
 def _describe_pools(client: Client) -> str:
+    """Return a one-line summary of the broker's pools, or the reason why it is unknown."""
     try:
         pools = client.pools()
     except (PermissionDenied, InvalidArgument) as error:  # An old broker does not know the request.
@@ -141,11 +144,15 @@ def health(options: Options, ready: bool, is_all: bool) -> int:
 
 
 def _check_answer(options: Options) -> list[str]:
-    """Return the reason why the broker does not answer, or an empty list. An unusable login is only a warning."""
+    """Return the reason why the broker does not answer, as a list, or an empty list if it answers.
+
+    An unusable stored login, and notices (notifications) that cannot be delivered, are only printed as warnings.
+    """
     from ...client.login.keys import endpoints_despite_login, resolve  # Imported late to keep startup fast.
     from ..common.health import check_liveness, check_liveness_without_login
 
     try:
+        # Resolve the endpoints and the login only to find out whether they are usable.
         resolve(options.endpoint or None, options.user, None, None, 0)
     except (InvalidArgument, NotFound) as error:
         endpoints = endpoints_despite_login(options.endpoint) if options.user is None else None
@@ -163,7 +170,11 @@ def _check_answer(options: Options) -> list[str]:
 
 
 def _find_notice_problems(options: Options, waits_for_primary: bool) -> list[str]:
-    """Return the problems with notices. Only the primary's destinations count, so a replica's answer is not enough."""
+    """Return the problems with delivering notices.
+
+    Only the primary's destinations count, so ask the primary if a replica has pending notices. Without
+    `waits_for_primary`, wait at most a second for the primary.
+    """
     from ..notify.listing import list_delivery_problems, list_pending_notices  # Imported late to keep startup fast.
 
     with options.connect(read_only=True) as client:

@@ -245,8 +245,10 @@ def watch(options: Options, table: str, prefix: str, number: int) -> int:
     with options.connect_for_reading() as client:
         changes = client.table(table).watch(prefix)
         signals = stop_by_signal(changes.stop)
+        # A `number` of 0 means no limit.
         while not number or received_count < number:
             change = receive(changes, deadline)
+            # The watch was stopped by a signal, or --timeout has expired.
             if change is None:
                 break
             received_count += 1
@@ -296,6 +298,7 @@ def import_(options: Options, table: str, replace: bool, once: str | None) -> No
     """
     with options.connect() as client, output.show_count(text_lines(sys.stdin.buffer), "lines") as lines:
         counts = import_rows(client, table, lines, replace, once)
+    # With --once, rows that an earlier run has written are skipped.
     skipped_count = counts.get("written_before", 0)
     warn_of_skipped(once, skipped_count, skipped_count + counts["written"], "row", options.json)
     output.print_item({"name": table, **counts}, options.json)

@@ -62,6 +62,7 @@ def export(options: Options, folder: Path | None, out: Path | None, config: str 
 
     _, settings = load_existing_config(config, data)
     records = read_all(folder or Path(settings.node.data), settings.storage.map_size_bytes)
+    # The first record is the header, which lists what an export does not include.
     header = next(records)
     output.warn(f"the export lacks {'; '.join(header['left_behind'])}", options.json)
 
@@ -112,6 +113,7 @@ def import_(options: Options, users: bool) -> None:
 
     count = _read_line_count(sys.stdin.buffer)
     with options.connect() as client, output.make_progress_bar() as bar, _add_repeat_hint():
+        # A line can hold the largest message with every byte escaped, plus 1 MiB for its other fields.
         lines = text_lines(sys.stdin.buffer, size_max=max(LINE_MAX, ESCAPED_CHARS_MAX * client.max_message + (1 << 20)))
         importer = Importer(client, users, lambda text: output.warn(text, options.json))
         counts = importer.run(bar.track(lines, total=count, description="lines"))
@@ -139,6 +141,7 @@ def _read_line_count(file: BinaryIO) -> int | None:
     if not file.seekable():
         return None
 
+    # Check the start of the first line, look for {"end": COUNT} at the end, and go back to the start.
     start = file.tell()
     is_export = file.read(len(BOM_UTF8 + FIRST_LINE)).removeprefix(BOM_UTF8).startswith(FIRST_LINE)
     file.seek(max(start, file.seek(0, SEEK_END) - LAST_LINE_MAX))
@@ -151,7 +154,11 @@ def _read_line_count(file: BinaryIO) -> int | None:
 
 
 def to_json_record(record: dict[str, Any]) -> dict[str, Any]:
-    """Return an export record with its bytes converted to a form that JSON can hold."""
+    """Return an export record with its bytes converted to a form that JSON can hold. This may modify `record`.
+
+    A table row gets its decoded value. A message body becomes `text`, or `base64` if it is not valid UTF-8. Headers
+    that JSON cannot hold are packed with msgpack and encoded as base64.
+    """
     if "table" in record:
         row = row_fields(record["key"], values.unpack(record["value"]), record.get("expires"))
         return {"table": record["table"], **row}

@@ -84,6 +84,7 @@ def add(options: Options, name: str, roles: tuple[str, ...], no_password: bool, 
             password = ask_password(f"Password for {name}", from_stdin, is_new=True)
             output.print_item(_make_user_row(client.users.add(name, password, roles)), options.json)
             return
+        # Passwords are disabled, so give the user a token instead.
         added = _make_user_row(client.users.add(name, roles=roles))
         output.print_item(added | {"token": client.users.add_token(FIRST_TOKEN, user=name)}, options.json)
         output.print_note(f"Passwords are switched off: {name} logs in with this token, penstock login -")
@@ -149,6 +150,7 @@ def password(options: Options, name: str | None, config: str | None, data: str |
       penstock user password admin --config /etc/penstock/daemon.toml
     """
     uses_node_key = config is not None or data is not None
+    # Both branches return the names of the user's tokens, which a new password does not revoke.
     if name is None or (not uses_node_key and needs_current_password(options, name)):
         name, tokens = change_own_password(options, from_stdin)
         output.print_note("Log in again with the new password: penstock login")
@@ -199,7 +201,10 @@ def _connect_as_node(options: Options, config: str | None, data: str | None) -> 
 
 
 def _wait_for_first_user(options: Options, settings: Config) -> None:
-    """Give a new cluster time to elect a primary, which creates the first user. The node then writes its address."""
+    """Wait until a new cluster has its first user, at most for the connection timeout.
+
+    A new cluster first elects a primary, which creates that user. The node then writes ADDRESS_FILE.
+    """
     directory = Path(settings.node.data)
     if (directory / ADDRESS_FILE).exists():
         return
@@ -212,7 +217,10 @@ def _wait_for_first_user(options: Options, settings: Config) -> None:
 
 
 def _runs_with_logins(settings: Config) -> bool:
-    """Return whether the node runs and requires logins. It may have other settings, if only --data was given."""
+    """Return whether the node is running and requires logins.
+
+    If only --data was given, the running node may have other settings than `settings`, so its endpoints are asked too.
+    """
     from ...client.connection.credentials import query_mechanism  # Imported late to keep startup fast.
 
     directory = Path(settings.node.data)
@@ -222,11 +230,12 @@ def _runs_with_logins(settings: Config) -> bool:
         endpoints = (directory / ENDPOINT_FILE).read_text().split()
     except FileNotFoundError:  # The node does not listen yet.
         return settings.has_users
+    # CURVE is ZeroMQ's mechanism for encryption and authentication, which only a broker with users offers.
     return settings.has_users or "CURVE" in map(query_mechanism, endpoints)
 
 
 def _explain_missing_users(settings: Config) -> NotFound:
-    """Return the error for a node that has not written its address."""
+    """Return the error for a node that has no users: its cluster has not formed yet, or logins are not enabled."""
     directory = Path(settings.node.data)
     is_in_cluster = settings.has_users and len(settings.cluster.peers) > 1
     if is_in_cluster or _runs_with_logins(settings):
@@ -295,7 +304,8 @@ def delete_user(options: Options, name: str, heir: str | None, yes: bool) -> Non
       penstock user delete admin --hand-over-to maria
     """
     with options.connect() as client:
-        client.users.get(name)
+        client.users.get(name)  # Fail early if there is no such user.
+        # "Belongings" are what ends with the user, such as schedules and tokens. With --hand-over-to, `heir` gets them.
         belongings = Belongings.fetch(client, name)
         if heir is not None:
             heir_token_names = {heir_token.name for heir_token in client.users.tokens(heir)}
@@ -311,6 +321,7 @@ def delete_user(options: Options, name: str, heir: str | None, yes: bool) -> Non
             )
             belongings = belongings._replace(schedules=())
 
+        # Before asking for confirmation, list what ends with the user and what goes on without the user.
         if not yes and (lines := [*belongings.format_lines()]):
             output.print_note("\n  ".join([f"With {name} end:", *lines]))
             if heir is None:
@@ -323,6 +334,7 @@ def delete_user(options: Options, name: str, heir: str | None, yes: bool) -> Non
                 "\n  ".join([f"These go on without {name} (`penstock job cancel ID` stops jobs):", *lines])
             )
 
+        # A script cannot confirm, so it stops after the handover.
         if heir is not None and not yes and not sys.stdin.isatty():
             output.print_note(
                 f"{name} is still there. When nothing needs the old tokens any more: penstock user delete {name}"
@@ -335,15 +347,20 @@ def delete_user(options: Options, name: str, heir: str | None, yes: bool) -> Non
 
 
 def _find_leftovers(client: Client, name: str) -> dict[str, list[str]]:
-    """Return the ids of a user's unfinished jobs, and of the jobs that the user watches."""
+    """Return the ids of a user's unfinished jobs, and of the jobs that the user watches.
+
+    The keys are "unfinished_jobs" and "watches", and a key without ids is omitted. A watch is a request to be notified
+    about a job.
+    """
     # Imported late to keep startup fast.
     from ...client.alerts import count_unfinished
     from ...client.types.job_ids import array_id, spans_of
     from ..notify.listing import list_pending_notices
 
-    jobs = []
+    array_ids = []
     for queue in client.overview().queues.values():
         offsets: list[int] = []
+        # `after` is the cursor of the search: -1 at the start, and None when there is nothing more to read.
         after = -1 if queue.kind == QUEUE and count_unfinished(queue) else None
         while after is not None:
             page = client.search_jobs(queue.name, status="unfinished", submitter=name, limit=1000, after=after)
@@ -351,10 +368,11 @@ def _find_leftovers(client: Client, name: str) -> dict[str, list[str]]:
             user_jobs = (job for job in page.jobs if (job.submitter or "").partition(" (")[0] == name)
             offsets += (int(job.id.rpartition("/")[2]) for job in user_jobs)
             after = page.next
-        jobs += [array_id(queue.name, spans_of(sorted(offsets)))] if offsets else []
+        # Combine the offsets into one job array id for the queue.
+        array_ids += [array_id(queue.name, spans_of(sorted(offsets)))] if offsets else []
 
     watches = [f"{row['about']} (to {row['to']})" for row in list_pending_notices(client) or () if row["user"] == name]
-    return {kind: ids for kind, ids in (("unfinished_jobs", jobs), ("watches", watches)) if ids}
+    return {kind: ids for kind, ids in (("unfinished_jobs", array_ids), ("watches", watches)) if ids}
 
 
 user.add_command(make_hidden_alias(delete_user, "remove"))
@@ -492,24 +510,25 @@ def add_token(
       penstock token add rescue --of admin --config /etc/penstock/daemon.toml
     """
     with _connect_for_tokens(options, owner, config, data) as client:
+        # An admin's token that can start commands may exceed its scope; see UNCONFINED_WARNING.
         # This is looked up first, so that an error cannot lose the token, which is printed only once.
         exceeds_scope = (
             _is_narrow_push_scope(scope) and _belongs_to_admin(client, owner) and _may_start_commands(client, scope)
         )
-        text = client.users.add_token(name, scope or None, ttl, owner)
+        token_text = client.users.add_token(name, scope or None, ttl, owner)
 
     if exceeds_scope:
         output.warn(UNCONFINED_WARNING, options.json)
     if config is not None or data is not None:
         # Put the broker's advertised address in the token. The address that this command connected to, such as 0.0.0.0,
         # may not work from other machines.
-        published = (find_data_directory(load_existing_config(config, data)[1]) / ADDRESS_FILE).read_text()
-        text = str(Token.parse(text)._replace(address=Address.parse(published)))
+        advertised_address = (find_data_directory(load_existing_config(config, data)[1]) / ADDRESS_FILE).read_text()
+        token_text = str(Token.parse(token_text)._replace(address=Address.parse(advertised_address)))
 
     if options.json:
-        output.print_json({"name": name, "token": text})
+        output.print_json({"name": name, "token": token_text})
     else:
-        output.print_line(text)
+        output.print_line(token_text)
 
 
 def _is_narrow_push_scope(scope: Sequence[str]) -> bool:
@@ -525,6 +544,7 @@ def _may_start_commands(client: Client, scope: Sequence[str]) -> bool:
 
     queues = {COMMANDS_QUEUE}
     with suppress(PermissionDenied, ProtocolError):  # The pools may be hidden, or the broker too old to list them.
+        # An "offer" describes one pool. Its `runs` are (queue, task) pairs, and COMMAND is the task that runs commands.
         queues |= {queue for offer in client._run(list_pool_offers()) for queue, task in offer.runs if task == COMMAND}
 
     grants = [Grant.parse(text) for text in scope if text.partition(":")[0] == PUSH]

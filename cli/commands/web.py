@@ -121,10 +121,12 @@ def web(
         raise Refused(f"{error.name} is not installed", install_hint("web")) from error
 
     _check_options(root_path, cors_origin, trace_url, tls_cert, tls_key)
+    # `address` is set only if the broker has users. Otherwise, a secret key in the URL protects the console.
     endpoints, address = _resolve_broker(options)
     listener = _open_listener(listen, address is not None, tls_cert is not None or behind_proxy, beside_daemon)
     key = load_console_key(key_file) if address is None else ""
 
+    # Configure the application and the server. `names` are the host names that browsers may use.
     host = tuple(map(parse_host_name, host))
     names = LOCAL_NAMES | {socket.gethostname().lower(), *host}
     read_address = partial(_read_current_address, options)
@@ -142,6 +144,7 @@ def web(
         timeout_graceful_shutdown=2,
     )
 
+    # Load the configuration now, so that an unusable certificate fails before the URL is printed.
     try:
         config.load()
     except ssl.SSLError as error:
@@ -149,6 +152,7 @@ def web(
             f"tls_cert {tls_cert} cannot be used: {error}", "give a certificate and its key"
         ) from error
 
+    # Print the console's URL.
     url = (
         _format_url(listener, "https" if tls_cert else "http", host) + root_path + "/" + (f"?key={key}" if key else "")
     )
@@ -161,6 +165,7 @@ def web(
         output.print_line(url)
 
     raise_file_limit()
+    # Reload the certificate on SIGHUP, which Windows does not have.
     if tls_cert is not None and (context := config.ssl) is not None and hasattr(signal, "SIGHUP"):
         signal.signal(signal.SIGHUP, lambda *_: load_certificate(context, tls_cert, tls_key))
     uvicorn.Server(config).run(sockets=[listener])
@@ -169,9 +174,8 @@ def web(
 def load_certificate(context: ssl.SSLContext, cert: str, key: str | None) -> None:
     """Reload the TLS certificate for new connections. Keep the old certificate if the new one is unusable."""
     try:
-        ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(
-            cert, key
-        )  # Try a throwaway SSL context first, because a failed load leaves a context half changed.
+        # Try a throwaway SSL context first, because a failed load leaves a context half changed.
+        ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(cert, key)
         context.load_cert_chain(cert, key)
     except OSError as error:  # This includes ssl.SSLError.
         output.print_note(f"The certificate stays as it was: {cert} cannot be used: {error}")
@@ -209,6 +213,7 @@ def parse_host_name(host: str) -> str:
 def _check_options(
     root_path: str, origins: tuple[str, ...], trace_url: str, tls_cert: str | None, tls_key: str | None
 ) -> None:
+    """Raise InvalidArgument if an option of `penstock web` is malformed, or if --tls-key lacks --tls-cert."""
     if not ROOT_PATH.fullmatch(root_path):
         raise InvalidArgument(f"root_path is {root_path!r}", "give a path such as /penstock, without a trailing slash")
     for origin in origins:
@@ -223,7 +228,11 @@ def _check_options(
 
 
 def _resolve_broker(options: Options) -> tuple[tuple[str, ...], str | None]:
-    """Return `(endpoints, None)` for a broker without users, or `((), address)` for a broker with users."""
+    """Return `(endpoints, None)` for a broker without users, or `((), address)` for a broker with users.
+
+    An address is a string with the endpoints and public keys of the nodes. It comes from --endpoint or from the current
+    login. Raise Unauthenticated if the broker has users but its address is unknown.
+    """
     from ...client.connection.credentials import query_mechanism
     from ...client.login.discovery import address_in
     from ...client.login.keys import resolve  # Imported late to keep startup fast.
@@ -233,6 +242,7 @@ def _resolve_broker(options: Options) -> tuple[tuple[str, ...], str | None]:
     endpoints, credentials = resolve([*options.endpoint] or None, options.user, None, None, 0)
     if credentials is not None:
         return (), str(credentials.token.address)
+    # CURVE is ZeroMQ's mechanism for encryption and authentication, which only a broker with users offers.
     if "CURVE" in map(query_mechanism, endpoints):
         raise Unauthenticated(
             f"the broker at {' '.join(endpoints)} has users",
@@ -254,6 +264,7 @@ def _open_listener(listen: str, has_users: bool, is_encrypted: bool, any_port: b
     host, port = host_and_port(listen, LISTEN)
     try:
         family, *_, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
+        # `address` is (IP address, port, ...). Other machines may connect only to a broker with users, and with TLS.
         if not ip_address(address[0]).is_loopback:
             if not has_users:
                 raise Refused(

@@ -25,10 +25,14 @@ class ArrivingInput(io.RawIOBase):
     """A file that calls `before_read` while it waits for data. It uses a thread, because Windows cannot poll pipes."""
 
     def __init__(self, file: BinaryIO) -> None:
+        # Called with False before each read, and with True whenever no data has arrived for BATCH_WAIT_S.
         self.before_read: Callable[[bool], None] = lambda is_paused: None
         self.signals: Sequence[int] = ()  # After a signal, the end of the file may be in the middle of a line.
+        # The data that the thread has read ahead. b"" marks the end of the file, and an exception is raised in turn.
         self._chunks: Queue[bytes | BaseException] = Queue(CHUNKS_AHEAD)
-        self._current_chunk: bytes | BaseException | None = None
+        self._current_chunk: bytes | BaseException | None = (
+            None  # The unread rest of a chunk, or None if there is none.
+        )
         # Python cannot exit while a thread holds the lock of a buffered stdin.
         threading.Thread(target=self._read_ahead, args=(getattr(file, "raw", file),), daemon=True).start()
 
@@ -40,6 +44,10 @@ class ArrivingInput(io.RawIOBase):
         self._chunks.put(Interrupted(STOPPED_MESSAGE))
 
     def readinto(self, buffer: WriteableBuffer) -> int:
+        """Wait for data, copy it into `buffer`, and return the number of bytes, or 0 at the end of the file.
+
+        Raise Interrupted after `stop` or a signal, and re-raise any error of the reading thread.
+        """
         self.before_read(False)
         while self._current_chunk is None:
             try:
@@ -55,7 +63,8 @@ class ArrivingInput(io.RawIOBase):
         view = memoryview(buffer)
         count = min(len(chunk), len(view))
         view[:count] = chunk[:count]
-        self._current_chunk = (chunk[count:] or None) if chunk else chunk  # The end of the file stays.
+        # Keep the rest of the chunk. At the end of the file, keep b"", so that later reads also return 0.
+        self._current_chunk = (chunk[count:] or None) if chunk else chunk
         return count
 
     def _read_ahead(self, file: BinaryIO) -> None:
@@ -68,18 +77,21 @@ class ArrivingInput(io.RawIOBase):
 
 
 def send_arriving(source: ArrivingInput, lines: Iterator[bytes], send_all: Callable[[Iterable[bytes]], Sent]) -> Sent:
-    """Send the `lines` of `source` in order, each within about 2 * BATCH_WAIT_S.
+    """Send the `lines` of `source` in order, each within about 2 * BATCH_WAIT_S, and return the total receipt.
 
-    Errors are as for `Producer.send_all`.
+    Lines are collected, and `source` triggers the sending before it reads more. Errors are as for `Producer.send_all`:
+    their `stored` counts all lines that were stored.
     """
     pending_lines: list[bytes] = []
     # An empty call checks the options.
     sent = send_all(())
-    due_s = 0.0
-    size = 0
+    due_s = 0.0  # The monotonic time at which the pending lines must be sent.
+    size = 0  # An upper bound on the bytes that were read since the last batch.
 
     def send_if_due(is_paused: bool) -> None:
+        """Send the pending lines if the input has paused, if they fill a batch, or if they have waited long enough."""
         nonlocal sent, due_s, size
+        # Each call precedes a read of at most READ_BYTES.
         size += READ_BYTES
         if is_paused or size >= PART_BYTES or len(pending_lines) >= PART_MAX or time.monotonic() >= due_s:
             batch = [*pending_lines]
@@ -95,7 +107,8 @@ def send_arriving(source: ArrivingInput, lines: Iterator[bytes], send_all: Calla
         try:
             for line in lines:
                 pending_lines.append(line)
-        except (Interrupted, TooLarge):  # After a refused batch, nothing is waiting.
+        # Send the complete lines that came before the error. If a batch was refused, no lines are pending.
+        except (Interrupted, TooLarge):
             send_if_due(True)
             raise
         send_if_due(True)

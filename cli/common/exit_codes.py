@@ -69,12 +69,14 @@ def stop_by_signal(stop: Callable[[], None]) -> list[int]:
     reader, writer = socket.socketpair()  # Windows does not accept a pipe as the wakeup descriptor.
     writer.setblocking(False)
 
+    # Record the signal, and make the next one raise KeyboardInterrupt.
     def handle(number: int, frame: FrameType | None) -> None:
         received.append(number)
         for stop_signal in (signal.SIGINT, signal.SIGTERM):
             signal.signal(stop_signal, signal.default_int_handler)
 
     def stop_when_signalled() -> None:
+        # This blocks until the interpreter writes a signal to the wakeup descriptor.
         reader.recv(1)
         reader.detach()  # Keep the socket open, because later signals are written to it too.
         stop()
@@ -101,6 +103,11 @@ def print_error(error: Exception, as_json: bool) -> None:
 
 
 def _describe_error(error: Exception) -> dict[str, Any]:
+    """Return an error as a dictionary with `code`, `message`, `hint` and `retryable`.
+
+    The error of a failed job adds `traceback` and `rank`. A job that was cancelled because of a failed job gets that
+    job's `traceback`.
+    """
     body: dict[str, Any] = {"code": type(error).__name__, "message": str(error), "hint": "", "retryable": False}
     if isinstance(error, PenstockError):
         body |= {"code": error.code, "message": error.message, "hint": error.hint, "retryable": error.retryable}

@@ -13,7 +13,10 @@ if TYPE_CHECKING:
 
 
 def warn_of_exposure(client: Client, pool: str, queues: Collection[str]) -> Iterator[str]:
-    """Yield a warning if users other than admins may push to these queues. Only admins can find that out."""
+    """Yield a warning if users other than admins may push to `queues`, whose `pool` runs code with the node's key.
+
+    Yield nothing if the client may not list the users and roles, which only admins may.
+    """
     try:
         roles = {role.name: role.grants for role in client.users.roles()}
         users = client.users.list()

@@ -28,8 +28,10 @@ def make_flag(name: str, kind: Kind, help: str, default: str = "") -> Decorator:
 
     A nullable option also accepts the word `none`, which means no limit.
     """
+    # `Nullable` wraps the actual type. `OneOf` is a choice among fixed words, which click lists by itself.
     if is_nullable := isinstance(kind, Nullable):
         kind = kind.kind
+    # Replace the help's final period.
     help_text = f"{help[:-1]}, or none." if is_nullable and not isinstance(kind, OneOf) else help
     # Add an example to the help text, unless a numeric default already serves as one.
     if kind.example and not default[:1].isdigit():
@@ -37,12 +39,14 @@ def make_flag(name: str, kind: Kind, help: str, default: str = "") -> Decorator:
     help_text += f"  [default: {default}]" if default else ""
 
     def convert(text: str) -> Any:
+        """Validate the flag's text, and return the value for the client, or NO_LIMIT for the word `none`."""
         if is_nullable and normalize_text(text).lower() == NONE:
             return NO_LIMIT
         if isinstance(kind, Milliseconds):
             duration(text)  # Validate here first, because the error from `pack` would mention Python's timedelta.
         value = int(text) if type(kind) is Integer and text.isdecimal() else text
         try:
+            # Pack the value only to validate it. The client packs it again when it sends the request.
             kind.pack(value, "value")
         except InvalidArgument as error:
             raise click.BadParameter(str(error)) from error
@@ -79,6 +83,7 @@ def queue_flags(kind: str, is_creating: bool) -> Decorator:
     flags = [
         make_flag(option.user_name, option.kind, option.help, _format_default(option) if is_creating else "")
         for option in OPTIONS.values()
+        # `of` names the types that have the option, and a `fixed` option can only be set at creation.
         if kind in option.of and (is_creating or not option.fixed)
     ]
     if not is_creating:

@@ -78,6 +78,7 @@ def check_whole_broker(options: Options, cluster: ClusterInfo) -> list[str]:
 
     Also print warnings. `cluster` may come from a node that knows no primary.
     """
+    # Print the cluster's own warning, if it has one, and a warning for each slow disk.
     for text in filter(None, (cluster.warning, *find_slow_disks(options, cluster))):
         output.warn(text, options.json)
     if cluster.primary is None:
@@ -101,9 +102,11 @@ def _format_alert(alert: alerts.Alert) -> str:
 
 
 def _collect_alerts(client: Client) -> Iterator[alerts.Alert]:
+    """Yield the problems of the storage, the nodes, the pools, the schedules, the clients and the queues."""
     status = client.status()
     pools = client.pools()
     if status["storage"].get("refuses_results"):
+        # The arguments are the alert's kind, name, text, whether it is serious, and the command that helps.
         yield alerts.Alert(alerts.CLUSTER, "Storage", REFUSES_RESULTS, True, "penstock job forget --help")
         yield from _find_held_result_alerts(client, pools)
 
@@ -117,10 +120,14 @@ def _collect_alerts(client: Client) -> Iterator[alerts.Alert]:
 
 
 def _find_held_result_alerts(client: Client, pools: Sequence[PoolInfo]) -> Iterator[alerts.Alert]:
-    """Name the jobs whose workers wait for room in the storage."""
+    """Yield an alert for each job whose worker holds a result that the full storage refuses.
+
+    Only the DETAILS_MAX jobs that have been running the longest are checked.
+    """
     workers = sorted(
         (worker for pool in pools for worker in pool.workers if worker.queue), key=lambda worker: worker.since_ms or 0
     )
+    # The ranks of an MPI job all report the same job, so remove duplicates but keep the order.
     for id in [*dict.fromkeys(f"{worker.queue}/{worker.offset}" for worker in workers)][:DETAILS_MAX]:
         with suppress(NotFound, PermissionDenied):  # The queue has just been deleted, or the job is another user's.
             for reason in client.job(id).explain():
@@ -129,6 +136,11 @@ def _find_held_result_alerts(client: Client, pools: Sequence[PoolInfo]) -> Itera
 
 
 def _find_queue_alerts(client: Client, pools: Sequence[PoolInfo], now_ms: int) -> Iterator[alerts.Alert]:
+    """Yield the problems of queues and topics, with their causes where these can be found.
+
+    Details are requested only for the first DETAILS_MAX alerts. Later alerts get a cause only if their queue is stuck,
+    which means that it is full or that one key holds up the others.
+    """
     rows = client.overview().queues.values()
     # The counts alone show neither that a queue is full nor that a key holds it up.
     stuck_queues: dict[str, QueueInfo | TopicInfo] = {
@@ -141,6 +153,7 @@ def _find_queue_alerts(client: Client, pools: Sequence[PoolInfo], now_ms: int) -
                     stuck_queues[row.name] = info
 
     for index, alert in enumerate(alerts.find_queue_alerts(rows, stuck_queues)):
+        # The description of a stuck queue is already known, so it costs no request.
         if index >= DETAILS_MAX and alert.name in stuck_queues:
             alert = alerts.add_cause(alert, stuck_queues[alert.name], pools, now_ms)
         elif index < DETAILS_MAX:
@@ -165,6 +178,7 @@ def with_health(app: App, options: Options) -> App:
     options = replace(options, timeout=READY_S)
 
     def handle_request(environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
+        """Answer /healthz and /readyz with a JSON report, and pass all other requests to `app`."""
         path = environ.get("PATH_INFO")
         if path not in ("/healthz", "/readyz"):
             return app(environ, start_response)

@@ -1,4 +1,8 @@
-"""The warnings of `penstock health --all` about things that still work, but need attention."""
+"""The warnings of `penstock health --all` about things that still work, but need attention.
+
+An "offer" (`PoolOffer`) is the broker's entry for one pool. Its `runs` are the (queue, task) pairs that the pool
+serves, and `info.code` identifies the version of the code that the pool has loaded.
+"""
 
 from __future__ import annotations
 
@@ -35,17 +39,19 @@ def find_warnings(client: Client) -> Iterator[str]:
         text = (
             f"the pool of {pool['tasks']} on {pool['host']} keeps failing to start: {pool['why']} (see that host's log)"
         )
+        # The reason comes from the pool, so keep control characters away from the terminal.
         yield "".join(char if char.isprintable() else " " for char in text)
 
 
 def find_slow_disks(options: Options, cluster: ClusterInfo) -> Iterator[str]:
-    """Ask each living node about its disk, and yield the warnings. This needs no primary."""
+    """Yield a warning for each answering node whose disk is slow or could not be checked. This needs no primary."""
     with options.connect(read_only=True) as client:
         first_status = client.status()
 
     for member in filter(cluster.answers, cluster.members):
         status = first_status
         disk = f"the disk of node {name_node(member)}"
+        # `first_status` is from whichever node answered first. Ask each other node directly.
         if member.node != first_status["node"] and member.endpoint:
             try:
                 with replace(options, endpoint=(member.endpoint,)).connect(read_only=True) as client:
@@ -67,6 +73,7 @@ def _check_code(client: Client, offers: Sequence[PoolOffer]) -> Iterator[str]:
 
 
 def _check_waits(client: Client, offers: Sequence[PoolOffer]) -> Iterator[str]:
+    """Yield a warning for each job that has failed on a pool's host, and whose last attempt waits for another host."""
     for offer in offers:
         for queue, offset, hosts, remaining_ms in offer.waits:
             job = f"the job {queue}/{offset}"
@@ -91,10 +98,13 @@ def _check_exposure(client: Client, offers: Sequence[PoolOffer]) -> Iterator[str
 
 
 def _check_tokens(client: Client, offers: Sequence[PoolOffer]) -> Iterator[str]:
+    """Yield a warning for each pool whose token expires within EXPIRY_WARNING_MS."""
     from ...alloc.script import job_name
 
     for offer in offers:
-        # The token of an allocation lasts as long as the allocation, and is not meant to be renewed.
+        # `offer.token` is (name, expiry time in ms), if the token expires. The token of an allocation lasts as long as
+        # the allocation, and is not meant to be renewed. Its pools are named ALLOCATOR/TAG, and the token is named
+        # after the batch job.
         is_allocated = (
             offer.token and offer.token[0] == job_name(offer.info.name.rpartition("/")[2]) and "/" in offer.info.name
         )
@@ -106,10 +116,14 @@ def _check_tokens(client: Client, offers: Sequence[PoolOffer]) -> Iterator[str]:
 
 
 def _compare_code(client: Client, queue: str, offers: Sequence[PoolOffer]) -> Iterator[str]:
-    """Warn if two pools have a task in common, and different versions of a module that both have loaded."""
+    """Yield a warning for each two code versions that run the same task of `queue` with different modules.
+
+    Two versions count as the same if all modules that both have loaded are identical.
+    """
     from ...client.code.comparing import parse_digests
     from ...client.connection.operations import fetch_pool_code
 
+    # Group the pools by code version. Built-in tasks, which have a pool option, are ignored.
     tasks_by_code = dict[str, set[str]]()
     hosts_by_code = dict[str, set[str]]()
     for offer in offers:
@@ -117,12 +131,14 @@ def _compare_code(client: Client, queue: str, offers: Sequence[PoolOffer]) -> It
             tasks_by_code.setdefault(offer.info.code, set()).update(queue_tasks)
             hosts_by_code.setdefault(offer.info.code, set()).add(offer.info.host)
 
+    # If there are several versions, fetch the digest of each module of each version.
     digests_by_code = dict[str, dict[str, str]]()
     if len(tasks_by_code) > 1:
         for code in tasks_by_code:
             with suppress(InvalidArgument, NotFound):  # The broker is too old, or the queue has just been deleted.
                 digests_by_code[code] = parse_digests(client._run(fetch_pool_code(queue, code))["modules"])
 
+    # Compare the versions in pairs. A version whose digests are unknown counts as different.
     for first_code, second_code in combinations(sorted(tasks_by_code), 2):
         first_digests = digests_by_code.get(first_code)
         second_digests = digests_by_code.get(second_code)

@@ -53,6 +53,7 @@ def choose_error_stream(arguments: Sequence[str]) -> TextIO:
 def _runs_service(arguments: Sequence[str]) -> bool:
     """Return whether the command runs a broker or a pool. It may have failed before click has parsed `arguments`."""
     argv = [*arguments]
+    # Skip the options before the command, with their values.
     while argv and argv[0].startswith("-"):
         option = argv.pop(0)
         if option in OPTIONS_WITH_VALUES:

@@ -31,6 +31,7 @@ _PYTHON_LITERALS: Final = {"True": "true", "False": "false", "None": "null"}
 def parse_json(text: str, name: str, hint: str = EXAMPLE, levels: int = LEVELS_MAX) -> Any:
     """Parse JSON that is nested at most `levels` deep, or raise InvalidArgument. `name` labels the input in errors."""
     try:
+        # Skip a byte order mark.
         value = json.loads(text.removeprefix("\ufeff"))
     except RecursionError as error:
         raise _make_depth_error(name, levels) from error
@@ -41,6 +42,7 @@ def parse_json(text: str, name: str, hint: str = EXAMPLE, levels: int = LEVELS_M
             hint if suggestion is None else f"did you mean {suggestion[:SUGGESTION_MAX]}",
         ) from error
 
+    # Counting the brackets is a cheap upper bound, which usually saves walking through the value.
     if text.count("[") + text.count("{") > levels and _count_levels(value) > levels:
         raise _make_depth_error(name, levels)
     return value
@@ -54,6 +56,7 @@ def parse_value(text: str, name: str, hint: str) -> Any:
     try:
         return parse_json(text, name)
     except InvalidArgument as error:
+        # Re-raise the errors about too deep nesting. Only the other errors mean that the text is not JSON.
         if isinstance(error.__cause__, RecursionError) or error.__cause__ is None:
             raise
         suggestion = repair_json(text)
@@ -69,6 +72,7 @@ def repair_json(text: str) -> str | None:
     Return None if `text` is something else, such as `10.0.0.1` or `[draft] call back`.
     """
     text = _straighten_quotes(text)
+    # Only an object, a list or a quoted string can be repaired, so look at the first and last characters.
     if text[:1] + text[-1:] not in ("{}", "[]", '""', "''"):
         return None
     if text[0] == "[" and "," not in text and not set(text) & {'"', "'", "{"}:
@@ -107,10 +111,15 @@ def _make_depth_error(name: str, levels: int) -> InvalidArgument:
 
 
 def _repair_token(match: re.Match[str]) -> str:
-    """Convert one token of almost valid JSON to valid JSON."""
+    """Convert one token of almost valid JSON, matched by `_TOKEN`, to valid JSON.
+
+    A single-quoted string gets double quotes, and a trailing comma is dropped. A bare word is kept if it is valid JSON,
+    translated if it is True, False or None, and quoted otherwise. A double-quoted string is kept.
+    """
     kind = match.lastgroup
     token = match[0]
     if kind == "single":
+        # Strip the quotes and undo the backslash escapes.
         return json.dumps(re.sub(r"\\(.)", r"\1", token[1:-1]), ensure_ascii=False)
     if kind == "comma":
         return ""

@@ -45,7 +45,7 @@ class Belongings(NamedTuple):
 
     def format_lines(self) -> Iterator[str]:
         """Yield a line of text for each schedule, token, pool and connection, to show before the user is deleted."""
-        pools = {pool.client for pool in self.pools}
+        pool_client_ids = {pool.client for pool in self.pools}
         yield from _limit_lines(
             f"the schedule {schedule.name}, which creates jobs in {schedule.queue}" for schedule in self.schedules
         )
@@ -54,11 +54,12 @@ class Belongings(NamedTuple):
             f"the pool {pool.name} on {pool.host}, which works on {', '.join(pool.queues)} and has "
             f"{count_text(pool.in_hand)} jobs" for pool in self.pools
         )  # fmt: skip
+        # List the other connections. Multiplying a string by a boolean keeps it only if the boolean is true.
         yield from _limit_lines(
             f"the connection of {client.name}"
             + (f", which has {count_text(client.leased)} messages" * bool(client.leased))
             for client in self.clients
-            if client.id not in pools
+            if client.id not in pool_client_ids
         )
 
     def names(self) -> dict[str, list[str]]:
@@ -101,6 +102,7 @@ def hand_over(client: Client, belongings: Belongings, user: str, heir: str) -> d
     for schedule in belongings.schedules:
         client.schedules.give(schedule.name, heir)
 
+    # Replace each unexpired token with one that has the same scope and expiry time.
     now_ms = round(time.time() * 1000)
     used_names = {heir_token.name for heir_token in client.users.tokens(heir)}
     new_tokens: dict[str, str] = {}
@@ -113,6 +115,7 @@ def hand_over(client: Client, belongings: Belongings, user: str, heir: str) -> d
             )
             used_names.add(name)
 
+    # A pool that runs with the user's login has no token to replace, so create one for the queues of each host.
     for host, queues in _find_login_pool_queues(belongings).items():
         name = _choose_free_name(f"pool-{host}", user, used_names | new_tokens.keys())
         new_tokens[name] = client.users.add_token(name, [f"{PULL}:{queue}" for queue in sorted(queues)], user=heir)
@@ -122,6 +125,11 @@ def hand_over(client: Client, belongings: Belongings, user: str, heir: str) -> d
 def _check_hand_over(
     client: Client, belongings: Belongings, users: dict[str, UserInfo], user: UserInfo, heir: UserInfo
 ) -> None:
+    """Raise InvalidArgument unless `heir` can take over the schedules, tokens and pools of `user`.
+
+    `heir` must be another user who is not disabled, and `user` must not be the last admin. `heir` also needs each grant
+    that the belongings use and that `user` has.
+    """
     if heir.name == user.name or heir.disabled:
         reason = "is disabled" if heir.disabled else "is the user being deleted"
         raise InvalidArgument(f"{heir.name} {reason}", "name the user who takes over")
@@ -131,6 +139,7 @@ def _check_hand_over(
         raise InvalidArgument(f"{user.name} is the last admin", "give another user the role admin first")
 
     roles = {role.name: [*map(Grant.parse, role.grants)] for role in client.users.roles()}
+    # Collect the grants of all roles, for each of the two users.
     user_grants, heir_grants = ([*chain.from_iterable(roles[name] for name in person.roles)] for person in (user, heir))
     missing = [
         str(grant)

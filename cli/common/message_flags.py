@@ -47,6 +47,7 @@ def schedule_flags(function: Decorated) -> Decorated:
 
 
 def _make_flags(names: Iterable[str]) -> Iterator[Decorator]:
+    """Yield the click options --header and --key, and one option for each message property in `names`."""
     yield click.option(
         "--header",
         "headers",
@@ -69,4 +70,5 @@ def _make_flags(names: Iterable[str]) -> Iterator[Decorator]:
         elif name == "after":
             yield click.option("--after", multiple=True, metavar="ID", help=f"{option.help} May be repeated.")
         else:
+            # BY_USER_NAME holds the options of queues. A property that is also a queue option defaults to it.
             yield make_flag(name, option.item_kind, option.help, "the queue's setting" if name in BY_USER_NAME else "")

@@ -27,6 +27,8 @@ def report_stored_lines(
 ) -> Iterator[None]:
     """If sending the lines of stdin fails, add a hint that says up to which line they were stored.
 
+    With `once` (the --once id), the hint is to repeat the command instead. InvalidArgument gets no hint.
+
     `line_of` maps a message count to the line number of the last message. `before_tail` is a shell pipeline that
     converts the input to an encoding that `tail` understands.
     """
@@ -48,7 +50,10 @@ def report_stored_lines(
 def warn_of_skipped(
     once: str | None, skipped_count: int, total: int, noun: str, as_json: bool, expired_count: int = 0
 ) -> None:
-    """Say how many jobs, messages or rows an earlier command with the same --once had stored, if there are any."""
+    """Warn about how many of `total` items an earlier command with the same --once had stored, if there are any.
+
+    `noun` is "job", "message" or "row". `expired_count` is the number of skipped items that the broker no longer has.
+    """
     if not skipped_count:
         return
 

@@ -91,17 +91,18 @@ def with_example(help: str, example: str) -> str:
 def host_and_port(text: str, example: str) -> tuple[str, int]:
     """Parse the HOST:PORT value of --listen. Raise InvalidArgument if it is malformed."""
     scheme, _, address = normalize_text(text).rpartition("://")
-    if (
-        problem := f"leave out {scheme}://"
-        if scheme
-        else "it has no host"
-        if address.isdecimal()
-        else explain_bad_host_port(address)
-    ):
+    if scheme:
+        problem = f"leave out {scheme}://"
+    elif address.isdecimal():
+        problem = "it has no host"
+    else:
+        problem = explain_bad_host_port(address)
+    if problem:
         raise InvalidArgument(
             f"--listen is {text!r}: {problem}", f"give HOST:PORT, such as {example}; port 0 is any free one"
         )
     host, _, port = address.rpartition(":")
+    # An IPv6 address is written in brackets.
     return host.strip("[]"), 0 if port == ANY_PORT else int(port)
 
 
@@ -152,7 +153,8 @@ class Options:
     def explain_connect_errors(self, endpoints: Sequence[str], read_only: bool = False) -> Iterator[None]:
         """Add a helpful hint to errors from connecting to the endpoints in `endpoints`.
 
-        With --json, also silence the client's log within the block.
+        Raise NoQuorum if nodes answer but have no primary, and Closed otherwise. With --json, also silence the client's
+        log within the block.
         """
         from ...client.connection.base_connection import log
         from ...client.connection.io_loop import NOT_ATTEMPTED
@@ -163,6 +165,7 @@ class Options:
         try:
             yield
         except (NoQuorum, Timeout, Closed) as error:
+            # Keep only the reason from the client's message, which comes after its own "... s: ".
             message = f"no primary answers within {self.connect_timeout_s:g} s: {error.message.split(' s: ', 1)[-1]}"
             if isinstance(error, NoQuorum):
                 if read_only:  # Scripts see this text among the problems of `health --ready`.
@@ -173,6 +176,7 @@ class Options:
             if ONLY_REPLICAS in error.message:
                 raise Closed(message, error.hint) from error
 
+            # No node has answered. Use the most specific hint. `refusal` is the reason why ZeroMQ rejected an endpoint.
             refusal = re.search(f"{NOT_ATTEMPTED} [^;]*", str(error))
             raise Closed(
                 f"no broker answers at {', '.join(endpoints)} within {self.connect_timeout_s:g} s",
@@ -202,6 +206,7 @@ class Options:
 
 
 def _make_common_options() -> list[click.Parameter]:
+    """Return new click options for --json, --endpoint, --user and --timeout."""
     return [
         click.Option(["--json"], is_flag=True, envvar="PENSTOCK_JSON", help="Print JSON, one object per line."),
         click.Option(
@@ -300,9 +305,8 @@ class Command(click.Command):
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """List the command's own options and the common options in separate sections."""
         options = [param for param in self.get_params(ctx) if isinstance(param, click.Option)]
-        specific_count = (
-            len(options) - len(_make_common_options()) - 1
-        )  # Subtract 1 for the help option, which comes last.
+        # The command's own options come first, then the common options, and finally the help option.
+        specific_count = len(options) - len(_make_common_options()) - 1
         for title, section_options in (
             ("Options", options[:specific_count]),
             ("Common options", options[specific_count:]),
@@ -312,6 +316,12 @@ class Command(click.Command):
                     formatter.write_dl(records)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Parse the arguments as click does, but accept or explain common mistakes.
+
+        Arguments that are written as options are moved to their positions. A --dry-run that another option would take
+        as its value, a --wait in the wrong form, and swapped arguments raise UsageError. A repeated option that loses a
+        value gets a warning.
+        """
         if "--dry-run" in args:
             from .swallowed_words import refuse_swallowed_dry_run  # Imported late to keep startup fast.
 
@@ -320,7 +330,8 @@ class Command(click.Command):
         argv = move_options_to_positions(self, ctx, args)
         try:
             remaining_args = super().parse_args(ctx, [*argv])
-            # A duration with a unit is neither JSON nor a program, but it would be taken for one.
+            # In `--wait 10s`, where --wait is a flag, click takes the duration for a positional argument.
+            # The hint then ends with that duration. Refuse it, unless it is the name of the queue.
             hint = _hint_for_wait(self.params, args) if ctx.params.get("wait") is True else ""
             if (match := re.search(r" (\d+(ms|[smhd]))$", hint)) and match[1] != ctx.params.get("queue"):
                 raise click.UsageError(f"Got an unexpected argument ({match[1]})")
@@ -330,11 +341,16 @@ class Command(click.Command):
             raise click.UsageError(f"{error.format_message().rstrip('.')}. {hint}", ctx) from error
 
         check_order(self, ctx)
+        # `resilient_parsing` is set during shell completion, which must print nothing.
         for warning in () if ctx.resilient_parsing else settle_repeats(ctx, argv):
             warn(warning, ctx.params["json"] or (ctx.obj or Options()).json)
         return remaining_args
 
     def invoke(self, ctx: click.Context) -> Any:
+        """Run the command with the common options in `ctx.obj`.
+
+        In InvalidArgument errors, parameter names become option names. NotFound errors get a suggestion for the name.
+        """
         ctx.obj = _pop_common_options(ctx, ctx.obj or Options())
         try:
             return super().invoke(ctx)
@@ -359,6 +375,7 @@ def _hint_for_wait(params: Sequence[click.Parameter], argv: Sequence[str]) -> st
 
 def _use_option_names(error: InvalidArgument, params: Sequence[click.Parameter]) -> InvalidArgument:
     """Replace Python parameter names in an error with option names, such as `retry_delay` with `--retry-delay`."""
+    # Map each parameter to the longest spelling of its option.
     options = {param.name: max(param.opts, key=len) for param in params if isinstance(param, click.Option)}
 
     def replace_name(match: re.Match[str]) -> str:
@@ -419,6 +436,7 @@ def complete_names(kind: str | None) -> Callable[[click.Context, click.Parameter
     """
 
     def complete(ctx: click.Context, param: click.Parameter, incomplete: str) -> list[str]:
+        """Ask the broker for its names, and return those that start with `incomplete`."""
         from ...client import connect
 
         endpoint = ctx.params.get("endpoint")
@@ -426,9 +444,8 @@ def complete_names(kind: str | None) -> Callable[[click.Context, click.Parameter
             with connect(list(endpoint) if endpoint else None, retry_for=0.5) as client:
                 lists: dict[str, Callable[[], Sequence[Any]]]
                 lists = {"queue": client.list_queues, "topic": client.list_topics, "table": client.list_tables}
-                infos = [
-                    info for listed_kind in ((kind,) if kind else ("queue", "topic")) for info in lists[listed_kind]()
-                ]
+                kinds = (kind,) if kind else ("queue", "topic")
+                infos = [info for listed_kind in kinds for info in lists[listed_kind]()]
         except PenstockError:
             return []  # An error message would garble the line that the user is typing.
         return [info.name for info in infos if info.name.startswith(incomplete)]

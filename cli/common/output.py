@@ -56,6 +56,7 @@ def prepare_streams() -> None:
     Services and cron jobs may start a command with closed streams, so those are reopened on /dev/null. Otherwise the
     next files and sockets would reuse their descriptors and receive our output.
     """
+    # The index is the stream's file descriptor, and only stdin (0) is read.
     for number, name in enumerate(("stdin", "stdout", "stderr")):
         if getattr(sys, name) is None:
             descriptor = os.open(os.devnull, os.O_RDWR)
@@ -76,7 +77,7 @@ def _escape_unencodable(error: UnicodeError) -> tuple[str, int]:
 
 
 def jsonable(value: Any) -> Any:
-    """Convert `value` to JSON types. If that drops labels, warn once for each command."""
+    """Convert `value` to JSON types. If that drops the labels of a pandas Series, warn once for each command."""
     warnings: set[str] = set()
     converted = json_values.jsonable(value, warnings)
     for warning in warnings:
@@ -135,6 +136,7 @@ def showing_warnings(logger_name: str, as_json: bool) -> Iterator[None]:
     """Print the warnings of one of the client's loggers in the style of the command line."""
     import logging  # Imported late to keep startup fast.
 
+    # This logging filter prints a warning itself, and returns False so that no handler prints it again.
     def show(record: logging.LogRecord) -> bool:
         if record.levelno != logging.WARNING:
             return True
@@ -179,7 +181,11 @@ def print_section(title: str, items: Iterable[Row], columns: Sequence[str], spar
 
 
 def print_item(item: Row, as_json: bool, wraps: bool = False) -> None:
-    """Print a dictionary with one line for each key and value. The keys of nested dictionaries are joined with dots."""
+    """Print a dictionary as JSON, or with one line for each key and value.
+
+    The keys of nested dictionaries are joined with dots. On a terminal, the values are aligned and get readable units,
+    and `wraps` wraps long lines. In a pipe, a tab separates key and value.
+    """
     if as_json:
         print_json(item)
         return
@@ -189,16 +195,17 @@ def print_item(item: Row, as_json: bool, wraps: bool = False) -> None:
         flat = {_format_title(key, flat): _format_with_unit(key, value) for key, value in flat.items()}
     # Clean the keys too, because a header name can contain newlines.
     pairs = [(format_cell(key), value) for key, value in flat.items()]
-    width = max((len(key) for key, _ in pairs), default=0) if sys.stdout.isatty() else 0
+    # A width of 0 selects the format for pipes.
+    key_width = max((len(key) for key, _ in pairs), default=0) if sys.stdout.isatty() else 0
 
     for key, value in pairs:
-        line = f"{key:<{width}}  {format_cell(value)}" if width else f"{key}\t{format_cell(value)}"
-        if wraps and width:
+        line = f"{key:<{key_width}}  {format_cell(value)}" if key_width else f"{key}\t{format_cell(value)}"
+        if wraps and key_width:
             from shutil import get_terminal_size  # Imported late to keep startup fast.
             from textwrap import fill
 
-            line_width = max(get_terminal_size().columns, width + WRAPPED_MIN)
-            line = fill(visible(line), line_width, subsequent_indent=" " * (width + 2), break_on_hyphens=False)
+            line_width = max(get_terminal_size().columns, key_width + WRAPPED_MIN)
+            line = fill(visible(line), line_width, subsequent_indent=" " * (key_width + 2), break_on_hyphens=False)
         print_line(line)
 
 
@@ -263,6 +270,7 @@ def show_count(items: Iterable[T], name: str) -> Iterator[Iterator[T]]:
     def count_items() -> Iterator[T]:
         nonlocal due_s, is_shown
         for number, item in enumerate(items):
+            # Read the clock only once every COUNTER_STEP items.
             if not number % COUNTER_STEP and (now_s := time.monotonic()) >= due_s:
                 due_s = now_s + COUNTER_INTERVAL_S
                 is_shown = True
@@ -285,6 +293,11 @@ def _flatten(item: Row, prefix: str = "") -> Iterator[tuple[str, Any]]:
 
 
 def _print_table(items: Iterable[Row], columns: Sequence[str], title: str, spare: Sequence[str] | None) -> None:
+    """Print items as a table on a terminal.
+
+    If `spare` is None, all columns are shown. Otherwise the table is fitted to the terminal: first the empty columns
+    and then the columns in `spare` are dropped as far as necessary, and long cells are wrapped.
+    """
     from rich.console import Console
     from rich.table import Table
     from rich.text import Text
@@ -292,6 +305,7 @@ def _print_table(items: Iterable[Row], columns: Sequence[str], title: str, spare
     console = Console()
     table = Table(title=title or None, title_justify="left", box=None, padding=(0, 2, 0, 0), pad_edge=False)
 
+    # Format the cells, column by column.
     cells: dict[str, list[Text]] = {column: [] for column in columns}
     for item in items:
         for column, texts in cells.items():
@@ -300,11 +314,14 @@ def _print_table(items: Iterable[Row], columns: Sequence[str], title: str, spare
             if column != "text":  # That column holds explanations. Other columns are wide enough for an address.
                 texts[-1].truncate(max(CELL_MAX, console.width // 2), overflow="ellipsis")
 
+    # Measure the columns. Only the columns that remain in `widths` are shown.
     widths = {
         name: max([len(_format_title(name, columns)), *(text.cell_len for text in texts)])
         for name, texts in cells.items()
     }
     if spare is not None:
+        # A column is empty if all its cells are "-". A wide column can be wrapped to WRAPPED_MIN, and columns are 2
+        # apart.
         for name in (*(name for name, texts in cells.items() if {text.plain for text in texts} == {"-"}), *spare):
             if sum(min(width, WRAPPED_MIN) + 2 for width in widths.values()) - 2 > console.width:
                 widths.pop(name, None)

@@ -38,8 +38,13 @@ def needs_current_password(options: Options, name: str) -> bool:
 
 
 def change_own_password(options: Options, from_stdin: bool) -> tuple[str, tuple[str, ...]]:
+    """Ask for the current and a new password, and change the password of the user who is logged in.
+
+    Return the user's name, and the names of the user's tokens, which remain valid.
+    """
     from ...client.login.keys import change_password, resolve  # Imported late to keep startup fast.
 
+    # `resolve` returns the endpoints and the credentials.
     credentials = resolve(list(options.endpoint) or None, options.user, None, None, 0)[1]
     if credentials is None or not credentials.token.user:
         raise InvalidArgument("you are not logged in as a user", "pass the user's name, or log in first")

@@ -29,28 +29,35 @@ class OutOfOrder(click.UsageError):
 
 
 def move_options_to_positions(command: click.Command, ctx: click.Context, argv: Sequence[str]) -> list[str]:
-    """Return `argv` with arguments that were written as options, such as --queue, moved to their positions."""
+    """Return `argv` with arguments that were written as options, such as --queue, moved to their positions.
+
+    Raise UsageError if such an option is repeated although its argument takes only one value.
+    """
     arguments = [param.name or "" for param in command.params if isinstance(param, click.Argument)]
     options = {name: param for param in command.params if isinstance(param, click.Option) for name in param.opts}
-    positions = (
+    # Find the option names that stand for each argument. A job id can be given in two parts, as --queue and --id. A
+    # real option of the command always keeps its meaning.
+    names_by_position = (
         [("queue",), ("id",)]
         if arguments in (["id"], ["ids"])
         else [_list_option_names(ctx, name) for name in arguments]
     )
-    flags = {
+    position_by_flag = {
         f"--{name}": position
-        for position, names in enumerate(positions)
+        for position, names in enumerate(names_by_position)
         for name in names
         if f"--{name}" not in options
     }
 
+    # Separate those options, as (position, value) pairs, from all other words.
     moved: list[tuple[int, str]] = []
     other_words = list[str]()
     unread = iter(argv)
     for word in unread:
         name, equals, value = word.partition("=")
-        if name in flags and (equals or (value := next(unread, ""))):
-            moved.append((flags[name], value))
+        # The value either follows "=" or is the next word.
+        if name in position_by_flag and (equals or (value := next(unread, ""))):
+            moved.append((position_by_flag[name], value))
             continue
         other_words.append(word)
         if word == "--":
@@ -64,14 +71,13 @@ def move_options_to_positions(command: click.Command, ctx: click.Context, argv: 
     # A command that ignores unknown options may take `--queue` as a literal argument.
     if ctx.ignore_unknown_options or not moved:
         return [*argv]
-    # Otherwise `push --queue a --queue b` would send the message "b".
+    # Refuse repeats. Otherwise `push --queue a --queue b` would send the message "b".
     if all(param.nargs == 1 for param in command.params):
-        for flag, position in flags.items():
-            if (
-                len(repeated := [value for moved_position, value in moved if moved_position == position]) > 1
-                and not ctx.resilient_parsing
-            ):
+        for flag, position in position_by_flag.items():
+            repeated = [value for moved_position, value in moved if moved_position == position]
+            if len(repeated) > 1 and not ctx.resilient_parsing:
                 raise click.UsageError(f"{flag[2:].upper()} takes one value, but got {shlex.join(repeated)}", ctx)
+    # Put the values in front if they include the first argument, and otherwise at the end.
     return [*values, *other_words] if min(moved)[0] == 0 else [*other_words, *values]
 
 
@@ -92,6 +98,7 @@ def check_order(command: click.Command, ctx: click.Context) -> None:
         return
 
     first, second = (ctx.params.get(name) for name in names)
+    # They look swapped if only the second argument is a valid queue name.
     if first and second and NAME_PATTERN.fullmatch(second) and not NAME_PATTERN.fullmatch(first):
         corrected_line = f"`{ctx.command_path} {shlex.join([second, first])}`"
         raise OutOfOrder(f"{first!r} is not a valid queue name", ctx, f"the queue comes first: {corrected_line}")
@@ -109,12 +116,14 @@ def option_hint(error: click.NoSuchOption) -> str:
     }
     if error.option_name in VERBOSE:
         return f"--json prints all details, and `{error.ctx.command_path} --help` explains the command"
+    # The option may be another tool's name for one of this command's options, or else for one of its arguments.
     if advice := translate_option(error.option_name, name_command(error.ctx), option_names):
         return f"{advice}; see {error.ctx.command_path} --help"
     for name in (param.opts[0] for param in error.ctx.command.params if isinstance(param, click.Argument)):
         if translate_option(error.option_name, name_command(error.ctx), [name]):
             form = " ".join([error.ctx.command_path, *list_argument_names(error.ctx.command)])
             return f"give {name.upper()} as an argument, without {error.option_name}: `{form}`"
+    # click knows no similar option, so the user may have meant an argument of the task.
     if not error.possibilities and any(param.name == "arguments" for param in error.ctx.command.params):
         example = f'{{"{error.option_name.lstrip("-")}": 3}}'
         return f"give a task's arguments as JSON, such as '{example}', or see {error.ctx.command_path} --help"
@@ -134,5 +143,6 @@ def arguments_hint(error: click.ClickException, context: click.Context) -> str:
     # squares`.
     if not (names := list_argument_names(context.command)) and "--tasks" in option_names:
         return f"name the module with the tasks: `{path} --tasks MODULE`"
+    # Braces among the extra arguments suggest that the shell has split unquoted JSON.
     quotes = ", with JSON in single quotes" if not is_missing and {*"{}"} & {*error.format_message()} else ""
     return f"type `{' '.join([path, *names])}`{quotes}, or see {path} --help"

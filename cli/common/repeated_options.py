@@ -23,6 +23,7 @@ INPUTS: Final = {"--array", "--from", "--id", "--node", "--result-queue", "--sin
 
 def settle_repeats(ctx: click.Context, argv: list[str]) -> list[str]:
     """Join the values of --tasks in `ctx.params`, and return a warning for each input in `argv` that loses a value."""
+    # Parse `argv` again with copies of the options that collect all their values, since click has kept only the last.
     params = [*map(copy, ctx.command.get_params(ctx))]
     inputs = [*filter(_is_single_input, params)]
     for option in inputs:

@@ -42,15 +42,19 @@ def show_results(table: ResultTable, csv: str | None, as_json: bool) -> None:
 
 
 def _save_csv(table: ResultTable, target: str, converter: _CellConverter) -> None:
+    """Write the table as CSV to the file `target`, or to stdout for "-". Record any warnings in `converter`."""
     _check_target(target)
     with Spreadsheet() as sheet:
         for row in table.iterate_rows():
+            # A row has the job's arguments (`point`), its `result` and its `state`. LateName puts the state's columns
+            # last.
             state = {LateName(name): value for name, value in row.state.items()}
             sheet.add(converter.convert(row.point) | state, converter.convert(row.result))
         if sheet.shortened_count:
             converter.warnings.add(
                 f"{sheet.shortened_count:,} cells are cut off at {CELL_MAX:,} characters: {WHOLE_VALUES}"
             )
+        # A table without rows gets only a header line.
         _write_lines(sheet.lines() if table.counts else [",".join(table.empty_columns).encode() + b"\r\n"], target)
 
 
@@ -66,6 +70,7 @@ def _check_target(target: str) -> None:
 
 
 def _write_lines(lines: Iterable[bytes], target: str) -> None:
+    """Write `lines` to the file `target`, or to stdout for "-". Raise InvalidArgument if the file cannot be written."""
     if target == STDOUT:
         sys.stdout.buffer.writelines(lines)
         sys.stdout.buffer.flush()
@@ -98,6 +103,7 @@ class _CellConverter:
         return warnings
 
     def _convert_cell(self, column: str, value: Any) -> Any:
+        """Return a cell's value as a JSON type, or a short description if it is too large or cannot be converted."""
         if type(value) in SCALARS:
             return value
         if isinstance(value, datetime):

@@ -24,16 +24,19 @@ SIMILARITY_MIN: Final = 0.7
 def add_name_suggestion(error: NotFound, context: click.Context) -> NotFound:
     """Return a NotFound error that suggests a similar existing name, and the command that lists all names.
 
-    If `error` is not about a missing name, it is returned unchanged.
+    If no name is similar, the hint also says how to create the object. If `error` is not about a missing name, or the
+    names cannot be listed, `error` is returned unchanged.
     """
     if (missing := parse_missing(error.message)) is None:
         return error
 
     noun, name = missing
+    # The word after "penstock", such as "job", tells whether a queue or a topic was meant.
     group = context.command_path.split()[1]
     kinds = KINDS.get(group, ["queue", "topic"]) if noun == QUEUE_OR_TOPIC else [noun]
     message = f"there is no {' or '.join(kinds)} {name!r}"
     hint = f"see {' and '.join(f'`penstock {kind} list`' for kind in kinds)}"
+    # Keep a hint about the token's scope, which may be hiding the object.
     if error.hint.startswith(SCOPE_WORDS):
         hint = f"{error.hint}; {hint}"
 

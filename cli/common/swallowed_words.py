@@ -26,9 +26,10 @@ def list_options(ctx: click.Context) -> dict[str, click.Option]:
 
 
 def find_taken_words(ctx: click.Context, argv: Sequence[str]) -> Iterator[TakenWord]:
-    """Yield the words that options take as their values."""
+    """Yield a `TakenWord` for each word in `argv` that the preceding option takes as its value."""
     options = list_options(ctx)
     index = 0
+    # Options end at "--". Without `allow_interspersed_args`, they also end at the first argument.
     while (
         index + 1 < len(argv) and argv[index] != "--" and (ctx.allow_interspersed_args or argv[index].startswith("-"))
     ):

@@ -65,6 +65,7 @@ def forecast(options: Options, jobs: int, ranks: int, series: Path | None, plot:
     from ...compute.forecast.demo import MACRO
     from ...compute.forecast.demo import plot as draw
 
+    # `macro_report` is the second run, on the US economic data.
     report, failover_fields = (
         _run_with_failover(jobs, ranks, series) if failover else (_run_forecasts(jobs, ranks, series), {})
     )
@@ -95,6 +96,7 @@ def forecast(options: Options, jobs: int, ranks: int, series: Path | None, plot:
 
 
 def _run_forecasts(jobs: int, ranks: int, series: Path | None) -> DemoReport:
+    """Run the forecast demo on a temporary broker, with a progress bar, and return its report."""
     from ...compute.forecast.demo import run_demo
 
     with PrivateDaemon() as daemon, output.make_progress_bar() as bar:
@@ -122,6 +124,8 @@ def _run_with_failover(jobs: int, ranks: int, series: Path | None) -> tuple[Demo
         client.create_queue(QUEUE, max_leased=max(ranks, jobs // 20))
 
         def kill_halfway(done: int, failed: int, total: int) -> None:
+            """Kill the primary once half of the jobs have finished, and record in `facts` how the failover went."""
+            # `facts` is empty until the kill, so this happens only once.
             if not facts and done + failed >= total // 2:
                 killed = client.cluster().node
                 start_s = monotonic()
@@ -141,6 +145,7 @@ def _is_correct(report: DemoReport) -> bool:
 
 
 def _print_summary(report: DemoReport, series: str) -> None:
+    """Print the counts, the speed and the errors of a run on stderr. `series` is the heading."""
     output.print_note(f"{series}:")
     output.print_note(
         f"  {report.done} of {report.jobs} jobs done, {report.failed} failed, in {report.seconds:.3f} s: "
@@ -212,6 +217,10 @@ def _open_live_table(as_json: bool) -> Iterator[Show | None]:
 
 
 def _make_drill_table(drill: Drill, infos: dict[int, ClusterInfo | None]) -> Table:
+    """Return the live table of the failover demo, with one row for each node.
+
+    `drill` is the state of the run. `infos` has each node's view of the cluster, or None if the node does not answer.
+    """
     from rich.table import Table
 
     elapsed_s = monotonic() - drill.started_s
@@ -220,6 +229,7 @@ def _make_drill_table(drill: Drill, infos: dict[int, ClusterInfo | None]) -> Tab
         title=f"{len(drill.kills_s)} of {drill.kills} kills, {elapsed_s:.0f} s: {drill.activity}",
     )  # fmt: skip
 
+    # Only the primary knows how far each node is behind.
     primary = next((info for info in infos.values() if info is not None and info.role == "primary"), None)
     lags = {} if primary is None else {member.node: member.lag for member in primary.members}
     for node, info in infos.items():

@@ -58,6 +58,7 @@ def run(kills: int, show: Show | None) -> tuple[Verdict, float]:
     with PrivateCluster(NODES) as cluster:
         drill = Drill(kills, cluster)
         _create_queue(cluster)
+        # A history is the file in which the producer or the consumer records its events.
         histories = cluster.folder / "producer.jsonl", cluster.folder / "consumer.jsonl"
         with _run_workers(cluster, *histories) as (producer, consumer, stop):
             waiter = _Waiter(drill, [producer, consumer], show)
@@ -72,6 +73,7 @@ def run(kills: int, show: Show | None) -> tuple[Verdict, float]:
                 lambda: not producer.is_alive() and not consumer.is_alive(), "the queue was not emptied", DRAIN_S
             )
 
+        # Each event is [type, time in seconds, ...], and a complete history ends with an "end" event.
         produced, consumed = map(read_history, histories)
         if produced[-1][0] != "end" or consumed[-1][0] != "end":
             raise Refused("the producer or the consumer failed: its history is incomplete")
@@ -80,11 +82,13 @@ def run(kills: int, show: Show | None) -> tuple[Verdict, float]:
 
 
 def _kill_once(drill: Drill, waiter: _Waiter, confirmed: _ConfirmationCounter) -> None:
+    """Kill the primary under load, wait until publishing works again, and restart the node."""
     cluster = drill.cluster
     drill.activity = "load on all nodes"
     load_started_s = monotonic()
     waiter.wait(lambda: monotonic() - load_started_s > LOAD_S, "the clock did not advance")
 
+    # `settle` waits until the nodes have caught up, and returns the number of the primary.
     primary = cluster.settle()
     confirmed_before = confirmed.count()
     drill.killed = primary
@@ -113,7 +117,10 @@ def _create_queue(cluster: PrivateCluster) -> None:
 def _run_workers(
     cluster: PrivateCluster, producer_history: Path, consumer_history: Path
 ) -> Iterator[tuple[SpawnProcess, SpawnProcess, Event]]:
-    """Run the producer and the consumer; kill them at the end if they still run."""
+    """Run the producer and the consumer processes during the block, and kill them afterwards if they still run.
+
+    Yield both processes, and the event that tells them to finish.
+    """
     stop = _CONTEXT.Event()
     producer_history.touch()
     workers = [

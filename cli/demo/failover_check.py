@@ -54,6 +54,7 @@ def judge(produced: Iterable[Event], consumed: Iterable[Event], kills_s: Sequenc
 
     The queue must have been empty at the end of the run.
     """
+    # All of these are keyed by the number that the producer has given each message.
     offsets, confirmed_s = _collect_confirmations(produced)
     deliveries, ack_requested, acked_s = _summarize_consumer(consumed)
     lost = sum(1 for number in offsets if number not in ack_requested)
@@ -82,11 +83,12 @@ def find_gaps(confirmed_s: Sequence[float], kills_s: Sequence[float]) -> list[fl
 
 
 def _collect_confirmations(produced: Iterable[Event]) -> tuple[dict[int, int], list[float]]:
-    """Return the offset of each confirmed message, and the times of all confirmations."""
+    """Return the offset of each confirmed message by its number, and the times of all confirmations."""
     offsets: dict[int, int] = {}
     times_s: list[float] = []
     for kind, at_s, *fields in produced:
         if kind == "confirmed":
+            # The event covers `count` messages, whose numbers start at `first` and whose offsets start at `offset`.
             first, count, offset = fields
             offsets |= {first + index: offset + index for index in range(count)}
             times_s.append(at_s)
@@ -104,6 +106,8 @@ def _summarize_consumer(
     deliveries: dict[int, list[tuple[float, int]]] = defaultdict(list)
     ack_requested: set[int] = set()
     acked_s: dict[int, float] = {}
+    # "asked" means that acks were sent, "denied" that they had no effect, and "acked" that they were confirmed. For
+    # these, `fields[0]` lists message numbers. For "delivered", it lists [number, offset, attempt].
     for kind, at_s, *fields in consumed:
         if kind == "delivered":
             for number, offset, _ in fields[0]:

@@ -77,6 +77,7 @@ def consume(endpoints: list[str], path: Path, stop: Event, parent_pid: int) -> N
 
 
 def _ack(consumer: Consumer, messages: list[Message], history: History) -> None:
+    """Ack the messages, and record their delivery, the request and its outcome in `history`. See `consume`."""
     numbers = [_decode_number(message.body) for message in messages]
     deliveries = [(number, message.offset, message.attempt) for number, message in zip(numbers, messages, strict=True)]
     history.add("delivered", deliveries)

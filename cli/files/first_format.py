@@ -13,17 +13,20 @@ from ...protocol.limits import INTEGER_MAX
 from ...protocol.queue_options import QUEUE
 from .stored import Line, Record
 
-UNKNOWN_OFFSET: Final = (
-    INTEGER_MAX - 1
-)  # A placeholder for a dead letter's original offset, which format 1 does not record.
+# A placeholder for a dead letter's original offset, which format 1 does not record.
+UNKNOWN_OFFSET: Final = INTEGER_MAX - 1
 
 
 def from_first_format(lines: Iterable[Line]) -> Iterator[Line]:
-    """Convert the lines of a format 1 export to the current format. This holds all messages in memory."""
+    """Convert the lines of a format 1 export to the current format. This holds all messages in memory.
+
+    The lines come out in this order: those that create queues; then, for each queue, its messages by offset, an
+    `end_of` line with its next offset, and its groups; and finally all other lines.
+    """
     creates: list[Line] = []
     groups: dict[str, list[Line]] = {}
     other_lines: list[Line] = []
-    messages: dict[str, list[tuple[int, Line]]] = {}
+    messages: dict[str, list[tuple[int, Line]]] = {}  # The (offset, line) pairs of each queue.
     for line in lines:
         match line.record:
             case {"create": _}:
@@ -44,6 +47,7 @@ def from_first_format(lines: Iterable[Line]) -> Iterator[Line]:
     for name in sorted(messages.keys() | groups):
         queue_messages = sorted(messages.get(name, []), key=lambda message: message[0])
         yield from (line for _, line in queue_messages)
+        # The queue ends after its last message, or at the position of its furthest group.
         end_offsets = [
             0,
             *(offset + 1 for offset, _ in queue_messages[-1:]),

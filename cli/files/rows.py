@@ -40,8 +40,9 @@ BATCH_BYTES = 4 << 20  # The most bytes of the input file that are imported in o
 
 
 def export_rows(table: Table) -> None:
-    """Print a consistent snapshot of all rows."""
+    """Print a consistent snapshot of all rows as JSON lines in key order, followed by the end marker."""
     rows: dict[str, Row] = {}
+    # A watch reports the existing rows, and any changes meanwhile, until "current" says that the copy is complete.
     with table.watch() as changes:
         for change in changes:
             if change.kind == "current":
@@ -86,12 +87,14 @@ def import_rows(
     `once` is an id that makes the import idempotent. Return the counts of rows written, deleted and, with `once`,
     written by an earlier run.
     """
+    # Read and check the whole input before anything is written.
     value_max = _fetch_value_max(client, name)
     rows: dict[str, FileRow] = {}
     declared_count: int | None = None
     for number, line in enumerate(lines, 1):
         if not line.strip():
             continue
+        # The row's own object adds one level of nesting to the value.
         row = parse_json(line, f"line {number}", EXAMPLE, VALUE_LEVELS + 1)
         if isinstance(row, dict) and row.keys() == {END} and type(row[END]) is int:
             declared_count = row[END]
@@ -128,9 +131,11 @@ def write_rows(client: Client, name: str, rows: dict[str, FileRow], once: str | 
     If a batch is refused, the error's hint and its `stored` attribute give the number of rows written so far.
     """
     written = repeated = 0
+    # `rows[key]` is (value, seconds until expiry, length of the line).
     for batch in split_into_batches(rows, lambda key: rows[key][2], CHANGES_MAX):
         live_keys = [key for key in batch if (ttl := rows[key][1]) is None or ttl > 0]
         try:
+            # With `once`, each batch has its own id, so that the broker skips the batches that it has already written.
             with client.transaction(None if once is None else f"{once}/{_checksum(name, rows, batch)}") as transaction:
                 for key in live_keys:
                     value, ttl, _ = rows[key]

@@ -2,6 +2,9 @@
 
 Each line about a queue or topic becomes a row in a request, and each request is filled up to its size limits.
 Consecutive messages with the same properties share one row.
+
+The first key of a line is its type, and its value is usually a job id, QUEUE/OFFSET. A row is a list whose positions
+are defined under "Importing from another cluster" in docs/reference/protocol.md.
 """
 
 from __future__ import annotations
@@ -26,10 +29,8 @@ BODIES_BYTES: Final = 4 << 20
 ROWS_BYTES: Final = 512 << 10
 LISTS: Final = ("messages", "ended", "records", "saved", "ids", "groups")
 DETAILS: Final = ("runs", "attempts", "kept", "acked")  # Brokers before 0.5.0 do not know these lists.
-STORED_PROPERTIES: Final = {
-    "parents": "after",
-    "incarnations": "incarnations",
-}  # The fields that become stored properties.
+# The fields of a line that become stored properties of its job, and the names of those properties.
+STORED_PROPERTIES: Final = {"parents": "after", "incarnations": "incarnations"}
 # Consecutive messages are restored as one entry of a request if they differ only in these fields.
 PER_MESSAGE_FIELDS: Final = ("message", "text", "base64", "headers", "id", "due_ms")
 
@@ -51,6 +52,7 @@ class RestoreRequest(NamedTuple):
 
 def build_restore_requests(lines: Iterable[Line]) -> Iterator[RestoreRequest]:
     """Yield the `restore` requests for `lines`. Each request continues at the offset where the previous one ended."""
+    # The builder for no queue is empty, and is replaced at the first line.
     builder = _RequestBuilder("", 0)
     for line in lines:
         queue = _queue_of(line.record)
@@ -66,16 +68,22 @@ def build_restore_requests(lines: Iterable[Line]) -> Iterator[RestoreRequest]:
 
 
 def without_incarnations(line: Line) -> Line:
-    """Leave out which queues a line refers to, and which results are held. A broker before 0.6.0 knows neither."""
+    """Return a line without the fields that a broker before 0.6.0 does not know.
+
+    These are the incarnations, which tell a queue from an earlier queue with the same name, and `forgotten`, which
+    lists the results that stay only for unfinished children. Nested dictionaries of `line` are changed in place.
+    """
     record = {
         name: value for name, value in line.record.items() if name not in (INCARNATION, INCARNATIONS, "forgotten")
     }
     record.get("kept", {}).pop(INCARNATIONS, None)
     if "once" in record:
+        # The body of a `once` line is the stored reply to a request, and the reply's fields are its second item.
         reply = msgpack.unpackb(body_of(record))
         reply[1].pop(INCARNATION, None)
         record["base64"] = b64encode(msgpack.packb(reply)).decode()
     elif "ended" in record and (headers := headers_of(record)) and headers.get(OPTIONS):
+        # This header of a finished job holds [properties, headers], with which the job can run again.
         (headers[OPTIONS][0] or {}).pop(INCARNATIONS, None)
         record["headers"] = headers
     return Line(record, line.length)
@@ -95,18 +103,20 @@ class _RequestBuilder:
 
     def __init__(self, queue: str, first: int) -> None:
         self.queue = queue
+        # The request covers the offsets in [_first, _end).
         self._first = first
         self._end = first
         self._reset()
 
     def _reset(self) -> None:
+        # The rows of each list of the request, and the bodies and headers of the rows that have them.
         self._rows: dict[str, list[list[Any]]] = {name: [] for name in (*LISTS, *DETAILS)}
         self._bodies: dict[str, list[bytes]] = {"messages": [], "ended": [], "saved": []}
         self._headers: dict[str, list[dict[str, Any] | None]] = {name: [] for name in self._bodies}
         # The last message's properties, as JSON. The next message joins the same entry if its properties are equal.
         self._shape = ""
-        self._bodies_bytes = self._rows_bytes = self._ranges = 0
-        self._counts: dict[str, int] = {}
+        self._bodies_bytes = self._rows_bytes = self._ranges = 0  # The totals that `is_full` checks.
+        self._counts: dict[str, int] = {}  # The number of lines of each type.
 
     def is_full(self, line: Line) -> bool:
         """Return whether `line` no longer fits into this request."""
@@ -119,9 +129,11 @@ class _RequestBuilder:
 
     def take(self) -> Iterator[RestoreRequest]:
         """Yield the collected request, unless it is empty, and start a new one."""
+        # A request without rows is still needed if it advances the queue's next offset.
         if any(self._rows.values()) or self._end > self._first:
             bodies = [body for section_bodies in self._bodies.values() for body in section_bodies]
             headers = [header for section_headers in self._headers.values() for header in section_headers]
+            # Omit the newer lists if they are empty, because older brokers do not know them.
             rows = {name: section_rows for name, section_rows in self._rows.items() if section_rows or name in LISTS}
             args = {"queue": self.queue, "first": self._first, "end": self._end, **rows}
             yield RestoreRequest(args, wire.pack_payload(bodies, headers if any(headers) else None), self._counts)
@@ -129,6 +141,12 @@ class _RequestBuilder:
         self._reset()
 
     def add(self, line: Line) -> None:
+        """Add an export line to the request, as a row in the list for its type, and count its size.
+
+        "message" is an unfinished message, "ended" the outcome of a job, and "end_of" the queue's next offset.
+        "history" is a job's failures, progress and log, and "acked" a range of acked messages. "saved" is a value that
+        a job has saved, "id" a deduplication id, and "group" the position of a consumer group.
+        """
         record = line.record
         size = _body_size(line.record)
         self._bodies_bytes += size
@@ -173,9 +191,15 @@ class _RequestBuilder:
         self._headers[name].append(headers_of(record))
 
     def _add_message(self, record: Record) -> None:
+        """Add a message to the request.
+
+        It extends the last row if it directly follows it and has the same properties.
+        """
         offset = _parse_offset(record)
         get = record.get
         has_parents = bool(record.get("after"))
+        # The "shape" is what the messages of one row must share. A row has a due time for each message, except that
+        # jobs with parents share one due time.
         shape = json.dumps(
             [
                 {name: value for name, value in record.items() if name not in PER_MESSAGE_FIELDS},
@@ -186,6 +210,8 @@ class _RequestBuilder:
 
         self._add_body("messages", record)
         rows = self._rows["messages"]
+        # A row is [first offset, count, ..., properties]. A message with headers that the broker added gets its own
+        # row.
         if not rows or shape != self._shape or offset != rows[-1][0] + rows[-1][1] or "added" in record:
             properties = get("options", {}) | {name: record[name] for name in ("after", "on_failure") if get(name)}
             rows.append(
@@ -198,6 +224,7 @@ class _RequestBuilder:
             if stored_properties := {name: record[key] for key, name in STORED_PROPERTIES.items() if key in record}:
                 self._rows["kept"].append([offset, stored_properties])
 
+        # Count the message in its row, and add its own values to the row's properties.
         row = rows[-1]
         row[1] += 1
         if "id" in record:
@@ -209,6 +236,7 @@ class _RequestBuilder:
         self._end = offset + 1
 
     def _add_ended(self, record: Record) -> None:
+        """Add the outcome of one or more consecutive finished jobs, with their result or error if the line has one."""
         offset = _parse_offset(record)
         count = record.get("count", 1)
         get = record.get
@@ -222,6 +250,7 @@ class _RequestBuilder:
         )  # fmt: skip
         if has_body:
             self._add_body("ended", record)
+        # `kept` has the properties of a cancelled job, and `runs` has the records of the runs that completed the jobs.
         if "kept" in record:
             self._rows["kept"].append([offset, record["kept"]])
         self._rows["runs"] += get("runs", [])

@@ -51,9 +51,11 @@ def call(
     local_task = task_of(options, queue, tasks, task)
     spec = spec_of(queue, task, local_task, job_options)
     if local_task is not None:
+        # This only checks the arguments against the task's signature.
         local_task._prepare((), arguments_for(local_task, value))
 
     with options.connect() as client:
+        # While waiting, tell the user if no pool takes the job.
         with explain_if_idle(client, lambda: find_queued_job(client, queue, only_submitted_here=True), options):
             result = client._run(client._call(queue, value, spec, options.timeout, keep, spec.options))
         output.print_json(result)

@@ -59,11 +59,13 @@ def debug(options: Options, id: str, current: bool, tasks: str | None, data: str
 
     with ExitStack() as stack:
         client = stack.enter_context(options.connect() if data is None else open_study_read_only(data))
+        # `call` runs the job in this process.
         call = stack.enter_context(prepare_job(client.job(id), current, is_trusted, tasks))
         try:
             result = call()
         except (Exception, SystemExit) as error:
             error.__traceback__ = error.__traceback__ and error.__traceback__.tb_next  # Leave out this function.
+            # `trace` is the part of the traceback from the user's code on, or None if there is no such part.
             trace = None if isinstance(error, CommandFailed) else trace_of_user(error)
             if trace is None and isinstance(error, PenstockError):  # None of the user's Python code has run.
                 raise

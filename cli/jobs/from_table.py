@@ -1,4 +1,7 @@
-"""The option --from of `job submit` and `job run`, which makes a job of each row of a table."""
+"""The option --from of `job submit` and `job run`, which makes a job of each row of a table.
+
+A "label" is a cell that is shown with the job's result. A column's "kind" is the type as which its cells are read.
+"""
 
 from __future__ import annotations
 
@@ -93,7 +96,11 @@ class Source(NamedTuple):
         return None
 
     def iter_arguments(self, signature: Signature | None, labels: Sequence[str]) -> Iterator[Row]:
-        """Yield the arguments of a task for each row. An empty cell leaves its argument out."""
+        """Yield the arguments of a task for each row, without the columns in `labels`, which become the row's labels.
+
+        An empty cell leaves its argument out. If the task's `signature` requires the argument, it gets "" for a string,
+        or None if its annotation allows that.
+        """
         from .cells import LABEL, MISSING, kind_of  # Imported late to keep startup fast.
 
         with self._open() as content:
@@ -106,18 +113,20 @@ class Source(NamedTuple):
         for label in labels:
             _check_column(f"--label {label}", label, names)
 
-        declared: dict[str, str | None] = {}
-        blanks: dict[str, Any] = {}
+        # The signature gives the kind of each column, and the values that replace empty cells.
+        declared_kinds: dict[str, str | None] = {}
+        empty_cell_values: dict[str, Any] = {}
         if signature is not None:
             _check_fit(table.name, [name for name in names if name not in labels], signature)
-            declared |= {name: kind_of(signature.hints.get(name)) for name in names if name not in labels}
+            declared_kinds |= {name: kind_of(signature.hints.get(name)) for name in names if name not in labels}
             string_names = [
                 name for name in signature.required_names if name in names and signature.hints.get(name) is str
             ]
-            blanks = dict.fromkeys(string_names, "") | signature.blanks
-            blanks = {name: blank for name, blank in blanks.items() if name in names}
+            empty_cell_values = dict.fromkeys(string_names, "") | signature.blanks
+            empty_cell_values = {name: blank for name, blank in empty_cell_values.items() if name in names}
 
-        cells = self._make_cells(table, columns, declared | dict.fromkeys(labels, LABEL))
+        # Convert the cells of each row. MISSING stands for an empty cell.
+        cells = self._make_cells(table, columns, declared_kinds | dict.fromkeys(labels, LABEL))
         for line, texts in table.lines:
             values = (
                 (name, cells.read_value(line, column, texts[column]))
@@ -126,15 +135,21 @@ class Source(NamedTuple):
             row_values = {name: value for name, value in values if value is not MISSING}
             row_labels = {name: row_values.pop(name) for name in labels if name in row_values}
             yield Row(
-                line, row_values | {name: blank for name, blank in blanks.items() if name not in row_values}, row_labels
+                line,
+                row_values | {name: blank for name, blank in empty_cell_values.items() if name not in row_values},
+                row_labels,
             )
 
     def iter_words(self) -> Iterator[Row]:
-        """Yield the cells of each row as words for a command. All columns are labels, too."""
+        """Yield each row with its cells as strings, which become words of a command.
+
+        All columns are labels, too. The labels hold the cells' typed values, and omit the empty cells.
+        """
         from .cells import MISSING, WORD  # Imported late to keep startup fast.
 
         with self._open() as content:
             if content.is_json_lines:
+                # A value that is not a string is passed as JSON.
                 for line, row, _ in _read_objects(content, ()):
                     yield Row(
                         line,
@@ -155,6 +170,10 @@ class Source(NamedTuple):
             yield Row(line, {name: cells.read_word(index, texts[index]) for name, index in columns}, labels)
 
     def _make_cells(self, table: TableFile, columns: list[int], declared: dict[str, str | None]) -> Cells:
+        """Return the converter for the cells in `columns`, and print its notes for the user.
+
+        `declared` maps column names to kinds, and --type overrides it.
+        """
         from .cells import Cells
 
         cells = Cells(
@@ -176,7 +195,7 @@ class Source(NamedTuple):
             yield content
 
     def _read_table(self, content: TableInput) -> tuple[TableFile, list[int]]:
-        """Read the table, and return it with the indexes of its columns of values."""
+        """Read the table. Return it with only the rows that are jobs, and the indexes of its columns of values."""
         from ...common.spreadsheets.table_file import table_of  # Imported late to keep startup fast.
         from .table_rows import LAYOUT_HINT, select_job_rows
 
@@ -184,10 +203,12 @@ class Source(NamedTuple):
         if delimiter is not None and (len(delimiter) != 1 or delimiter in '"\r\n'):
             raise InvalidArgument(f"--delimiter is {delimiter!r}", "give one character, such as ';', or tab")
         table = table_of(content.file, content.name, delimiter, self.header_line, self.sheet, LAYOUT_HINT)
+        # If the first column is declared as str, no row is mistaken for a total, a comment or a footnote.
         string_columns = [declaration.removesuffix("=str") for declaration in self.types]
         return select_job_rows(table, self.header_line is not None, string_columns, self._print_note)
 
     def _parse_types(self, names: Sequence[str]) -> dict[str, str | None]:
+        """Return the kinds that --type declares, by column. Raise InvalidArgument for an unknown kind or column."""
         from .cells import KINDS
 
         kinds: dict[str, str | None] = {}
@@ -206,7 +227,10 @@ class Source(NamedTuple):
 
 
 def _read_objects(content: TableInput, labels: Sequence[str]) -> Iterator[Row]:
-    """Yield a row for each line of JSON Lines."""
+    """Yield a row for each line of a JSON Lines file. The keys in `labels` become the row's labels.
+
+    Raise InvalidArgument if a line is not an object, if there are no values, or if no line has one of the labels.
+    """
     columns: set[str] = set()
     hint = 'write one object on each line, such as {"x": 3}'
     for line, text in enumerate(text_lines(content.file, content.name), 1):
@@ -231,7 +255,7 @@ def _check_column(option: str, name: str, names: Sequence[str]) -> None:
 
 
 def _check_fit(file: str, names: Sequence[str], signature: Signature) -> None:
-    """Raise InvalidArgument if the task does not take one of these columns."""
+    """Raise InvalidArgument if the task has no parameter for one of the columns in `names`, and takes no **kwargs."""
     for name in names:
         if name not in signature.parameter_names and not signature.takes_any:
             similar = get_close_matches(name.lower(), signature.parameter_names - {*names}, 1)

@@ -33,13 +33,14 @@ def explain_if_idle(client: Client, list_waiting: Callable[[], Iterable[Job]], o
     log = logging.getLogger("penstock.idle")
 
     def report_reasons() -> None:
+        """Check at growing intervals until there are reasons why no pool takes the jobs, and print them once."""
         pause_s = WARN_AFTER_S
-        reasons = dict[str, None]()
+        reasons = dict[str, None]()  # An ordered set.
         while not reasons and not stopping.wait(pause_s):
             pause_s *= BACKOFF_FACTOR
             with suppress(PenstockError):  # The thread that waits for the jobs gets the same error and reports it.
                 reasons = dict.fromkeys(client._run(explain_not_taken(job.queue, job.offset)) for job in list_waiting())
-                reasons.pop("", None)
+                reasons.pop("", None)  # "" means that there is nothing to explain about a job.
         if not stopping.is_set():
             for reason in reasons:
                 output.print_note(reason)

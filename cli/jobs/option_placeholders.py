@@ -34,19 +34,22 @@ class OptionTemplates:
 
     def __init__(self, cwd: str | None, variables: Sequence[Variable], warn: Warn) -> None:
         self._cwd = cwd
+        # If a variable is given several times, the last value counts.
         self._variables = {variable.name: variable for variable in variables}.values()
         self._warn = warn
-        self._warnings: set[str] = set()
-        self._used_names: set[str] | None = None
+        self._warnings: set[str] = set()  # The warnings that were already given.
+        self._used_names: set[str] | None = None  # The placeholders that get filled in. `check_names` sets this.
 
+        # The (option, text) pairs that may have placeholders. Values from the user's environment are never filled in.
         self._templates = [("--cwd", cwd)] if cwd else []
         for name, value, is_typed in self._variables:
             self._templates += [(f"--env {name}", name), (f"--env {name}", value)] if is_typed else []
 
     def check_names(self, names: Collection[str], line: int = 0) -> bool:
-        """Return whether the options use any of these names, and warn of what looks like another placeholder.
+        """Record which of the placeholder `names` the options use, and return whether they use any.
 
-        Raises InvalidArgument if the row in `line` would fill in other placeholders than the rows before it.
+        Warn about text that looks like another placeholder. Raise InvalidArgument if the row in `line` would fill in
+        other placeholders than the rows before it.
         """
         used_names = {name for _, template in self._templates for name in _find_names(template) if name in names}
         if self._used_names is not None and (differing_names := used_names ^ self._used_names):
@@ -56,6 +59,7 @@ class OptionTemplates:
             )
         self._used_names = used_names
 
+        # Warn about unknown names in braces that were probably meant as placeholders.
         choices = ", ".join(f"{{{name}}}" for name in [*names][:30])
         for option, template in self._templates:
             for name in (name for name in _find_names(template) if name not in names):
@@ -66,12 +70,14 @@ class OptionTemplates:
         return bool(used_names)
 
     def warn_of_list_placeholders(self) -> None:
-        """Warn of each placeholder for the items of a list, because only the command gets them."""
+        """Warn about each placeholder in --env or --cwd, because a list fills in only the command."""
         for option, template in self._templates:
+            # The braces of a JSON value are not placeholders.
             if template != "{}" and _is_json(template):
                 continue
             for name in _find_names(template):
                 text = f"{{{name}}}"
+                # A number in braces, such as {2}, may be part of a regular expression, so it needs a closer look.
                 is_of_list = FILE_PLACEHOLDER.fullmatch(text) and (not name.isdecimal() or has_placeholder([template]))
                 is_index = name == "index" or find_formats([text], ["index"])
                 if is_of_list or is_index or _is_placeholder_in_path(name, option, template):
@@ -81,7 +87,11 @@ class OptionTemplates:
                     )
 
     def fill(self, values: Mapping[str, str], line: int = 0) -> tuple[str | None, dict[str, str]]:
-        """Return the directory and the variables of one job. Raises InvalidArgument."""
+        """Return the directory and the variables of one job, with their placeholders replaced by `values`.
+
+        Raise InvalidArgument if --cwd starts with a placeholder whose value is empty. `line` is the row, for that
+        error.
+        """
         if not self._used_names:
             return self._cwd, {name: value for name, value, _ in self._variables}
 
@@ -97,7 +107,10 @@ class OptionTemplates:
         return self._cwd and _fill(self._cwd, values), variables
 
     def describe(self, argv: list[str], cwd: str | None, variables: Mapping[str, str], as_json: bool) -> Any:
-        """Return a job as --dry-run prints it: the command, and the options in which something was filled in."""
+        """Return a job as --dry-run prints it: the command, and the options in which something was filled in.
+
+        The result is a dictionary if `as_json` is true, and otherwise a line for a shell.
+        """
         from ...client.types.job_details import INDEX_VARIABLE  # Imported late to keep startup fast.
 
         typed_values = {name: value for name, value, _ in self._variables}
@@ -128,11 +141,14 @@ def _fill(template: str, values: Mapping[str, str]) -> str:
 
 
 def _is_placeholder_in_path(name: str, option: str, template: str) -> bool:
-    """Return whether `name` is a word or nothing in a path, as in run_{i}.txt or run_{}.txt.
+    """Return whether `{name}` in the value `template` of `option` looks like a placeholder in a path.
 
-    The templates of other programs have spaces or punctuation that file names rarely have.
+    That means that `name` is a word or is empty, as in run_{i}.txt or run_{}.txt. The templates of other programs have
+    spaces or punctuation that file names rarely have.
     """
+    # Drop a format or a conversion, as in {i:03d} or {i!r}.
     word = re.split("[:!]", name)[0]
+    # The value of --cwd is always a path, whereas a value of --env has to look like one.
     if option == "--cwd":
         return bool(re.fullmatch(r"[\w -]*", word))
     is_path = FILE_NAME.fullmatch(PLACEHOLDER.sub("", template)) and not _is_json(template)

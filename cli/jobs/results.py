@@ -25,10 +25,14 @@ COLUMNS = ("id", "status", "error")
 
 
 def print_results(client: Client, jobs: JobArray, options: Options) -> int:
-    """Wait for the submitted jobs and print their results in order. Return FAILED if any job did not succeed."""
+    """Wait for the submitted jobs and print their results in order. Return FAILED if any job did not succeed.
+
+    If outcomes are no longer stored, raise NotFound after printing the others.
+    """
     wait_for_submitted(client, jobs, options)
     warn_of_mixed_code(jobs, options)
     with suppress(PenstockError):  # The results matter more than the pool's warnings about the first job.
+        # A pool writes its warnings into the job's log, marked with NOTE. Print each distinct one.
         for line in dict.fromkeys(line for job in jobs[:1] for line in job.describe().lines):
             if line.startswith(NOTE) or f" WARNING job {jobs[0].id} {NOTE}" in line:
                 output.warn(line.partition(NOTE)[2], options.json)
@@ -41,6 +45,7 @@ def print_results(client: Client, jobs: JobArray, options: Options) -> int:
             row, has_succeeded = make_outcome_row(outcome)
         except NotFound as error:  # The other results must still be printed.
             first_missing = first_missing or error
+            # The first of these errors is raised below, and the others become warnings.
             if error is not first_missing:
                 output.warn(error.message, options.json)
             continue
@@ -76,6 +81,7 @@ def make_outcome_row(outcome: JobOutcome) -> tuple[dict[str, Any], bool]:
         case NotFound():
             raise error
         case _:
+            # A job that was cancelled because an earlier job failed names the job in which the failure began.
             first = {"first_error": outcome._first[0].id} if outcome._first else {}
             return {"id": outcome.id, "status": outcome.status, "error": error.message, **first}, False
 
@@ -124,12 +130,16 @@ def show_code_warnings(options: Options) -> None:
 def wait_for(
     client: Client, arrays: Sequence[JobArray], name: str, options: Options, on_poll: PollCallback = None
 ) -> None:
-    """Wait for the jobs to finish, or raise Timeout. On a terminal, show their progress under the label `name`."""
+    """Wait for the jobs to finish, or raise Timeout. On a terminal, show their progress under the label `name`.
+
+    Also tell the user if no pool takes the jobs. `on_poll` is called before each further request during the wait.
+    """
     from ...client.connection.steps import Deadline  # Imported late to keep startup fast.
     from ...client.display.waiting import shown
     from ...client.jobs.idle import find_first_untaken
 
     deadline = Deadline(options.timeout)
+    # Each `wait` follows one array: `more()` makes one request, and `over` says that all its jobs have finished.
     waits = [(array, array._new_wait(deadline)) for array in arrays]
 
     def find_unfinished_jobs() -> Iterator[Job]:

@@ -66,16 +66,20 @@ def retry(
     """
     from ...client.jobs.reruns import pack_changes, parse_statuses  # Imported late to keep startup fast.
 
+    # `needs` are the new resource needs, and what remains in `wanted` are the search filters.
     needs = {name: wanted.pop(name) for name in ("cores", "memory", "time_limit")}
     statuses = parse_statuses("dead" if status is None else status)
+    # The default is to retry dead jobs without changing their needs.
     is_default_retry = statuses == {"dead"} and not pack_changes(**needs)
     has_filter = any(value is not None for value in wanted.values())
+    # A queue with only --status implies --all. Job ids contain "/", and queue names do not.
     is_all |= status is not None and not has_filter and not any("/" in id for id in ids)
     queue = choose_search_queue(ids, is_all, wanted)
     if limit is not None and not is_all:
         raise InvalidArgument("limit is given without --all", "retry the jobs of a smaller range or time")
 
     with options.connect() as client:
+        # `queue` is None if the user gave job ids.
         if queue is not None:
             if is_all and is_default_retry:
                 retried = client.retry_dead(queue, limit=limit, fresh=fresh)
@@ -90,6 +94,10 @@ def retry(
             return OK
 
         def retry_one(id: str) -> dict[str, Any]:
+            """Retry the job or the array `id`, and return its output row.
+
+            If no job has a matching status, raise InvalidArgument for a single job, and print a note for an array.
+            """
             jobs = client.job_array(id)
             if len(jobs) == 1 and is_default_retry:
                 return {"id": id, "retried_as": jobs.latest()[0].retry(fresh=fresh).id}

@@ -16,12 +16,14 @@ def describe_reading_limit(client: Client, queue: str | None) -> str:
     """Return why the client cannot read all jobs of a queue, or of all queues. Return "" if it can."""
     queue = queue or EVERYTHING
     identity = client.whoami()
+    # The broker has no users, so there are no limits.
     if identity.user is None:
         return ""
 
     def reads_all(grants: tuple[str, ...]) -> bool:
         return not READS_ALL.isdisjoint(rights_on(queue, map(Grant.parse, grants)))
 
+    # Both the user's own grants and the scope of the token must allow the reading.
     causes = []
     if not reads_all(identity.grants):
         causes.append(f"{identity.user} lacks the right read:{queue}")

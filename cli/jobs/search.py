@@ -29,13 +29,8 @@ COLUMNS: Final = (
     "id", "status", "task", "submitted", "waited", "ran", "attempt", "submitter", "retried_as", "progress", "reason",
 )  # fmt: skip
 SORTED_COLUMNS: Final = (*COLUMNS[:6], "memory", "cpu", *COLUMNS[6:])
-SPARE_COLUMNS: Final = (
-    "submitter",
-    "waited",
-    "attempt",
-    "submitted",
-    "cpu",
-)  # A narrow terminal omits these, in this order.
+# A narrow terminal omits these, in this order.
+SPARE_COLUMNS: Final = ("submitter", "waited", "attempt", "submitted", "cpu")
 
 # The most queues that one command searches. Each costs a request, and the broker must load it from disk.
 QUEUES_MAX: Final = 500
@@ -72,6 +67,7 @@ def accept_legacy_dead_option(function: Decorated) -> Decorated:
     @click.option("--queue", is_eager=True, hidden=True, shell_complete=complete_names("queue"))
     @wraps(function)
     def run(*args: Any, dead: bool, queue: str | None, **given: Any) -> Any:
+        # The old spelling needs both options, and no ids.
         if dead != (queue is not None) or (dead and given["ids"]):
             raise InvalidArgument("it is not clear which jobs you mean", "give ids, or a queue with --all")
         return function(*args, **given | ({"ids": (queue,), "is_all": True} if dead else {}))
@@ -162,10 +158,10 @@ def list_jobs(
     """
     found_count = 0
     with options.connect_for_reading() as client:
+        # `wanted` holds the search filters. Only JSON output needs the jobs' arguments.
         wanted["arguments"] = options.json
-        fetch_limit = (
-            limit + 1 if sort is None else OFFSET_MAX
-        )  # Fetch one extra job to find out whether there are more.
+        # Fetch one extra job to find out whether there are more. Sorting needs all matching jobs.
+        fetch_limit = limit + 1 if sort is None else OFFSET_MAX
 
         def find(count: int, filters: dict[str, Any]) -> Iterator[JobRow]:
             if queue is None:
@@ -184,6 +180,7 @@ def list_jobs(
                     yield _make_json_row(row) if options.json else _make_text_row(row, sort is not None)
 
         output.print_rows(format_rows(), COLUMNS if sort is None else SORTED_COLUMNS, options.json, spare=SPARE_COLUMNS)
+        # The status "failed" means that a job waits for a retry, but the user may have meant dead jobs.
         if (
             not found_count
             and wanted["status"] == JobStatus.FAILED
@@ -208,6 +205,7 @@ def _select_largest(rows: Iterator[JobRow], sort: str, limit: int) -> Iterator[J
     def sort_value(row: JobRow) -> float | None:
         if sort == "memory":
             return None if row.run is None else row.run.memory_bytes
+        # `_times` returns (start, duration). A running job's duration lasts until now.
         return row._times(now if row.status == JobStatus.RUNNING else None)[1]
 
     return iter(
@@ -235,7 +233,11 @@ def _search_queue(
 
 
 def _search_all_queues(client: Client, oldest: bool, limit: int, filters: dict[str, Any]) -> Iterator[JobRow]:
-    """Return the matching jobs of all queues that the caller may read, merged by submission time."""
+    """Return the matching jobs of all queues that the caller may read, merged by submission time.
+
+    `limit` applies to each queue. Of more than QUEUES_MAX queues, only those with the most unfinished jobs are
+    searched. A note tells the user if queues are left out.
+    """
     used_queues = [counts for counts in client.overview().queues.values() if counts.kind == QUEUE and counts.published]
     if len(used_queues) > QUEUES_MAX:
         output.print_note(
@@ -271,6 +273,8 @@ def _make_json_row(row: JobRow) -> dict[str, Any]:
 def _make_text_row(row: JobRow, is_sorted: bool = False) -> dict[str, Any]:
     """Return a job's row for text output. In a sorted list, a running job shows how long it has run so far."""
     (started_at, ran_s) = row._times(time.time() if is_sorted and row.status == JobStatus.RUNNING else None)
+    # `run` has the resources that the latest attempt used, and is None if they are unknown. "(over)" marks a job that
+    # used more memory than it asked for.
     run = row.run
     cells: dict[str, Any] = output.jsonable(row)
     return cells | {

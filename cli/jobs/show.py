@@ -52,9 +52,11 @@ def show_job(job: Job, options: Options) -> None:
         output.print_json(details)
         return
 
+    # Take the start time from the record of the current attempt's run, if there is one.
     if sys.stdout.isatty() and details.runs and (run := details.runs[-1]).attempt == details.attempt:
         details = replace(details, started_ms=round(1000 * run.started_at))  # The broker hears of a start only later.
     output.print_item(dict(_list_properties(details)), as_json=False, wraps=True)
+    # If the job was cancelled because an earlier job failed, print that job's error. `wait(0)` fetches the outcome.
     if details.status == "cancelled" and job.wait(0) and job.outcome is not None:
         print_first_error(job.outcome, set())
 
@@ -63,11 +65,13 @@ def show_job(job: Job, options: Options) -> None:
         "runs", _run_rows(details), READABLE_RUN_COLUMNS if sys.stdout.isatty() else RUN_COLUMNS, ["started"]
     )
 
+    # `dropped` counts the log lines that the broker has discarded.
     omitted_count = details.dropped + len(details.lines[:-SHOWN_LOG_LINES])
     if omitted_count:
         output.print_note(f"{omitted_count} earlier lines: penstock job log {details.id}")
     output.print_section("log", ({"line": line} for line in details.lines[-SHOWN_LOG_LINES:]), ("line",))
 
+    # `call` is set for the jobs of an executor.
     if details.status == "dead" and details.call and not details.retried_as:
         output.print_note(str((details.error or {}).get("traceback", "")).rstrip())
         output.print_note(f"to open the debugger at the error, run: penstock job debug {details.id}")
@@ -114,7 +118,11 @@ def show_log(job: Job, count: int | None, follow: bool, options: Options) -> Non
 
 
 def _list_properties(details: JobDetails) -> Iterator[tuple[str, Any]]:
-    """Yield the job's properties that have a value, with times in the local time zone."""
+    """Yield (name, value) for each of the job's properties that has a value, formatted for text output.
+
+    Times are in the local time zone. The fields in SECTION_FIELDS are left out.
+    """
+    # Naming `id` and `call`, an executor's function call, first puts them at the top.
     fields = {"id": details.id, "call": details.call} | output.jsonable(details)
     if details.call and not str(details.task).startswith(FUNCTION):
         fields["arguments"] = None  # Nobody can read the pickles.
@@ -122,6 +130,7 @@ def _list_properties(details: JobDetails) -> Iterator[tuple[str, Any]]:
     for name, value in fields.items():
         if name in SECTION_FIELDS or value in (None, [], {}) or (name in ("dropped", "priority") and not value):
             continue
+        # The size of the body is shown only in place of the arguments.
         if name == "size" and details.arguments is not None:
             continue
 
@@ -130,6 +139,7 @@ def _list_properties(details: JobDetails) -> Iterator[tuple[str, Any]]:
         elif name.endswith("_ms") and name != "time_limit_ms":
             yield name.removesuffix("_ms"), _format_local_time(value)
         elif name == "saved":
+            # Each saved value is the result of a named step, or the job's state if the name is "".
             yield name, ", ".join(f"step {step}" if step else "its state" for step in value)
         elif name == "progress":
             yield "progress", f"{value:.0%}{_format_bar(value)}"
@@ -149,9 +159,8 @@ def _format_bar(fraction: float) -> str:
 def _history_rows(details: JobDetails) -> Iterator[dict[str, Any]]:
     for step in details.history:
         event = step_word(step.what, step.attempt) if sys.stdout.isatty() else step.what
-        timestamp = _format_local_time(
-            step.at_ms
-        )  # A terminal has no room for the year and the time zone, which are shown above.
+        timestamp = _format_local_time(step.at_ms)
+        # A terminal has no room for the year and the time zone, which are shown above.
         yield {**output.jsonable(step), "at": timestamp[5:23] if sys.stdout.isatty() else timestamp, "what": event}
 
 

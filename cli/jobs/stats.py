@@ -48,6 +48,7 @@ def stats(options: Options, id: str) -> None:
 
     queue, spans = parse_array_id(id)
     with options.connect_for_reading() as client:
+        # A "study" is the summary of these jobs.
         study = client._run(Summary(queue, spans).read(spans))
 
     if options.json:
@@ -56,6 +57,7 @@ def stats(options: Options, id: str) -> None:
 
     output.print_item({"id": study.id, **report.headline(study)}, as_json=False)
     output.print_section("functions", report.functions_of(study), FUNCTION_COLUMNS)
+    # The last argument names the columns that a narrow terminal may omit.
     output.print_section(
         "slowest", _format_rows(report.rows_of(study, study.slowest.jobs())), SLOWEST_COLUMNS, ["host"]
     )
@@ -98,6 +100,7 @@ def timeline(options: Options, id: str, out: str) -> None:
 
     (queue, spans), chart = parse_array_id(id), Timeline()
     with options.connect_for_reading() as client:
+        # Reading the summary passes the jobs to the chart as well.
         study = client._run(Summary(queue, spans).read(spans, chart.add))
     page = study_file(study, chart.data(study)).encode(errors="replace")
 

@@ -70,6 +70,7 @@ def parse_indices(text: str) -> Sequence[int]:
     all_numbers: list[int] = []
     parts = text.split(",")
     for part in parts:
+        # The groups are the first number, the last number and the step. Only the first is required.
         match = RANGE_PATTERN.fullmatch(part.strip())
         if match is None or int(match[2] or match[1]) < int(match[1]) or match[3] == "0":
             raise click.BadParameter(f"{text!r} is not a range (give for example 1-500, 0-100:10 or 1,5,7-9)")
@@ -78,7 +79,7 @@ def parse_indices(text: str) -> Sequence[int]:
         if len(all_numbers) + len(numbers) > ARRAY_MAX:
             raise click.BadParameter(f"{text!r} is more than {ARRAY_MAX} jobs")
         if len(parts) == 1:
-            return numbers
+            return numbers  # A single range has no duplicates, and needs no memory.
         all_numbers += numbers
 
     return list(dict.fromkeys(all_numbers))
@@ -192,10 +193,13 @@ def submit(
     if source is not None and (array is not None or arguments == "-"):
         raise InvalidArgument("--from is given with --array or -", "give one of them")
 
+    # The task is known only with --tasks or for the demo. Its signature is used to check the arguments.
     task_object = task_of(options, queue, tasks, task)
-    line_numbers = Numbers("Q")
+    line_numbers = Numbers("Q")  # The input line of each job, as a compact array of integers.
     with PackedJobs() as packed, PackedJobs() as packed_labels:
+        # Read and check all jobs before any is submitted.
         if source is not None:
+            # The task is None here, because `_read_row_arguments` checks the arguments itself.
             _pack_jobs(
                 _read_row_arguments(source, arguments, task_object, labels, line_numbers, packed_labels),
                 None,
@@ -221,6 +225,7 @@ def submit(
 
         job_options = options_for(len(packed), **values) | packed_labels.as_labels()
         spec = spec_of(queue, task, task_object, job_options)
+        # TYPED tells the worker to rebuild the arguments from plain values, using the task's type annotations.
         if (
             source is not None
             and task_object is not None
@@ -237,6 +242,7 @@ def submit(
             return OK
 
         with options.connect() as client:
+            # Submit the jobs, and then register --max-dead and --notify for them.
             check_notify(client, notify)
             check_max_dead(client, max_dead)
             with report_partial_submission(
@@ -254,7 +260,10 @@ def submit(
 
 
 def options_for(count: int, after_each: str | None, **values: Any) -> dict[str, Any]:
-    """Return the options for `Client.submit_many`. Raise InvalidArgument if they do not fit `count` jobs."""
+    """Return the options for `Client.submit_many`. Raise InvalidArgument if they do not fit `count` jobs.
+
+    --id becomes the list `ids`, and --after-each becomes `afters`, which names the parent of each job.
+    """
     job_options = select_given_options(values)
     if (id := job_options.pop("id", None)) is not None:
         if count != 1:
@@ -269,6 +278,7 @@ def _expand_parent_ids(id: str, count: int) -> list[str]:
     """Expand a job array id such as work/0-9 into job ids. Raise InvalidArgument unless there are `count` of them."""
     from ...client.types.job_ids import parse_array_id
 
+    # Each span is (first offset, length).
     _, spans = parse_array_id(id)
     parent_count = sum(length for _, length in spans)
     if parent_count != count:
@@ -315,6 +325,7 @@ def task_of(options: Options, queue: str, module: str | None, name: str | None) 
     Raises InvalidArgument if the module has no task for the queue, or if `name` is needed to choose among several.
     """
     if module is None:
+        # Without --tasks, only the demo's queue has a known module.
         if queue != FORECAST_QUEUE or not _is_served_by_demo(options):
             return None
         module = DEMO_TASKS
@@ -346,7 +357,10 @@ def _is_served_by_demo(options: Options) -> bool:
 
 
 def _suggest_usage(queue: str, argument: str) -> str:
-    """Return a hint for a file name or for JSON that was typed in the wrong place, or ""."""
+    """Return a hint for a file name or for JSON that was typed in the wrong place, or "".
+
+    `queue` is the placeholder "QUEUE" if the user typed `argument` in place of the queue's name.
+    """
     quoted = shlex.quote(argument)
     if argument.lower().removesuffix(".gz").endswith((".csv", ".tsv", ".xlsx", ".jsonl")):
         return f"to submit a job for each row, type `penstock job submit {queue} --from {quoted}`"
@@ -365,7 +379,7 @@ def _read_row_arguments(
     line_numbers: Numbers[int],
     packed_labels: PackedJobs,
 ) -> Iterator[dict[str, Any]]:
-    """Yield the arguments for each row of a table.
+    """Yield the arguments for each row of a table, combined with `shared_json` and checked against `task`, if any.
 
     The row's line number is appended to `line_numbers`, and any labels to `packed_labels`.
     """
@@ -388,6 +402,7 @@ def _read_row_arguments(
         if task is not None and task._signature is not None:
             try:
                 arguments = task._signature.from_table(arguments)
+                # Convert the arguments to plain values for sending. The result is None if they need no conversion.
                 arguments = task._convert_arguments(arguments, {}) or arguments
             except InvalidArgument as error:
                 raise InvalidArgument(f"line {row.line}: {error.message}", error.hint) from error
@@ -403,7 +418,10 @@ def _parse_json_lines(texts: Iterable[str], line_numbers: Numbers[int]) -> Itera
 
 
 def _expand_array(template: Any, numbers: Iterable[int]) -> Iterator[Any]:
-    """Return the arguments for each job of an array, with the job's number filled into `template`."""
+    """Return the arguments for each job of an array, with the job's number filled into `template`.
+
+    The number replaces {index}. If `template` has no {index}, it must be a dictionary, and gets the key "index".
+    """
     if INDEX in json.dumps(template, ensure_ascii=False):
         return (_fill_index(template, number) for number in numbers)
     if not isinstance(template, dict):
