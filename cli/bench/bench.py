@@ -190,6 +190,7 @@ def _select_cases(
     if has_private_broker and nodes == 1 and not secure:
         default_names = ("disk", *default_names)
     names = list(default_names) if cases is None else [name.strip() for name in cases.split(",")]
+    # The name "jobs" stands for all cases with pools.
     names = [case_name for name in names for case_name in (jobs.JOB_CASES if name == "jobs" else [name])]
 
     _check_names(names, [*all_cases, "jobs"], "there is no case {!r}")
@@ -253,6 +254,7 @@ def _is_number(value: object) -> bool:
 
 
 def _measure(cases: Mapping[str, Case], options: Options, nodes: int, amounts: Amounts, rounds: int) -> Iterator[Row]:
+    """Run each benchmark `rounds` times, and yield one row for it. Print a note if the row has a latency floor."""
     for name, case in cases.items():
         output.print_note(f"{name} ...")
         round_rows = []

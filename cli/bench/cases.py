@@ -76,6 +76,10 @@ class Setting:
         batch: int | None = None,
         per_commit: float | None = None,
     ) -> Row:
+        """Return the output row of a benchmark, with the latency percentiles of all these measurements.
+
+        `rate` is in messages per second, and `per_commit` is the number of messages per disk commit.
+        """
         latencies_s = sorted(chain.from_iterable(measurement.latencies_s for measurement in measurements))
         return {
             "case": case,
@@ -140,11 +144,13 @@ def measure_pipeline(setting: Setting) -> Row:
 
 
 def measure_senders(setting: Setting) -> Row:
+    """Measure SENDERS clients at once, each of which sends one message at a time and waits for its receipt."""
     queue = setting.create_queue("senders")
     sender = (work.send_each, (setting.endpoints, queue, setting.size, setting.seconds or 3.0))
     commits_before = setting.commits
     measurements = run_processes([sender] * SENDERS, TIMEOUT_S)
     per_commit = setting.per_commit(queue, commits_before)
+    # The queue also has the warm-up messages, which the measurements do not count.
     _check_and_delete(
         setting, queue, next=sum(measurement.count for measurement in measurements) + SENDERS * work.WARM_UP
     )
@@ -170,6 +176,7 @@ def measure_latency(setting: Setting) -> Row:
     if not measurements[0].extra:
         return row
 
+    # The floor is the machine's minimum: one bare ZeroMQ round trip plus one bare LMDB commit.
     round_trip_ms = measurements[0].extra["round_trip_s"] * 1000
     commit_ms = measurements[0].extra["commit_s"] * 1000
     floor_ms = round_trip_ms + commit_ms
@@ -182,6 +189,7 @@ def measure_latency(setting: Setting) -> Row:
 
 
 def measure_delivery(setting: Setting) -> Row:
+    """Measure the time from sending a message to receiving it, at DELIVERY_RATE messages per second."""
     queue = setting.create_queue("delivery")
     messages = max(1, round((setting.seconds or 5.0) * DELIVERY_RATE))
     sent, received = run_processes(
@@ -205,6 +213,7 @@ def measure_backlog(setting: Setting) -> Row:
     if daemon is None:
         raise Refused("the case backlog restarts the broker", "leave out --endpoint: it starts a broker of its own")
 
+    # Measure the consume rate with a small backlog, and then publish the large backlog.
     small_rate = median(_measure_small_rate(setting, number) for number in range(SMALL_RUNS))
     queue = setting.create_queue("backlog")
     messages = _round_to_batches(setting.messages or 5_000_000)
@@ -212,12 +221,14 @@ def measure_backlog(setting: Setting) -> Row:
     _check_counts(setting.client, queue, next=messages, ready=messages)
     rss_full = rss_anon_bytes(daemon.pid)
 
+    # Restart the broker, and time the first delivery.
     setting.client.close()
     daemon.stop()
     started_s = monotonic()
     daemon.start()
     restart_s = work.receive_first([daemon.endpoint], queue) - started_s
 
+    # Consume the whole backlog.
     measurements = run_processes([(work.consume, ([daemon.endpoint], queue, messages))], TIMEOUT_S)
     rss_drained = rss_anon_bytes(daemon.pid)
     with connect(daemon.endpoint) as client:

@@ -62,7 +62,7 @@ def publish_batches(
 
 def consume(ready: Ready, endpoints: list[str], queue: str, messages: int) -> Measurement:
     """Receive and ack `messages` messages, until the last ack is confirmed."""
-    spans: list[tuple[int, int, int]] = []
+    spans: list[tuple[int, int, int]] = []  # The first offset, the last offset and the length of each batch.
     count = 0
     with connect(endpoints) as client:
         ready()
@@ -77,6 +77,7 @@ def consume(ready: Ready, endpoints: list[str], queue: str, messages: int) -> Me
                 spans.append((batch[0].offset, batch[-1].offset, len(batch)))
         last_s = monotonic()
 
+    # Check that the messages came in order and without gaps.
     next_offset = 0
     for first, last, length in spans:
         if first != next_offset or last - first + 1 != length:

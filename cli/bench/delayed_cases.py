@@ -36,6 +36,11 @@ def measure_scattered(setting: Setting) -> Row:
 
 
 def _measure(case: str, setting: Setting, scattered: bool) -> Row:
+    """Publish and receive delayed messages, and return a row with their lateness and the broker's memory growth.
+
+    With `scattered`, the due times are shuffled over all batches. Raises Refused unless the benchmark has its own
+    broker.
+    """
     daemon = setting.daemon
     if daemon is None:
         raise Refused(f"the case {case} measures the memory of a broker", "leave out --endpoint: it starts its own")
@@ -43,7 +48,7 @@ def _measure(case: str, setting: Setting, scattered: bool) -> Row:
     queue = setting.create_queue(case)
     messages = max(BATCH, (setting.messages or MESSAGES) // BATCH * BATCH)
     rss_before = rss_anon_bytes(daemon.pid)
-    lead_s = 4.0 + messages / PUBLISHED_PER_SECOND
+    lead_s = 4.0 + messages / PUBLISHED_PER_SECOND  # The time until the first message is due.
     publisher = (publish_due, (setting.endpoints, queue, setting.size, messages, lead_s, scattered))
     consumer = (receive_due, (setting.endpoints, queue, messages, lead_s, daemon.pid))
     sent, received = run_processes([publisher, consumer], TIMEOUT_S + messages / DUE_PER_SECOND)
@@ -76,6 +81,7 @@ def publish_due(
     """
     rng = Random(1)
     shuffle_size = messages if scattered else BATCH
+    # `order` has each message's place in the sequence of due times.
     order = [
         number
         for start in range(0, messages, shuffle_size)
@@ -101,7 +107,11 @@ def publish_due(
 
 
 def receive_due(ready: Ready, endpoints: list[str], queue: str, messages: int, lead_s: float, pid: int) -> Measurement:
-    """Receive the messages and measure how late each arrives. Raise Refused if a message arrives early."""
+    """Receive the messages and measure how late each arrives. Raise Refused if a message arrives early.
+
+    The first message is due after `lead_s`. One second before that, this function measures the memory of the broker,
+    whose process id is `pid`.
+    """
     lateness_s: list[float] = []
     with connect(endpoints) as client:
         ready()

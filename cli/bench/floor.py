@@ -50,6 +50,10 @@ def send_and_compare(
 def _measure_alternately(
     ready: Ready, endpoint: str, queue: str, size: int, seconds: float, directory: str, echo_endpoint: str
 ) -> Measurement:
+    """Time a confirmed message, a bare round trip and a bare commit in turn, until the messages have taken `seconds`.
+
+    Return the latencies of the messages. The medians of the two bare operations are in `extra`.
+    """
     body = os.urandom(size)
     with (
         connect(endpoint) as client,
@@ -113,11 +117,12 @@ def _open_echo_client(endpoint: str, body: bytes) -> Iterator[Action]:
         socket.connect(endpoint)
 
         def round_trip() -> None:
+            # An empty message would stop the echo process.
             socket.send(body or b"x")
             socket.recv()
 
         yield round_trip
-        socket.send(b"")
+        socket.send(b"")  # This stops the echo process.
         socket.recv()
 
 

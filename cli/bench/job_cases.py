@@ -104,6 +104,10 @@ class Pools:
 
 @contextmanager
 def _start_pools(setting: Setting, count: int, tasks_module: str = "job_tasks", ranks: int = RANKS) -> Iterator[Pools]:
+    """Create the queue, start `count` pools with the tasks of this module, and yield them.
+
+    Afterwards, stop the pools and delete the queues.
+    """
     setting.client.create_queue(QUEUE, max_failures=1)
     try:
         with tempfile.TemporaryDirectory(prefix="penstock-bench-") as directory:
@@ -153,7 +157,7 @@ def measure_fair_jobs(setting: Setting) -> Row:
             arrays = [client.submit_many(QUEUE, arguments, task="plain", tenant=tenant) for tenant in range(TENANTS)]
             started_s = monotonic()
             client.resume(QUEUE)
-            arrays[-1][-1].result(TIMEOUT_S)
+            arrays[-1][-1].result(TIMEOUT_S)  # Wait for the last job first, because polling would take CPU time.
             fair_s += pools.await_jobs(done_before + jobs_per_tenant * TENANTS) - started_s
 
     jobs = REPETITIONS * TENANTS * jobs_per_tenant
@@ -188,6 +192,7 @@ def measure_mpi_batches(setting: Setting) -> Row:
 
     with _start_pools(setting, 1, "mpi_tasks") as pools:
         for _ in range(REPETITIONS):
+            # Time jobs of 1 ms that sleep or compute, both in a bare MPI loop and as an MPI batch task.
             for name, is_busy in (("sleep", False), ("busy", True)):
                 job = {"seconds": 0.001, "is_busy": is_busy}
                 loop_arguments = job | {"jobs": count}
@@ -282,6 +287,7 @@ def measure_long_jobs(setting: Setting) -> Row:
     with _start_pools(setting, 2) as pools:
         started_s = _submit_at_once(setting.client, [_make_sleep_jobs(jobs, seconds)])
         makespan_s = pools.await_jobs(jobs) - started_s
+    # The makespan is the time until the last job has finished. Ideally, all ranks of both pools work from time 0.
     return _make_row(setting, "long_jobs", jobs) | _make_makespan_columns(
         makespan_s, compute_ideal_s(jobs, seconds, [0.0] * 2 * RANKS)
     )
@@ -296,6 +302,7 @@ def measure_mixed_jobs(setting: Setting) -> Row:
             setting.client, [_make_sleep_jobs(QUICK_JOBS, 0.0), _make_sleep_jobs(jobs, seconds)]
         )
         makespan_s = pools.await_jobs(QUICK_JOBS + jobs) - started_s
+    # The makespan is the time until the last job has finished. Ideally, all ranks of both pools work from time 0.
     best_s = compute_ideal_s(jobs, seconds, [0.0] * 2 * RANKS)
     return _make_row(setting, "mixed_jobs", QUICK_JOBS + jobs) | _make_makespan_columns(makespan_s, best_s)
 
@@ -308,6 +315,8 @@ def measure_wide_jobs(setting: Setting) -> Row:
     """
     seconds = setting.seconds or ROUND_S
     ranks = 4
+    # Each job is (ranks, seconds). A job on four ranks and two jobs on two ranks are each followed by four short jobs.
+    # This pattern is repeated four times.
     jobs = [(ranks, seconds), *[(1, seconds / 3)] * 4, *[(2, seconds), *[(1, seconds / 3)] * 4] * 2] * 4
 
     with _start_pools(setting, 2, ranks=ranks) as pools:
@@ -318,6 +327,7 @@ def measure_wide_jobs(setting: Setting) -> Row:
         setting.client.resume(QUEUE)
         makespan_s = pools.await_jobs(len(jobs)) - started_s
 
+    # The makespan is the time until the last job has finished. Ideally, no rank of the two pools is ever idle.
     best_s = sum(width * duration_s for width, duration_s in jobs) / (2 * ranks)
     return _make_row(setting, "wide_jobs", len(jobs)) | _make_makespan_columns(makespan_s, best_s)
 
@@ -327,6 +337,7 @@ def measure_late_pool(setting: Setting) -> Row:
     seconds = setting.seconds or LONG_S
     jobs = 12
     with _start_pools(setting, 1) as pools:
+        # Quick jobs come first, so that the first pool expects quick jobs, and leases many at once.
         _submit_at_once(setting.client, [_make_sleep_jobs(QUICK_JOBS, 0.0)])
         pools.await_jobs(QUICK_JOBS)
 
@@ -337,6 +348,7 @@ def measure_late_pool(setting: Setting) -> Row:
         ready_s = monotonic() - started_s
         makespan_s = pools.await_jobs(QUICK_JOBS + jobs) - started_s
 
+    # The makespan is the time until the last job has finished. The second pool can work only from `ready_s` on.
     best_s = compute_ideal_s(jobs, seconds, [0.0] * RANKS + [ready_s] * RANKS)
     return _make_row(setting, "late_pool", jobs) | _make_makespan_columns(makespan_s, best_s)
 
@@ -425,7 +437,7 @@ def call_both(ready: Ready, endpoints: list[str], seconds: float) -> Measurement
         while monotonic() < first_s + seconds:
             for queue, queue_latencies_s in latencies_s.items():
                 queue_latencies_s.append(call(queue, len(queue_latencies_s)))
-        call(CONSUMER_QUEUE, -1)
+        call(CONSUMER_QUEUE, -1)  # This stops `serve_calls`.
         extra = {"consumer_p50_s": median(latencies_s[CONSUMER_QUEUE])}
         return Measurement(len(latencies_s[QUEUE]), first_s, monotonic(), latencies_s[QUEUE], extra)
 

@@ -27,10 +27,12 @@ class Runner:
     """A process that runs one command at a time. Closing it kills the running command and its descendants."""
 
     def __init__(self) -> None:
+        """Start the runner process. Its stdin is a socket, over which it gets orders and sends reports."""
         self._socket, child_socket = socket.socketpair()
         self._socket.setblocking(True)  # A task may have called `socket.setdefaulttimeout`.
         child_socket.setblocking(True)
         self._cpu_us = 0  # The CPU time of the commands so far.
+        # -I and -S make Python ignore the user's settings and the site packages.
         argv = [sys.executable, "-I", "-S", program_runner.__file__, program_runner.SERVE, str(os.getpid())]
         with child_socket:
             self._process = subprocess.Popen(
@@ -52,9 +54,14 @@ class Runner:
         self, program: str, argv: list[str], cwd: str, environment: Mapping[str, str], umask: int | None,
         hiding: program_runner.Hiding | None = None,
     ) -> tuple[int, int]:  # fmt: skip
-        """Start a command, and return the descriptors of its stdout and stderr, which the caller must close."""
+        """Start a command, and return the descriptors of its stdout and stderr, which the caller must close.
+
+        If `umask` is None, the command gets the umask of this process. `hiding` has the script that hides paths from
+        the command, and these paths.
+        """
         if umask is None:
-            os.umask(umask := os.umask(0o077))
+            umask = os.umask(0o077)  # The umask can only be read by setting it, so the next line restores it.
+            os.umask(umask)
         encoded = dict(zip(map(_encode, environment), map(_encode, environment.values()), strict=True))
         data = marshal.dumps((
             os.fsencode(program), [*map(os.fsencode, argv)], encoded, os.fsencode(cwd), umask, system.affinity(),
@@ -65,6 +72,7 @@ class Runner:
         meter.record_command_start(self._process.pid, self._cpu_us)
         try:
             with suppress(ConnectionError):  # `finish` reports how the runner died.
+                # The signal number 0 means that a command follows. The write ends of the pipes are sent with it.
                 message = ORDER.pack(0, len(data)) + data
                 sent = socket.send_fds(self._socket, [message], [child_stdout, child_stderr])
                 if sent < len(message):
@@ -80,15 +88,19 @@ class Runner:
             self._socket.sendall(ORDER.pack(number, 0))
 
     def finish(self) -> tuple[int, int]:
-        """Wait for the command. Return its exit code, and the error number if it could not be started, or else 0."""
+        """Wait for the command. Return its exit code, and the error number if it could not be started, or else 0.
+
+        Also record the command's CPU time and peak memory in the job meter.
+        """
         report = b""
         with suppress(ConnectionError):
             report = self._socket.recv(REPORT.size, socket.MSG_WAITALL)
         if len(report) < REPORT.size:
+            # The runner itself has died, so report its exit code, but never a success.
             return self._process.wait() or program_runner.CANNOT_START, 0
-        code, error_number, cpu_us, peak = REPORT.unpack(report)
-        meter.record_command_end(cpu_us - self._cpu_us, system.MAXRSS_BYTES * peak)
-        self._cpu_us = cpu_us
+        code, error_number, total_cpu_us, max_rss = REPORT.unpack(report)
+        meter.record_command_end(total_cpu_us - self._cpu_us, system.MAXRSS_BYTES * max_rss)
+        self._cpu_us = total_cpu_us
         return code, error_number
 
     def close(self) -> None:

@@ -39,7 +39,9 @@ def prepare_process(stack_file: Path, on_notice: Handler, on_signal: Handler, pa
     """
     system.die_with_parent(parent)
     if os.getpgrp() == os.getpid():
+        # This process leads its process group, so the group holds its subprocesses.
         system.kill_group_on_exit()
+
     file = stack_file.open("wb", buffering=0)  # The file stays open, because a crashing process cannot open files.
     faulthandler.enable(file)
 
@@ -47,9 +49,11 @@ def prepare_process(stack_file: Path, on_notice: Handler, on_signal: Handler, pa
         write_handled_error(file, sys.exception())
         on_notice(number, frame)
 
+    # On STACK_SIGNAL, `faulthandler` first dumps the stack, and then calls `handle_notice`.
     signal.signal(system.STACK_SIGNAL, handle_notice)
     faulthandler.register(system.STACK_SIGNAL, file, all_threads=False, chain=True)
     signal.siginterrupt(system.STACK_SIGNAL, True)  # Otherwise a blocking system call would just continue.
+
     print_whole_lines()
     keep_freed_memory()
     _ignore_notices(on_signal)
@@ -58,9 +62,10 @@ def prepare_process(stack_file: Path, on_notice: Handler, on_signal: Handler, pa
 def _ignore_notices(on_signal: Handler) -> None:
     """Ignore SIGINT, SIGTERM and the signals of Slurm's `--signal` option, which Slurm sends to all processes of a job.
 
-    A task's subprocesses must still react to these signals. So this installs `on_signal` instead of SIG_IGN,
-    because a handler is not inherited across exec, and it restores the default in forked children. The signals are
-    blocked during a fork, because the handler could otherwise swallow a signal that is meant for the new process.
+    These signals are listed in NOTICES. A task's subprocesses must still react to them. So this installs `on_signal`
+    instead of SIG_IGN, because a handler is not inherited across exec, and it restores the default in forked children.
+    The signals are blocked during a fork, because the handler could otherwise swallow a signal that is meant for the
+    new process.
     """
 
     def in_child() -> None:

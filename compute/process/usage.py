@@ -30,11 +30,15 @@ class UsageMeter:
         self._previous: dict[int, tuple[int, int]] = {}
 
     def measure(self, key: int, pids: Iterable[int]) -> Usage:
-        cpu_ns = size = 0
+        """Return the total usage of these processes and their descendants, and remember their CPU time under `key`.
+
+        If the processes have exited, forget `key`, and return a `Usage` without values.
+        """
+        cpu_ns = memory_bytes = 0
         for process_ns, process_bytes in map(system.cpu_and_memory, system.with_descendants(pids)):
             cpu_ns = cpu_ns + process_ns
-            size = size + process_bytes
-        if not size:
+            memory_bytes = memory_bytes + process_bytes
+        if not memory_bytes:
             self._previous.pop(key, None)
             return Usage()
 
@@ -44,4 +48,4 @@ class UsageMeter:
         elapsed_ns = now_ns - before_ns
         # The total CPU time can decrease when a process is replaced.
         percent = max(0, 100 * (cpu_ns - before_cpu_ns) // elapsed_ns) if elapsed_ns else None
-        return Usage(percent, size)
+        return Usage(percent, memory_bytes)

@@ -82,33 +82,46 @@ def _busy_managers(module: str) -> list[Any]:
 
 def close_files() -> None:
     """Close the files that are open for writing, as the end of Python would. Errors are printed."""
+    # Searching all objects is slow, so skip it unless a file is open. The descriptors 0 to 2 are the standard streams.
     if not any(os.path.isfile(descriptor) for descriptor in system.descriptors() if descriptor > 2):
         return
+
+    # Find the classes of all file objects, including the files of h5py, but not the unbuffered `FileIO`.
     objects = gc.get_objects()
-    hdf5 = getattr(sys.modules.get("h5py"), "File", None)
-    kinds = {kind for kind in {*map(type, objects)} if kind is hdf5 or issubclass(kind, io.IOBase)} - {io.FileIO}
+    hdf5_class = getattr(sys.modules.get("h5py"), "File", None)
+    file_classes = {kind for kind in {*map(type, objects)} if kind is hdf5_class or issubclass(kind, io.IOBase)} - {
+        io.FileIO
+    }
+
     # A wrapper must be closed before the file to which it writes.
-    order: dict[type, int] = {io.TextIOWrapper: 0, io.BufferedWriter: 2, io.BufferedRandom: 2}
+    # So text files come first, then other classes such as compressed files, and binary buffers last.
+    closing_order: dict[type, int] = {io.TextIOWrapper: 0, io.BufferedWriter: 2, io.BufferedRandom: 2}
     for file in sorted(
-        (candidate for candidate in objects if type(candidate) in kinds),
-        key=lambda candidate: order.get(type(candidate), 1),
+        (candidate for candidate in objects if type(candidate) in file_classes),
+        key=lambda candidate: closing_order.get(type(candidate), 1),
     ):
         try:
             with suppress(AttributeError, ValueError):  # The file is closed or detached, or has no descriptor.
-                if type(file) is hdf5 or (file.writable() and file.fileno() > 2 and os.path.isfile(file.fileno())):
+                if type(file) is hdf5_class or (
+                    file.writable() and file.fileno() > 2 and os.path.isfile(file.fileno())
+                ):
                     file.close()
         except Exception as error:  # A subclass can raise anything.
             os.write(2, f"penstock: a worker could not close a file: {error!r}\n".encode())
 
 
 def _register(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    """Register an exit handler. This function replaces `atexit.register`.
+
+    If the user's own code calls it outside of an import, also add the handler to `own_handlers`.
+    """
     caller = sys._getframe(1)
-    name = caller.f_globals.get("__name__", "")
-    path = caller.f_globals.get("__file__") or ""
+    module_name = caller.f_globals.get("__name__", "")
+    module_path = caller.f_globals.get("__file__") or ""
     is_import = any(
         frame.f_code.co_filename.startswith("<frozen importlib") for frame, _ in traceback.walk_stack(caller)
     )
-    if not is_import and (name == "__main__" or is_own(name, path, "")):
+    if not is_import and (module_name == "__main__" or is_own(module_name, module_path, "")):
         own_handlers._handlers.append(partial(function, *args, **kwargs))
     return own_handlers._register(function, *args, **kwargs)
 

@@ -28,8 +28,8 @@ class FrameStream:
         self._selector = selector
         self._handle = handle
         self._is_open = True
-        self._unsent: deque[memoryview] = deque()
-        self._length = bytearray(LENGTH.size)
+        self._unsent: deque[memoryview] = deque()  # The encoded frames that wait to be sent, oldest first.
+        self._length = bytearray(LENGTH.size)  # The buffer for the length prefix of the incoming frame.
         self._body: bytearray | None = None  # None while the length prefix is being read.
         self._missing = memoryview(self._length)  # The part of the length prefix or body that has not arrived yet.
         selector.register(stream, EVENT_READ, self._on_ready)
@@ -47,10 +47,10 @@ class FrameStream:
         while self._is_open and self._receive_part():
             if self._missing:
                 continue
-            if self._body is None:
+            if self._body is None:  # The length prefix is complete, so read the body next.
                 self._body = bytearray(LENGTH.unpack(self._length)[0])
                 self._missing = memoryview(self._body)
-            else:
+            else:  # The body is complete, so read the next length prefix after it.
                 body = self._body
                 self._body = None
                 self._missing = memoryview(self._length)
@@ -68,6 +68,7 @@ class FrameStream:
         self.receive()
 
     def _receive_part(self) -> bool:
+        """Read available bytes into `_missing`. Return False if there are none, or if the connection is closed."""
         try:
             count = self._socket.recv_into(self._missing)
         except BlockingIOError:
@@ -81,6 +82,7 @@ class FrameStream:
         return True
 
     def _flush(self) -> None:
+        """Send as much buffered data as the socket accepts. If the connection is broken, drop the data."""
         try:
             while self._unsent:
                 sent = self._socket.send(self._unsent[0])

@@ -39,13 +39,14 @@ def pack_exception(error: BaseException, rank: int) -> bytes:
     trace = trace_of_user(error)
     # An error from Penstock's own checks needs no traceback, because no user code is involved.
     has_traceback = trace is not None or error.__cause__ is not None or error.__context__ is not None
-    text = "".join(traceback.format_exception(type(error), error, trace)) if has_traceback else ""
+    traceback_text = "".join(traceback.format_exception(type(error), error, trace)) if has_traceback else ""
 
     description = safe_str(error)
+    # If the exception has no message, use its `repr`, unless it is one of Penstock's own errors.
     message = description if isinstance(error, PenstockError) or description else repr(error)
     if isinstance(error, ModuleNotFoundError):
         message += f"; {missing_module_hint()}"
-    return pack_error(type(error).__name__, message, rank, text, arguments_of(error), pickle_of(error))
+    return pack_error(type(error).__name__, message, rank, traceback_text, arguments_of(error), pickle_of(error))
 
 
 def trace_of_user(error: BaseException) -> TracebackType | None:
@@ -82,7 +83,12 @@ def pack_error(
     *,
     host: str | None = None,
 ) -> bytes:
-    """Return a packed error. `host` is where it happened: None means this host, and "" that the host is unknown."""
+    """Return a packed error, shortened if it is too large.
+
+    `kind` is the name of the error's type, and `text` is the traceback. `arguments` has the packed arguments of a
+    built-in exception, and `pickled` is the pickled exception. Both let the client rebuild the exception. `host` is
+    where the error happened: None means this host, and "" that the host is unknown.
+    """
     text = text or f"{kind}: {cut_middle(message, MESSAGE_MAX)}\n"
     error = {"type": kind, "message": message, "traceback": text, "rank": rank, "arguments": arguments}
     error[HOST_KEY] = socket.gethostname() if host is None else host

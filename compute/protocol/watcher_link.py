@@ -100,15 +100,18 @@ class Link:
         keys: KeyPair,
         server_key: str = "",
     ) -> None:
+        """Connect or bind an encrypted socket, and register it with the selector."""
         self.endpoint = endpoint
         self._selector = selector
         self._handle = handle
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         sockets = Sockets(self._context, int(silence_s * 1000), MESSAGE_MAX, keys)
         self._socket = sockets.open(zmq.DEALER if server_key else zmq.ROUTER, 0, endpoint, server_key)
+
         self._socket.set(zmq.LINGER, LINGER_MS)
         # Disable TCP keepalive, which would drop the connection after a network outage of only 3 s.
         self._socket.set(zmq.TCP_KEEPALIVE, 0)
+
         try:
             if server_key:
                 self._socket.connect(endpoint)
@@ -118,6 +121,7 @@ class Link:
         except BaseException:
             self._context.destroy(0)
             raise
+
         # ZeroMQ's descriptor signals only once for new messages, and a `send` can swallow that signal. `send` then
         # sets `_wakeup` to wake the event loop.
         self._wakeup = Wakeup()

@@ -31,10 +31,11 @@ class AttemptWork:
     """What one attempt has started. Create it in the attempt's asyncio task."""
 
     def __init__(self) -> None:
+        """Start tracking the work that is started in the current context."""
         self._processes: list[subprocess.Popen[Any]] = []
         # The pid and start time of each `multiprocessing` process. Polling one would disturb a thread that joins it.
         self._children = WeakKeyDictionary[BaseProcess, tuple[int, int]]()
-        self.killed = WeakSet[subprocess.Popen[Any] | BaseProcess]()
+        self.killed = WeakSet[subprocess.Popen[Any] | BaseProcess]()  # The handles of the killed subprocesses.
         self._threads: list[threading.Thread] = []
         self._calls: set[Future[Any]] = set()  # The unfinished calls in executors, as from `asyncio.to_thread`.
         self._results = set[ref[Any]]()  # The results from a `multiprocessing.Pool`, which keeps the unfinished ones.
@@ -63,7 +64,7 @@ class AttemptWork:
                 self._kill(process, process.pid)
         while self._children:
             child, (pid, ticks) = self._children.popitem()
-            if started_ticks(pid) == ticks:
+            if started_ticks(pid) == ticks:  # Otherwise the child has exited, and its pid may have been reused.
                 self._kill(child, pid)
         for handle in self.killed:
             if isinstance(handle, BaseProcess):
@@ -90,27 +91,33 @@ def _call_for(work: AttemptWork | None, function: Callable[..., Any], /, *args: 
 
 @cache
 def _install_wrappers() -> None:
-    """Wrap the methods that start work. Audit events cannot replace that, since they name no process or thread."""
-    create = subprocess.Popen.__init__
-    start = threading.Thread.start
-    launch = BaseProcess.start
+    """Wrap the methods that start subprocesses, threads and calls in pools, so that the current attempt tracks them.
 
-    @wraps(create)
+    Audit events cannot replace the wrappers, since they name no process or thread.
+    """
+    original_init = subprocess.Popen.__init__
+    original_thread_start = threading.Thread.start
+    original_process_start = BaseProcess.start
+
+    @wraps(original_init)
     def create_process(self: subprocess.Popen[Any], /, *args: Any, **kwargs: Any) -> None:
-        create(self, *args, **kwargs)
+        """Create the subprocess, add it to the current attempt, and forget the subprocesses that have exited."""
+        original_init(self, *args, **kwargs)
         if (work := _current.get()) is not None:
             work._processes = [*(process for process in work._processes if process.returncode is None), self]
 
-    @wraps(start)
+    @wraps(original_thread_start)
     def start_thread(self: threading.Thread) -> None:
-        start(self)
+        """Start the thread, add it to the current attempt, and forget the threads that have finished."""
+        original_thread_start(self)
         if (work := _current.get()) is not None and not self.name.startswith(_OWN_THREADS):
             work._threads = [*(thread for thread in work._threads if thread.is_alive()), self]
 
-    @wraps(launch)
+    @wraps(original_process_start)
     def start_child(self: BaseProcess) -> None:
+        """Start a `multiprocessing` process, and add it to the current attempt unless it may serve other jobs too."""
         is_shared = getattr(getattr(self, "_target", None), "__module__", None) in _SHARED_TARGETS
-        launch(self)
+        original_process_start(self)
         if is_shared:
             _watch_process_pools()
         elif (work := _current.get()) is not None and self.pid and (ticks := started_ticks(self.pid)) is not None:
@@ -138,6 +145,7 @@ def _watch_process_pools() -> None:
 
 @cache
 def _watch_calls(executor_class: Any) -> None:
+    """Wrap the `submit` method of an executor class, so that the current attempt tracks its unfinished calls."""
     submit = executor_class.submit
 
     @wraps(submit)
@@ -145,7 +153,9 @@ def _watch_calls(executor_class: Any) -> None:
         if (work := _current.get()) is None:
             return submit(self, *args, **kwargs)
         if _shares_objects(self):
+            # Run the call as part of the attempt, so that what the call starts is tracked too.
             args = _call_for, work, *args
+        # `submit` may start a worker of the pool, which belongs to no attempt.
         future = _call_for(None, submit, self, *args, **kwargs)
         work._calls.add(future)
         future.add_done_callback(work._calls.discard)
@@ -162,6 +172,7 @@ def _shares_objects(executor: object) -> bool:
 
 @cache
 def _watch_results(result_class: Any) -> None:
+    """Wrap a result class of `multiprocessing.Pool`, so that the current attempt tracks each new result."""
     create = result_class.__init__
 
     @wraps(create)

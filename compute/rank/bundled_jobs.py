@@ -1,4 +1,8 @@
-"""Prepares a worker process or an MPI rank for jobs that bring their code in a bundle. It serves only one bundle."""
+"""Prepares a worker process or an MPI rank for jobs that bring their code in a bundle. It serves only one bundle.
+
+A bundle has the modules and files of the program that submitted the jobs. A `Reference` in a job's headers names the
+bundle by its digest. The header TARGET names a task in the bundle, as "module:name".
+"""
 
 from __future__ import annotations
 
@@ -31,10 +35,11 @@ class BundledJobs:
     def __init__(self, settings: PoolSettings, pool_finder: FrozenModules | None) -> None:
         self._settings = settings
         self._pool_finder = pool_finder
-        self._digest = ""
-        self._programs: set[str] = set()
+        self._digest = ""  # The digest of the loaded bundle, or "" before it is loaded.
+        self._programs: set[str] = set()  # The submitting programs whose jobs this process has seen.
         # Tracks the files that jobs read. It stays None if the bundle belongs to a single submitting program.
         self._read_files: ReadFiles | None = None
+        # The prepared tasks, by the name of the job's task and its target.
         self._targets: dict[Any, Task[..., Any]] = {}
 
     def is_stale_for(self, reference: Reference) -> bool:
@@ -56,10 +61,13 @@ class BundledJobs:
         self, task: Task[..., Any], target: Any, prepared: Task[..., Any], calling: Calling, state: ProcessState
     ) -> Task[..., Any]:
         """Start the hooks that the bundle's modules define. Then cache and return the task from `prepare`."""
+        # The job runs a task that the bundle defines.
         if without_suffix(task.name) == BUNDLED:
             prepare_logging(self._settings.log_level, has_tasks=True)
         adopt(calling, self._settings)
+        # Keep what the imports have changed, such as the working directory, instead of resetting it after the job.
         state.save()
+        # All jobs of a local executor belong to one program, so their environment is not reset between them.
         state.is_private = programs.entered is not None and programs.entered.bundle.is_local
         self._targets[task.name, str(target)] = prepared
         return prepared
@@ -67,12 +75,16 @@ class BundledJobs:
     def resolve_on_rank(
         self, task: Task[..., Any], running: Running, calling: Calling, state: ProcessState
     ) -> Task[..., Any]:
-        """Return the task that runs a job on this MPI rank. Errors from loading the job's bundle propagate."""
+        """Return the task that runs a job on this MPI rank, after loading the job's bundle if that is necessary.
+
+        If the job has no bundle, return `task` itself. Errors from loading the bundle propagate.
+        """
         target = running.headers.get(TARGET)
         if (reference := bundle_to_enter(task.name, running.headers)) is None:
             return task
         if (prepared := self.get_prepared(task, reference, target)) is not None:
             return prepared
+        # `OnlyParent` makes a child process that the imports fork exit at the end of the block.
         with running, OnlyParent():
             prepared = self.prepare(task, reference, running, state.save)
         return self.adopt_prepared(task, target, prepared, calling, state)
@@ -80,13 +92,18 @@ class BundledJobs:
     def prepare(
         self, task: Task[..., Any], reference: Reference, running: Running, keep_state: Callable[[], None]
     ) -> Task[..., Any]:
-        """Load the bundle, and return the task that runs its jobs. Errors from importing its modules propagate."""
+        """Load the bundle, and return the task that runs its jobs. Errors from importing its modules propagate.
+
+        If `task` is the built-in task BUNDLED, return the task from the bundle that the job names. Otherwise return
+        `task` itself. `keep_state` keeps the current working directory and environment from being reset after the job.
+        """
         if not self._digest:
             self._enter(reference, running, keep_state)
         assert self._digest == reference.digest, (self._digest, reference)
         if without_suffix(task.name) != BUNDLED:
             return task
         target = str(running.headers.get(TARGET))
+        # Compare the submitter's code and library versions with the pool's, including what the import loads.
         programs.start_comparing()
         try:
             return import_bundled_task(target)
@@ -94,7 +111,10 @@ class BundledJobs:
             programs.compare_libraries()
 
     def _enter(self, reference: Reference, running: Running, keep_state: Callable[[], None]) -> None:
-        """Load a bundle. If it cannot be read, this process stays as it is, and the next job tries its own copy."""
+        """Fetch a bundle, and make this process import its modules. Then call `keep_state`, as `prepare` describes.
+
+        If the bundle cannot be read, this process stays as it is, and the next job tries its own copy.
+        """
         try:
             bundle = fetch_bundle(running.origin, reference, running.first_metadata)
         except PermissionDenied as error:
@@ -104,9 +124,10 @@ class BundledJobs:
             ) from error
 
         cache = self._settings.cache_of(reference.digest)
-        tree = enter(bundle, cache, self._pool_finder)
-        count = len({path for path, _ in (*bundle.modules.values(), *bundle.files)})
-        programs.lost_files = None if tree is None else LostFiles(tree, count)
+        tree = enter(bundle, cache, self._pool_finder)  # The directory with the unpacked files, or None.
+        file_count = len({path for path, _ in (*bundle.modules.values(), *bundle.files)})
+        # Watch for unpacked files that get deleted, and for changes to the files that jobs read.
+        programs.lost_files = None if tree is None else LostFiles(tree, file_count)
         self._read_files = None if bundle.only_for else ReadFiles([self._settings.folder])
         programs.entered = Entered(reference.digest, bundle, cache, keep_state)
         self._digest = reference.digest

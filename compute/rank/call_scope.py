@@ -1,4 +1,8 @@
-"""The rules that hold around every call of a user's function, in the order in which they apply."""
+"""The rules that hold around every call of a user's function, in the order in which they apply.
+
+A call's "record" lists the inputs that it has read, such as code and files, so that a later run can tell whether the
+result may be reused. A call is "pickled" if an executor has sent its function and arguments as a pickle.
+"""
 
 from __future__ import annotations
 
@@ -53,28 +57,35 @@ class CallScope:
     _call: LoadedCall
 
     def __init__(self, loader: Loader, ranks: Ranks | None = None) -> None:
+        """Create the scope of the running call. `ranks` is None unless the call runs on MPI ranks."""
         running = running_call()
         assert running is not None
         self._loader = loader
         self._ranks = ranks
         self._running = running
+        # The job for the hooks and the record. An MPI rank without jobs uses the first job of the batch.
         self.first = running if ranks is None or running.metadata else ranks.first or running
-        self.value: Any = None
+        self.value: Any = None  # The function's return value.
         self._has_begun = False
-        self._record = b""
+        self._record = b""  # The packed record, once the call has returned.
         self._is_sent = True  # A rank without jobs sends no result, and only one rank of a collective job does.
-        self._recorder: RecordedCall | None = None
-        self._guard: AbstractContextManager[None] | None = None
-        self._watched: Watched | None = None
+        self._recorder: RecordedCall | None = None  # None unless the call's inputs are recorded.
+        self._guard: AbstractContextManager[None] | None = None  # The entered context from `Ranks.guard`.
+        self._watched: Watched | None = None  # The random number generators that the call may draw from.
+        # Returns the packages from which the call has drawn random numbers without a seed.
         self._list_unseeded_draws: Callable[[], list[tuple[str, int]]] | None = None
 
     def __enter__(self) -> None:
-        self._generation = generation()
+        self._generation = generation()  # This number differs in a child process that the call forks.
         if self._loader.is_pickled:  # What the initializer of an executor reads is an input of all its calls.
             self._recorder = start_recorded_call(self.first)
 
     def begin(self, call: LoadedCall) -> Sequence[Any]:
-        """Start the rules of a call that has been loaded, and return its positional arguments."""
+        """Start recording and watching a call that has been loaded, and return its positional arguments.
+
+        On MPI ranks, also enter the context from `Ranks.guard`. A task then gets the communicator as its first
+        argument.
+        """
         running = self._running
         ranks = self._ranks
         if call.is_batch or RECORDED in running.headers:
@@ -82,6 +93,7 @@ class CallScope:
             if self._recorder is not None:
                 self._recorder.begin(call.function, call.inputs, call.package)
 
+        # Prepare the warnings about random numbers, and warn about arguments that hold an MPI communicator.
         if self._loader.is_pickled:
             self._list_unseeded_draws = programs.watch_draws(running, call.function)
             if ranks is None:
@@ -93,6 +105,7 @@ class CallScope:
         self._has_begun = True
         if ranks is None:
             return call.args
+
         self._is_sent = bool(running.metadata) if call.is_batch else ranks.comm.Get_rank() == 0
         guard = ranks.guard(call.is_final())
         guard.__enter__()
@@ -100,8 +113,15 @@ class CallScope:
         return (ranks.comm, *call.args) if call.is_task else call.args
 
     def __exit__(self, kind: object, error: BaseException | None, trace: TracebackType | None) -> bool:
+        """Check the outcome of the call and finish its record, or raise the exception with which its job fails.
+
+        Return False if the call could not be loaded, so that the error propagates. Otherwise return True, which
+        suppresses a `sys.exit(0)` on an MPI rank.
+        """
         if self._generation != generation():
+            # This is a child process that the call has forked. It must exit instead of reporting a result.
             end_child(error)
+
         try:
             if not self._has_begun:  # The call could not be loaded.
                 return False
@@ -110,16 +130,19 @@ class CallScope:
                 if error is not None or self._guard is not None:
                     self._leave_function(call, error)
                 self._check_value(call)
-            except Killed:
+            except Killed:  # The pool has interrupted the call, so it reports no outcome.
                 raise
             except BaseException as raised:  # This includes SystemExit, which argparse raises.
                 if not isinstance(raised, Interrupted):
                     self._running.check_subprocesses()  # A subprocess that a signal has killed is no error of the call.
                 raise self._make_failure(call, raised, 0, self.first)  # noqa: B904
+
             if self._list_unseeded_draws is not None or self._recorder is not None:
                 self._finish_record(call)
             return True
         finally:
+            # Whatever the outcome, warn if this worker differs from the submitting program, or has lost files of its
+            # bundle.
             if self._recorder is not None:
                 self._recorder.close()
             if self._loader.is_of_program:
@@ -139,28 +162,40 @@ class CallScope:
             raise error
 
     def _check_value(self, call: LoadedCall) -> None:
-        """Raise an exception if the value that the function has returned must not become a result."""
+        """Raise an exception if the value that the function has returned must not become a result.
+
+        Otherwise record that the function has returned. This method also unwraps the value of a batch with one call,
+        and turns a recorded generator into a list.
+        """
         running = self._running
-        if call.is_one:
+        if call.is_one:  # A batch function was called for a single job, and has returned a list with one result.
             (self.value,) = check_batch(call.name, self.value, 1)
             if isinstance(self.value, BaseException):
                 raise self.value
         elif call.is_batch and self._recorder is not None and inspect.isgenerator(self.value):
             self.value = [*self.value]  # What the generator reads has to be recorded.
+
         if STUDY not in running.headers:
             mark_returned()
             return
+
+        # A call of a study must not have stopped early because the pool's time was ending.
         for saved in running._saved or ():  # A call that has never asked for its job cannot have seen `ending`.
             saved.check_return(call.name)
         mark_returned()
+        # The header is not empty if the study has declared files. If one has changed, the result must not be reused.
         if running.headers[STUDY]:
             for job in running.jobs():
                 job._saved.check_files()
 
     def _make_failure(self, call: LoadedCall, error: BaseException, index: int, job: Running) -> BaseException:
-        """Return the exception with which the job at this index fails, so that its submitter gets `error`."""
+        """Return the exception with which the job at this index fails, so that its submitter gets `error`.
+
+        That is `error` itself if the job may be retried, and otherwise a `FinalError` that is caused by `error`.
+        """
         call.encoder.attach_details(error, job)
         if call.named_package and _has_refused_arguments(call.function, error):
+            # The job names its function, and another version of that package might accept the arguments.
             mark_refusal(error, FUNCTION, [call.named_package])
         if not call.is_final(index):
             return error
@@ -169,6 +204,10 @@ class CallScope:
         return failure
 
     def _finish_record(self, call: LoadedCall) -> None:
+        """Warn about the call's use of random numbers.
+
+        If its inputs are recorded, store the packed record in `_record`.
+        """
         running = self._running
         recorder = self._recorder
         if self._watched and running.origin.pool_directory:
@@ -177,6 +216,7 @@ class CallScope:
         if recorder is not None:
             recorder.record_draws(draws)
             if self._ranks is not None:
+                # On MPI ranks, the ranks first exchange their records.
                 recorder.share(self._ranks.share, call.is_batch)
             self._record = recorder.finish()
 
@@ -186,11 +226,17 @@ class CallScope:
         Both raise ResultError if the result cannot be packed, or is larger than the broker allows.
         """
         origin = self._running.origin
-        zone_count = lost_zones.count
+        zone_count = lost_zones.count  # This grows when a datetime is packed without its named time zone.
         data = self._call.encoder.pack(self.value, self._record) if self._is_sent else b""
         if lost_zones.count != zone_count:
             self._call.encoder.warn_of_zones(zone_count, self._call.function)
-        if type(data) is bytes and origin.inline_max >= len(data) <= origin.result_max and not self._record:
+        # The result is ready if it is small, and if there is no record to store.
+        if (
+            type(data) is bytes
+            and len(data) <= origin.inline_max
+            and len(data) <= origin.result_max
+            and not self._record
+        ):
             return data
         return partial(self._store_result, data)
 
@@ -201,9 +247,10 @@ class CallScope:
     def pack_outcomes(
         self, task: str, indexes: Sequence[int], make_fault: Callable[[int, BaseException], Fault]
     ) -> list[bytes | Fault]:
-        """Store the record, and pack the results of a batch. An exception in the results fails its own job.
+        """Store the record, and return the packed result or the failure of each job of a batch.
 
-        Raises ResultError unless there is exactly one result for each job.
+        `indexes` has the index of each job in its batch. An exception in the results fails its own job, through
+        `make_fault`. Raises ResultError unless there is exactly one result for each job.
         """
         call = self._call
         running = self._running
@@ -211,7 +258,9 @@ class CallScope:
         results = check_batch(task if call.package else call.name, self.value, len(indexes))
 
         self._store_record()
-        zone_count = lost_zones.count
+        zone_count = lost_zones.count  # This grows when a datetime is packed without its named time zone.
+
+        # In the common case, all results are small plain values, and are packed in one step.
         needs_encoder = call.encoder.is_pickled or call.encoder.marks_classes
         if not (
             needs_encoder
@@ -223,6 +272,7 @@ class CallScope:
                     call.encoder.warn_of_zones(zone_count, call.function)
                 return [*packed]
 
+        # Otherwise pack each result separately. Large results are stored in the broker.
         outcomes: list[bytes | Fault] = []
         for index, (job_index, result) in enumerate(zip(indexes, results, strict=True)):
             try:
@@ -236,6 +286,7 @@ class CallScope:
 
         if lost_zones.count != zone_count:
             call.encoder.warn_of_zones(zone_count, call.function)
+        # If every job has failed, add a remark about that to each error message.
         if len(results) > 1 and all(isinstance(result, BaseException) for result in results):
             return [
                 as_shared(outcome) if isinstance(outcome, Fault) and outcome.is_of_task else outcome

@@ -59,8 +59,10 @@ class CollectiveMember:
         name, bodies, metadata, members = unpack(frame.payload)
         meter.start()
         started_s = time.perf_counter()
+        # The task gets `comm`. The carrier is a second communicator, for the pool's own messages.
         comm, carrier = self._world.join(tuple(members))
-        if self._world.refuses(frame, name, jobs := BatchMetadata(*metadata)):
+        jobs = BatchMetadata(*metadata)
+        if self._world.refuses(frame, name, jobs):  # The job needs new processes.
             return
 
         results: list[bytes | None] = [None]
@@ -68,13 +70,15 @@ class CollectiveMember:
         (job,) = jobs.iter_jobs()
         calling = self._calling
         self._link.running = frame.chunk, self._world.begin(job)
-        task = name
+        task = name  # The name is used for the error if the task cannot be loaded.
         try:
-            # An executor shows what all ranks print, as mpiexec does.
+            # Only the first rank reports progress and log lines. The exception is an executor's call, because an
+            # executor shows what all ranks print, as mpiexec does.
             is_silent = comm.Get_rank() != 0 and (not pool_option(name) or without_suffix(name) == BUNDLED)
             reporter = JobReporter(self._link.reports, frame.batch, is_silent)
             span = nullcontext() if self._tracing is None else self._tracing.member(job.headers)
             running = Running(calling.origin, (job,), reporter, frame.first, comm=comm, task=name)
+            # A stub is a reference to a large body that is stored in the broker.
             body = _broadcast_body(carrier, calling.origin, job, bodies[0]) if is_stub(bodies[0]) else bodies[0]
             task = self._task_of(name, Running(calling.origin, (job,), reporter, frame.first))
             with span, running:
@@ -84,6 +88,7 @@ class CollectiveMember:
             faults = [calling.handle_error(frame.first, error, frame.rank, task, None if is_cancelled else job)]
 
         self._link.running = None
+        # Record the outcome, because a failure may have broken this process. `b""` counts as a successful result.
         self._world.failures.record_call(name, (job,), faults or [b""], self._world.failures.count)
         seconds = time.perf_counter() - started_s
         # The supervisor fills in the times, because the clocks of the ranks' hosts may differ.
@@ -92,16 +97,21 @@ class CollectiveMember:
 
 
 def _broadcast_body(carrier: Any, origin: JobOrigin, job: JobMetadata, stub: bytes) -> Any:
-    """Return a large body on all ranks. Only the first rank downloads it, and raises an exception if it cannot."""
-    size = array("q", [-1])
+    """Return the large body that `stub` refers to on all ranks. Only the first rank downloads it.
+
+    If the download fails, all ranks raise an exception. `carrier` is the communicator for the pool's own messages.
+    """
+    size = array("q", [-1])  # -1 tells the other ranks that the download has failed.
     body = b""
     try:
         if carrier.Get_rank() == 0:
-            size[0] = len(body := origin.fetch_body(job, stub))
+            body = origin.fetch_body(job, stub)
+            size[0] = len(body)
     finally:
         wait(carrier.Ibcast(size))
     if size[0] < 0:
         raise RuntimeError("the first rank could not read the arguments")
+
     buffer = body or bytearray(size[0])
     for start in range(0, size[0], BCAST_BYTES_MAX):
         carrier.Bcast(memoryview(buffer)[start : start + BCAST_BYTES_MAX])

@@ -116,21 +116,23 @@ class ConcurrentRunner:
         self._stream = stream
         self._ended_jobs = _EndedJobs(caller, send_soon)
         self._shares = _ShareClock()
-        self._jobs: set[asyncio.Task[None]] = set()
+        self._jobs: set[asyncio.Task[None]] = set()  # The asyncio task of each unfinished job.
         # The running, cancellable coroutines, by (batch, job index).
         self._coroutines: dict[tuple[int, int], tuple[asyncio.Task[None], Running]] = {}
         self._has_stuck_thread = False
         self._latest_frame = Frame(Kind.CONCURRENT)  # The latest frame with jobs, without its payload.
         self._stop_position = (math.inf, 0)  # The (chunk, job index) from which on jobs are left to other processes.
-        self._refused_chunk = (
-            0  # The latest chunk with a refused job. Its remaining jobs are left to the supervisor too.
-        )
+        # The latest chunk with a refused job. Its remaining jobs are left to the supervisor too.
+        self._refused_chunk = 0
         self.is_spoiled = False  # Whether a stopped coroutine has left a thread or a dead subprocess handle behind.
         # One executor per task. Threads are reused, so they can keep connections open.
         self._threads: dict[str, ThreadPoolExecutor] = {}
 
     def run(self, frame: Frame) -> None:
-        """Run the jobs in this frame and any jobs that arrive in the meantime. Return when all have finished."""
+        """Run the jobs in this frame and any jobs that arrive in the meantime. Return when all have finished.
+
+        Raises `Killed` if this process must wait to be killed, for example because a job's thread is stuck.
+        """
         loop = self._calling.hooks.runner.get_loop()
         meter.start()
         serving = loop.create_task(self._serve(frame))
@@ -146,15 +148,16 @@ class ConcurrentRunner:
             kill_busy_executors()
 
     async def _serve(self, frame: Frame) -> None:
+        """Start the jobs in this frame, then read further frames and stop cancelled coroutines until no job is left."""
         loop = asyncio.get_running_loop()
-        self._idle = loop.create_future()
+        self._idle = loop.create_future()  # `_leave` completes this future.
         loop.add_reader(self._stream, self._read)
         self._begin(frame)
         while not self._idle.done():
             await asyncio.wait([self._idle], timeout=POLL_INTERVAL_S)
             for key in [key for key in self._coroutines if self._caller.is_cancelled(*key)]:
                 _cancel(*self._coroutines.pop(key))
-        self._idle.result()
+        self._idle.result()  # This raises the error from reading a frame, if there was one.
 
     def _read(self) -> None:
         try:
@@ -167,7 +170,7 @@ class ConcurrentRunner:
             self._leave(error)
 
     def _leave(self, error: Exception | None = None) -> None:
-        """Stop reading frames immediately.
+        """Stop reading frames immediately, and make `_serve` return, or raise `error` if it is given.
 
         The next frame may hold ordinary jobs, which must not run in the event loop.
         """
@@ -178,13 +181,17 @@ class ConcurrentRunner:
             self._idle.set_exception(error)
 
     def _begin(self, frame: Frame) -> None:
+        """Start an asyncio task for each job in a frame.
+
+        If the process has reached a limit, take no jobs after these.
+        """
         assert frame.kind is Kind.CONCURRENT, frame.kind
         jobs = unpack_jobs(frame.payload)
         loop = asyncio.get_running_loop()
         task = self._tasks[jobs.task]
         reporter = self._caller.reporter(frame.batch)
-        last_offsets = {*jobs.metadata.last}
-        if jobs.metadata.harmless:
+        last_offsets = {*jobs.metadata.last}  # The jobs that are on their last attempt.
+        if jobs.metadata.harmless:  # These are failures that other processes have survived.
             self._caller.failures.learn(jobs.metadata.harmless)
 
         for index, (body, metadata) in enumerate(zip(jobs.bodies, jobs.metadata.iter_jobs(), strict=True), frame.first):
@@ -202,6 +209,11 @@ class ConcurrentRunner:
             self._caller.send_results(Frame(Kind.CLOSING, frame.chunk, frame.batch, index, rank=frame.rank))
 
     def _may_begin(self, job: _Job) -> bool:
+        """Return whether a job may start in this process. Otherwise the supervisor gives it to another process.
+
+        A last attempt is refused if an earlier failure may have broken the process. The supervisor is then told, and
+        the rest of the job's chunk is refused too.
+        """
         frame = job.frame
         failures = self._caller.failures
         if (
@@ -217,16 +229,23 @@ class ConcurrentRunner:
         return True
 
     def _send_doubts(self, frame: Frame) -> None:
+        """Send this frame with the names of the tasks whose last attempts this process currently refuses."""
         self._caller.send_notice(frame._replace(payload=pack([*self._caller.failures.doubts])))
 
     async def _run(self, job: _Job) -> None:
+        """Run one job unless it is refused, and queue its outcome for the supervisor.
+
+        After the last job, stop serving.
+        """
         try:
             ended = await self._measure(job) if self._may_begin(job) else None
         except Killed:
             ended = None  # The supervisor decides what becomes of the job.
 
+        # A success may have shown that the process is not broken, so that it can run last attempts again.
         if self._caller.failures.doubts and self._caller.failures.end_doubts():
             self._send_doubts(Frame(Kind.DOUBTS, rank=job.frame.rank))
+
         self._jobs.discard(_this_task())
         if not self._jobs and not self._idle.done():
             self._leave()
@@ -236,6 +255,10 @@ class ConcurrentRunner:
             asyncio.get_running_loop().call_soon(garbage.collect)
 
     async def _measure(self, job: _Job) -> _Ended:
+        """Run a job as a coroutine or in a thread, unless it is cancelled.
+
+        Return its outcome and the time that it used.
+        """
         started_s = perf_counter()
         is_stuck = False
         share_s = self._shares.change(1, started_s)
@@ -246,6 +269,7 @@ class ConcurrentRunner:
         elif job.task.is_coroutine:
             failure_count = self._caller.failures.count
             outcome = await self._await(job)
+            # A success matters only if there were earlier failures, which it shows to be harmless.
             if failure_count or type(outcome) is Fault:
                 self._caller.record_call_end(job.task.name, (job.metadata,), (outcome,), failure_count)
         else:
@@ -255,24 +279,32 @@ class ConcurrentRunner:
                 outcome = self._caller.fault(job.job_index, error, job.task, job.metadata)
 
         now_s = perf_counter()
+        # Replace the readings from the job's start with the amounts used. The CPU time of a very short job is not
+        # measured.
         share_s = self._shares.change(-1, now_s) - share_s
         cpu_us = total_cpu_us() - cpu_us if now_s - started_s >= MEASURED_S else 0
         return _Ended(job, now_s - started_s, outcome, is_stuck, started_s, share_s, cpu_us)
 
     async def _await(self, job: _Job) -> bytes | Fault:
+        """Run a job's coroutine within its time limit, and return its packed result or its failure.
+
+        If the job is cancelled or exceeds its limit, also stop the subprocesses that it has started. Raises `Killed` if
+        the pool has interrupted the job for another reason.
+        """
         key = (job.frame.batch, job.job_index)
-        stack = ""
+        stack = ""  # Where the coroutine was when it raised, for the error of a timeout.
         running = Running(self._calling.origin, (job.metadata,), job.reporter, job.job_index, task=job.task.name)
         running.task = job.task
         coroutine = _this_task()
-        work = AttemptWork()
-        is_late = False
+        work = AttemptWork()  # This tracks the subprocesses and threads that the coroutine starts.
+        is_late = False  # Whether the coroutine was cancelled because of its time limit.
         self._coroutines[key] = coroutine, running
 
         def expire() -> None:
             nonlocal is_late
             is_late = _cancel(coroutine, running)
 
+        # `frame.seconds` is the time limit, or 0 if there is none.
         timer = coroutine.get_loop().call_later(job.frame.seconds, expire) if job.frame.seconds else None
         try:
             with running:
@@ -292,13 +324,15 @@ class ConcurrentRunner:
         garbage.clear_frames()
         if is_late or (coroutine.cancelling() and self._caller.is_cancelled(*key)):
             await self._stop_work(job, work)
+        # `running.failure` is set if the task had already raised, and was only waiting for its steps. That error wins.
         return _make_timeout_fault(job, stack) if is_late and running.failure is None else outcome
 
     def _judge_error(self, job: _Job, running: Running, error: BaseException, is_late: bool) -> Fault:
         """Return the failure of a coroutine that has raised `error`. `is_late` is true after its time limit."""
-        has_failed = running.failure is not None
+        has_failed = running.failure is not None  # The task had already raised, and was waiting for its running steps.
         is_stopped = has_failed or isinstance(error, asyncio.CancelledError | JobCancelled)
         is_cancelled = is_stopped and self._caller.is_cancelled(job.frame.batch, job.job_index)
+        # The job is cut off if `error` comes from the time limit, and is not the task's own exception.
         is_cut_off = is_late and not (has_failed and isinstance(error, Exception))
 
         logged_job = None if is_cancelled or is_cut_off else job.metadata  # The supervisor logs timeouts.
@@ -308,13 +342,17 @@ class ConcurrentRunner:
         return (running.failure or fault) if is_cut_off else fault
 
     async def _stop_work(self, job: _Job, work: AttemptWork) -> None:
-        """Stop what a cancelled coroutine has started, so that it does not run beside the job's next attempt."""
+        """Stop what a cancelled coroutine has started, so that it does not run beside the job's next attempt.
+
+        If something cannot be stopped, log a warning, and take no further jobs, so that this process is replaced.
+        """
         loop = asyncio.get_running_loop()
         deadline_s = perf_counter() + WORK_END_S
         work.kill_subprocesses()
         while (work.is_running or work.killed) and perf_counter() < deadline_s:
             await asyncio.sleep(WORK_END_S / 10)
             work.kill_subprocesses()  # A thread may have started the next one.
+
         if work.is_running:
             problem = "has left a thread or a call in a process pool running"
             loop.set_default_executor(ThreadPoolExecutor())  # The other jobs must not wait for the stuck threads.
@@ -339,6 +377,7 @@ class ConcurrentRunner:
 
         def call() -> bytes | Fault:
             thread_ids.append(threading.get_ident())
+            # The time limit of 0.0 means none, because the limit is enforced below.
             outcome = self._caller.run_alone(job.task, job.body, job.metadata, job.job_index, job.reporter, 0.0)
             garbage.clear_frames()
             return outcome
@@ -350,6 +389,7 @@ class ConcurrentRunner:
         if future.done():
             return future.result(), False
 
+        # The time limit has passed. If other jobs are running, wait a little before the process is given up.
         fault = _make_timeout_fault(job, _stack_of_thread(thread_ids[0]) if thread_ids else "")
         if len(self._jobs) > 1:
             await asyncio.wait([future], timeout=TOGETHER_S)
@@ -377,32 +417,42 @@ class _EndedJobs:
             self._send_soon(self.send)
 
     def send(self) -> None:
+        """Send the collected jobs, with their results, failures and run times, in one ENDED frame."""
         with self._lock:
             ended = self._ended
             self._ended = []
         if not ended:
             return
+
         # Sort by job index, so that the supervisor can report consecutive jobs to the broker together.
         ended.sort(key=lambda entry: (entry.job.frame.batch, entry.job.job_index))
+        # `run_s * is_stuck` is the run time of a job whose thread is stuck, and otherwise 0.
         jobs = [
             EndedJob(job.frame.chunk, job.frame.batch, job.job_index, run_s / job.task.concurrency, run_s * is_stuck)
             for job, run_s, _, is_stuck, *_ in ended
         ]
         outcomes = [entry.outcome for entry in ended]
         results = [None if isinstance(outcome, Fault) else outcome for outcome in outcomes]
+        # In this frame, the index of a failure refers to `jobs`.
         faults = [
             outcome._replace(job_index=index) for index, outcome in enumerate(outcomes) if isinstance(outcome, Fault)
         ]
+
         payload = pack_ended(jobs, results, faults, _runs_of(ended))
-        first = ended[0].job.frame
-        self._caller.send_results(Frame(Kind.ENDED, batch=first.batch, rank=first.rank, payload=payload))
+        first_frame = ended[0].job.frame
+        self._caller.send_results(Frame(Kind.ENDED, batch=first_frame.batch, rank=first_frame.rank, payload=payload))
 
 
 def _runs_of(ended: list[_Ended]) -> BatchRuns:
-    """Return the run records of jobs that are sorted by batch and index. Adjacent tiny jobs share a record."""
+    """Return the records of the time and memory that jobs have used, each with its batch number.
+
+    `ended` must be sorted by batch and index. A job that took at least MEASURED_S has its own record. Adjacent shorter
+    jobs share a record.
+    """
     runs: list[tuple[int, Run]] = []
     now_s = perf_counter()
-    peak = meter.peak_bytes() if any(entry.seconds >= MEASURED_S for entry in ended) else None
+    peak_bytes = meter.peak_bytes() if any(entry.seconds >= MEASURED_S for entry in ended) else None
+
     position = 0
     while position < len(ended):
         job, seconds, _, _, started_s, charged_s, cpu_us = ended[position]
@@ -411,9 +461,17 @@ def _runs_of(ended: list[_Ended]) -> BatchRuns:
         started_us = wall_us(started_s, now_s)
         if seconds >= MEASURED_S:
             run = Run(
-                job.job_index, 1, started_us, int(1e6 * seconds), SHARED, int(1e6 * charged_s), max(0, cpu_us), peak
+                job.job_index,
+                1,
+                started_us,
+                int(1e6 * seconds),
+                SHARED,
+                int(1e6 * charged_s),
+                max(0, cpu_us),
+                peak_bytes,
             )
         else:
+            # Add the following short jobs, as long as they have consecutive indexes in the same batch.
             for neighbor in islice(ended, position + 1, None):
                 if neighbor.seconds >= MEASURED_S or (neighbor.job.frame.batch, neighbor.job.job_index) != (
                     batch,

@@ -60,21 +60,26 @@ class CountedCalls:
     """
 
     def __init__(self, mpi: Any) -> None:
+        """Wrap the communication methods of the module `mpi`, so that their calls are counted."""
         self.balance = 0
         self._mpi = mpi
-        self._use: CommUse | None = None
-        self._comm: Any = None
-        self._receives: list[Any] = []
-        self._receives_max = RECEIVES_KEPT
+        self._use: CommUse | None = None  # The counts of the running task, or None between tasks.
+        self._comm: Any = None  # The communicator that the running task has got.
+        self._receives: list[Any] = []  # The requests of the nonblocking receives that tasks have started.
+        self._receives_max = RECEIVES_KEPT  # Above this length, completed requests are removed from `_receives`.
+
         wrappers: dict[str, Callable[[Method], Method]] = {
             **{name: partial(self._wrap_collective, name) for name in COLLECTIVE},
             **{name: partial(self._wrap_point_to_point, *positions) for name, positions in PEERS.items()},
         }
+
         for owner in (mpi.Comm, mpi.Intracomm, mpi.Topocomm):
             for name, wrap in wrappers.items():
+                # Wrap each variant that the class has, such as gather, Gather, Igather and Gatherv.
                 starts = name, name.capitalize(), f"i{name}", f"I{name}"
                 for spelling in {start + end for start in starts for end in ("", "v")} & vars(owner).keys():
                     replace_attribute(owner, spelling, wrap)
+        # `Recv_init` only creates a request, so it has no peer that would change the balance.
         replace_attribute(mpi.Comm, "Recv_init", partial(self._wrap_point_to_point, None, None))
         for spelling in {"Cancel", "cancel"} & vars(mpi.Request).keys():
             replace_attribute(mpi.Request, spelling, self._wrap_cancel)
@@ -99,17 +104,27 @@ class CountedCalls:
         self._receives_max = 2 * len(self._receives) + RECEIVES_KEPT
 
     def _wrap_collective(self, name: str, method: Method) -> Method:
+        """Return a wrapper that counts the calls of a collective method.
+
+        `name` is the method's base name in COLLECTIVE.
+        """
         intracomm = self._mpi.Intracomm
         spelling = method.__name__
-        position = ROOTS[name][spelling != name] if name in ROOTS else None
+        # The variants for buffers are spelled differently from the base name, and use the second entry of ROOTS.
+        root_position = ROOTS[name][spelling != name] if name in ROOTS else None
 
         @wraps(method)
         def call(comm: Any, /, *args: Any, **kwargs: Any) -> Any:
-            if (use := self._use) is None or not comm:
+            """Count the call, add its weight to the balance, and make it."""
+            if (use := self._use) is None or not comm:  # A freed or null communicator is false.
                 return method(comm, *args, **kwargs)
             use.collectives += comm is self._comm
             if isinstance(comm, intracomm):
-                root = args[position] if position is not None and position < len(args) else kwargs.get("root", 0)
+                root = (
+                    args[root_position]
+                    if root_position is not None and root_position < len(args)
+                    else kwargs.get("root", 0)
+                )
                 self.balance += _weight(spelling, int(root), comm.Get_rank(), comm.Get_size())
             use.calls += 1
             use.is_inside = True
@@ -121,6 +136,10 @@ class CountedCalls:
         return call
 
     def _wrap_point_to_point(self, dest: int | None, source: int | None, method: Method) -> Method:
+        """Return a wrapper that counts the calls of a method that sends or receives.
+
+        `dest` and `source` are the positions of these arguments, or None if the method lacks them.
+        """
         null_rank = self._mpi.PROC_NULL
         request_class = self._mpi.Request
         may_find_nothing = method.__name__.lower() == "improbe"
@@ -128,21 +147,30 @@ class CountedCalls:
 
         @wraps(method)
         def call(comm: Any, /, *args: Any, **kwargs: Any) -> Any:
+            """Make the call.
+
+            Add 1 to the balance for a message that is sent, and subtract 1 for one that is received.
+            """
             if (use := self._use) is None:
                 return method(comm, *args, **kwargs)
+
             if dest is not None and (args[dest] if dest < len(args) else kwargs.get("dest")) != null_rank:
                 self.balance += 1
             if source is not None and (args[source] if source < len(args) else kwargs.get("source")) != null_rank:
                 self.balance -= 1
+
             use.calls += 1
             use.is_inside = True
             try:
                 result = method(comm, *args, **kwargs)
             finally:
                 use.is_inside = False
+
             if result is None:
+                # If `improbe` has found no message, undo the subtraction above.
                 self.balance += may_find_nothing
             elif not only_sends and isinstance(result, request_class):
+                # Remember the nonblocking receive, so that `has_open_receives` can check it.
                 self._receives.append(result)
                 if len(self._receives) > self._receives_max:
                     self._forget_completed()

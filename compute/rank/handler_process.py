@@ -49,7 +49,11 @@ class _Signals:
 
 
 def main(stream: int, parent: int, source: str, group: str, lease: str) -> NoReturn:
-    """Run the handler that reads this source and group. `stream` is the socket for the status."""
+    """Run the handler that reads the queue or topic `source` as the consumer group `group`, and then exit.
+
+    `stream` is the descriptor of the socket for the handler's status, `parent` is the pool's pid, and `lease` is the
+    duration of the consumer's leases.
+    """
     settings = PoolSettings.from_environment()
     signals = _Signals()
     prepare_process(settings.stack_file(os.getpid()), signals.interrupt, signals.stop, parent)
@@ -58,8 +62,9 @@ def main(stream: int, parent: int, source: str, group: str, lease: str) -> NoRet
     os.set_inheritable(stream, False)
     reporter = HandlerReporter(socket.socket(fileno=stream))
 
+    # Import the handler from the code that the pool read at startup.
     settings.use_code()
-    lone_mpi.works = settings.has_lone_mpi
+    lone_mpi.works = settings.has_lone_mpi  # Whether MPI can start without a launcher.
     handlers = {(handler.source, handler.group): handler for handler in load_handlers(settings.module)}
     handler = handlers[source, group]
     signals.service = service = HandlerService(handler, reporter, tuple(settings.daemon_endpoints), lease)
@@ -78,6 +83,7 @@ def main(stream: int, parent: int, source: str, group: str, lease: str) -> NoRet
     except BaseException:
         log.exception("the handler %s has stopped", handler.name)
         exit_code = 1
+
     signals.is_exiting = True
     reporter.send()
     exit_worker(calling, exit_code)

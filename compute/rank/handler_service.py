@@ -47,15 +47,16 @@ class HandlerService:
         self._endpoints = endpoints
         self._lease = lease
         self._is_traced = False
-        self._is_stopped = False
-        self._is_waiting = False
-        self._stop_consumer: Callable[[], object] | None = None
-        self._task: asyncio.Task[Any] | None = None
+        self._is_stopped = False  # Whether `stop` has been called.
+        self._is_waiting = False  # True while `run` waits for the broker or a queue. `stop` then raises `_Stopped`.
+        self._stop_consumer: Callable[[], object] | None = None  # This is set once the consumer exists.
+        self._task: asyncio.Task[Any] | None = None  # The asyncio task that runs an async handler.
 
     def run(self, hooks: Hooks, is_traced: bool) -> None:
         """Wait for the handler's queues, and handle messages. Raises KeyboardInterrupt after `interrupt`."""
         self._is_traced = is_traced
         name = f"handler {self._handler.name}"
+        # `retry_for=None` makes the client wait for the broker without a time limit.
         options: dict[str, Any] = {"retry_for": None, "name": name, "tracing": is_traced}
         with ExitStack() as stack:
             try:
@@ -76,6 +77,7 @@ class HandlerService:
         import asyncio  # Plain handlers start faster without it.
 
         try:
+            # An async handler opens its own asynchronous connection.
             hooks.runner.run(self._consume_async(options), context=hooks.context)
         except asyncio.CancelledError:
             raise KeyboardInterrupt from None
@@ -91,13 +93,15 @@ class HandlerService:
 
     def interrupt(self, frame: FrameType | None) -> None:
         """End the current calls, so that their messages go back without a failure. `frame` is the running frame."""
-        if self._task is None:
+        if self._task is None:  # No async handler is running.
             raise KeyboardInterrupt
 
         import asyncio
 
         # An exception in the code of the event loop could break the loop, which must still return the messages.
         self._task.get_loop().call_soon_threadsafe(self._task.cancel)
+        # If the handler's function is on the current stack, it is blocking the loop, and would not see the
+        # cancellation.
         code = getattr(inspect.unwrap(self._handler.function), "__code__", None)
         blocks_loop = any(caller.f_code is code for caller, _ in traceback.walk_stack(frame))
         if blocks_loop:
@@ -134,6 +138,7 @@ class HandlerService:
         self._reporter.set_phase("running")
 
     def _consume(self, client: Client) -> None:
+        """Handle messages until the consumer is stopped, in as many threads as the handler's concurrency asks for."""
         handler = self._handler
         with ExitStack() as stack:
             consumer = stack.enter_context(client.consumer(handler.source, group=handler.group, lease=self._lease))
@@ -149,9 +154,13 @@ class HandlerService:
             consumer.stop()  # If one loop has failed, the others finish their messages first.
             wait(loops)
             for loop in loops:
-                loop.result()
+                loop.result()  # This raises the loop's exception, if there is one.
 
     async def _consume_async(self, options: dict[str, Any]) -> None:
+        """Connect with these options, and handle messages in concurrent loops until the consumer is stopped.
+
+        If a loop fails, its exception is raised once all loops have finished.
+        """
         import asyncio
 
         handler = self._handler
@@ -162,6 +171,7 @@ class HandlerService:
             consumer = await enter(client.consumer(handler.source, group=handler.group, lease=self._lease))
             producer = await enter(client.producer(handler.send_to)) if handler.send_to else None
             handle = self._observe_async(handler.abind(producer), consumer)
+
             event_loop = asyncio.get_running_loop()
             self._begin(partial(event_loop.call_soon_threadsafe, consumer.stop))
             stack.callback(setattr, self, "_stop_consumer", None)  # The event loop is closed later.
@@ -179,12 +189,13 @@ class HandlerService:
 
     def _observe(self, handle: Callable[[Message], object], consumer: Consumer) -> Callable[[Message], object]:
         """Wrap `handle`, so that its calls are counted, and its outputs continue the trace of their input."""
-        for open_scope in around_messages:
+        for open_scope in around_messages:  # These are the context managers that surround each message.
             handle = partial(_call_in_scope, open_scope, handle)
         reporter = self._reporter
         is_traced = self._is_traced
 
         def call(message: Message) -> object:
+            """Handle a message within its trace, and count it as done or failed."""
             try:
                 if is_traced:
                     with message.traced():
@@ -194,7 +205,7 @@ class HandlerService:
             except Exception as error:
                 self._count_error(error, consumer)
                 raise
-            if value is None:
+            if value is None:  # Any other value is one that `Consumer.run` refuses.
                 reporter.done += 1
             return value
 
@@ -203,13 +214,14 @@ class HandlerService:
     def _observe_async(
         self, handle: Callable[[AsyncMessage], Awaitable[object]], consumer: AsyncConsumer
     ) -> Callable[[AsyncMessage], Awaitable[object]]:
-        """Do what `_observe` does, for an async handler."""
-        for open_scope in around_messages:
+        """Wrap an async `handle`, so that its calls are counted, and its outputs continue the trace of their input."""
+        for open_scope in around_messages:  # These are the context managers that surround each message.
             handle = partial(_await_in_scope, open_scope, handle)
         reporter = self._reporter
         is_traced = self._is_traced
 
         async def call(message: AsyncMessage) -> object:
+            """Handle a message within its trace, and count it as done or failed."""
             try:
                 if is_traced:
                     with message.traced():
@@ -219,7 +231,7 @@ class HandlerService:
             except Exception as error:
                 self._count_error(error, consumer)
                 raise
-            if value is None:
+            if value is None:  # Any other value is one that the consumer's `run` refuses.
                 reporter.done += 1
             return value
 
@@ -243,7 +255,7 @@ async def _await_in_scope(
 
 
 def _start_thread(function: Callable[[], None]) -> Future[None]:
-    """Call a function in a thread that does not keep the process alive."""
+    """Call a function in a thread that does not keep the process alive, and return a future for its end."""
     outcome = Future[None]()
 
     def call() -> None:

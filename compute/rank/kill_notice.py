@@ -61,6 +61,7 @@ class KillNotice:
         self.has_arrived = False
 
     def __call__(self, _number: int, frame: FrameType | None) -> None:
+        """Interrupt each running call. If some cannot be interrupted yet, try again after RETRY_S."""
         signal.siginterrupt(system.STACK_SIGNAL, True)  # `faulthandler` resets this after each signal.
         if not self.is_meant():
             return
@@ -70,6 +71,7 @@ class KillNotice:
         to_interrupt = [call for call in calls if not (call.has_returned or call.is_killed)]
         must_raise = [_interrupt(call, frame) for call in to_interrupt]
         if not calls or not all(call.is_killed for call in calls):  # Another call may be about to start.
+            # The next try uses SIGIO, which another thread sends to this thread.
             signal.signal(signal.SIGIO, self)  # STACK_SIGNAL would dump another stack.
             _thread.start_new_thread(_signal_again, (_thread.get_ident(),))  # `threading` takes locks.
         if any(must_raise):
@@ -83,21 +85,27 @@ def _signal_again(thread: int) -> None:
 
 def _interrupt(call: Running, frame: FrameType | None) -> bool:
     """Try to interrupt a call. Return True if that requires raising `Killed` in this thread, which is at `frame`."""
-    call.notices += 1
-    if call.polls_notices:
+    call.notices += 1  # This counts the tries to interrupt the call.
+    if call.polls_notices:  # The call checks `notices` itself.
         return False
     if call.coroutine is not None:
         return _interrupt_coroutine(call, frame)
-    is_here = call.thread == _thread.get_ident()
-    if not _may_raise(call, frame if is_here else sys._current_frames().get(call.thread)):
+
+    is_in_this_thread = call.thread == _thread.get_ident()
+    if not _may_raise(call, frame if is_in_this_thread else sys._current_frames().get(call.thread)):
         return False
     call.is_killed = True
-    if not is_here:
+    if not is_in_this_thread:
+        # Make the other thread raise `Killed`.
         ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(call.thread), ctypes.py_object(Killed))
-    return is_here
+    return is_in_this_thread
 
 
 def _interrupt_coroutine(call: Running, frame: FrameType | None) -> bool:
+    """Ask the event loop to cancel a call's coroutine.
+
+    Return True if the coroutine is blocking the loop in this thread, so that the caller must raise `Killed` instead.
+    """
     from asyncio import _get_running_loop, current_task
 
     def cancel() -> None:
@@ -110,6 +118,8 @@ def _interrupt_coroutine(call: Running, frame: FrameType | None) -> bool:
         return False
     loop = coroutine.get_loop()
     loop.call_soon_threadsafe(cancel)
+
+    # The loop cannot run `cancel` while the call blocks it.
     is_blocking = call.notices > BLOCKED_TRIES and running_call() is call and _get_running_loop() is loop
     if _is_cleaning_up(call) or not (is_blocking and _may_raise(call, frame)):
         return False

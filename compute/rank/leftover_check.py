@@ -26,6 +26,8 @@ def has_unread_messages(mpi: Any, comm: Any, carrier: Any) -> bool:
     A probe alone would miss a message that is still on its way, even after a barrier. But messages between two ranks
     never overtake each other. So every rank sends an empty marker to every rank, and probes when all markers are there.
     A marker that is delivered but does not arrive was taken by a receive that the task has left open.
+
+    `carrier` is a second communicator of the same ranks, over which they exchange their findings.
     """
     tag = _marker_tag(mpi)
     ranks = range(comm.Get_size())
@@ -112,10 +114,12 @@ class MpiSettings:
         replace_attribute(mpi.Comm, "Set_info", partial(self._wrap_counter, "hints", 1))
 
     def read(self, comm: Any) -> list[Any]:
-        """Return a value that differs if a setting has changed."""
+        """Return a snapshot of MPI's settings. Two snapshots differ if a setting has changed between them."""
         mpi = self._mpi
+        # The snapshot starts with the counted changes, the pickle settings, and the identity of COMM_WORLD.
         # The referents of `MPI.pickle` are its functions, its protocol and its threshold.
         settings = [*self._calls.values(), *gc.get_referents(mpi.pickle), mpi.pickle.PROTOCOL, id(mpi.COMM_WORLD)]
+        # Add the error handler and the name of each communicator. A freed communicator is false.
         for communicator in filter(None, (*self._lasting, comm)):
             handler = communicator.Get_errhandler()
             settings += handler.py2f(), communicator.Get_name()

@@ -52,7 +52,11 @@ def stop_calling(calling: Calling) -> None:
 
 
 def exit_worker(calling: Calling, status: int) -> NoReturn:
-    """Finish the hooks, run the `atexit` handlers (which flush the logs), and exit, all within END_S."""
+    """Finish the hooks, run the `atexit` handlers (which flush the logs), and exit with `status`, all within END_S.
+
+    The worker of a private executor (`own_handlers.is_watching`) also closes its open files. If it exits normally, it
+    has less time, and runs only the exit handlers that the user's code has registered outside of imports.
+    """
     end_s = PRIVATE_END_S if own_handlers.is_watching and not status else END_S
 
     def give_up() -> None:
@@ -62,6 +66,7 @@ def exit_worker(calling: Calling, status: int) -> NoReturn:
     timer = threading.Timer(end_s, give_up)
     timer.daemon = True
     timer.start()
+
     try:
         runners.close()
         stop_calling(calling)

@@ -30,8 +30,11 @@ class _CopyingStream(io.TextIOWrapper):
         self._is_journal = bool(os.environ.get(TO_JOURNAL))
 
     def write(self, text: str) -> int:
+        """Write the text to the stream, and copy it into the log of the job that prints it, if there is one."""
+        # A forked child process cannot write to the job's log.
         running = printing_call() if self._pid == os.getpid() else None
         try:
+            # If the output goes to the systemd journal, a log record gets a prefix with its priority.
             super().write(_with_priority(text, sys._getframe().f_back) if self._is_journal else text)
         except BrokenPipeError:
             if running is None:  # The death of its MPI launcher is not a job's error, and its log still gets the text.
@@ -55,6 +58,7 @@ def _is_logged(caller: FrameType | None) -> bool:
     """Return whether the caller is writing a log record that a JobLogHandler already adds to the job's log."""
     if caller is None or caller.f_code is not _EMIT:
         return False
+    # The caller is `StreamHandler.emit`, so take the record from its local variables.
     record = caller.f_locals["record"]
     logger: logging.Logger | None = logging.getLogger(record.name)
     while logger is not None:

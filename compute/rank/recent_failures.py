@@ -48,24 +48,27 @@ class RecentFailures:
     def __init__(self) -> None:
         self.count = 0
         self.has_call_failed = False  # Whether the call that ended last has failed all its jobs.
-        self.doubts: dict[str, _Doubt] = {}
-        self._entries: deque[_FailureEntry] = deque(maxlen=FAILURES_MAX)
+        self.doubts: dict[str, _Doubt] = {}  # The keys are task names.
+        self._entries: deque[_FailureEntry] = deque(maxlen=FAILURES_MAX)  # The last entry has the number `count`.
         self._survived: dict[str, int] = {}  # For each task, the number of failures before its latest successful call.
         self._excused: dict[str, int] = {}  # For each task, the failures up to this number need no further check.
+        # The failures that are harmless for a task, as an ordered set of (task, failure), oldest first.
         self._harmless: OrderedDict[tuple[str, Failure | None], None] = OrderedDict()
-        self._new_harmless: list[Harmless] = []
+        self._new_harmless: list[Harmless] = []  # The harmless failures that `take_harmless` has not returned yet.
         self._lock = threading.RLock()
 
     def record_call(
         self, task: str, jobs: Sequence[JobMetadata], outcomes: Sequence[bytes | Fault], start_count: int
     ) -> bool:
-        """Record how a call has ended, and return whether `take_harmless` has news. `start_count` was `count` then.
+        """Record how a call has ended, and return whether there are newly harmless failures for `take_harmless`.
 
-        `outcomes` has one item for each of the `jobs`, or else the single fault of the whole call.
+        `outcomes` has one item for each of the `jobs`, or else the single fault of the whole call. `start_count` is the
+        value that `count` had when the call started.
         """
         has_faults = Fault in map(type, outcomes)
         self.has_call_failed = has_faults and all(type(outcome) is Fault for outcome in outcomes)
         if not has_faults and start_count <= self._survived.get(task, 0):
+            # The call has succeeded, and all failures before it are already known to be harmless.
             return False
 
         faults = (
@@ -94,6 +97,7 @@ class RecentFailures:
             )
 
     def _record_survival(self, task: str, start_count: int) -> None:
+        """Mark the failures up to the number `start_count` as harmless for a task whose later call has succeeded."""
         survived = self._list_between(self._survived.get(task, 0), start_count)
         harmless = [
             (task, *entry.failure)
@@ -121,26 +125,35 @@ class RecentFailures:
         return harmless
 
     def may_harm(self, task: str, queue: str = "", offset: int = 0) -> bool:
-        """Return whether another job than this one may have broken the process since the task last succeeded."""
+        """Return whether a failure may have broken the process since the task last succeeded.
+
+        The earlier failures of the job with this queue and offset do not count, unless they came right after the
+        failure of another job.
+        """
         with self._lock:
             excused = self._excused.get(task, 0)
             if excused < self.count - len(self._entries):
+                # Some failures that need a check have already been forgotten.
                 return True
             for number, (failure, is_suspect) in enumerate(self._list_between(excused, self.count), excused + 1):
                 if is_suspect and (task, failure) not in self._harmless:
                     if not _is_of_job(failure, queue, offset) or self._follows_other_job(task, number, queue, offset):
                         return True
                 elif self._excused.get(task, 0) == number - 1:
+                    # This failure and all before it need no further check.
                     self._excused[task] = number
             return False
 
     def _follows_other_job(self, task: str, number: int, queue: str, offset: int) -> bool:
-        """Return whether a job's failure came right after that of another job, which may have done harm after all.
+        """Return whether the failure with this number came right after a failure of another job than `queue`/`offset`.
 
-        A process survives a job that leaks a connection, until one of its attempts takes the last connection.
+        The other job may then have done harm after all. For example, a process survives a job that leaks a connection,
+        until one of its attempts takes the last connection.
         """
+        # Find the index of the failure `number - 1`. The last entry has the number `count`.
         previous_index = len(self._entries) - (self.count - number) - 2
         if previous_index < 0 or number - 1 <= self._survived.get(task, 0):
+            # The previous failure is forgotten, or the task has succeeded since.
             return False
         return self._entries[previous_index].is_suspect and not _is_of_job(
             self._entries[previous_index].failure, queue, offset
@@ -170,12 +183,14 @@ class RecentFailures:
             old_count = len(self.doubts)
             for task, doubt in [*self.doubts.items()]:
                 if self._survived.get(task, 0) >= doubt.number:
+                    # A call that began after the doubted failure has succeeded, so the next round starts.
                     doubt.number = self.count
                     doubt.rounds = doubt.rounds + 1
                 if doubt.rounds >= ROUNDS_MAX:
                     self._excused[task] = self.count
                 if not self.may_harm(task):
                     del self.doubts[task]
+            # Jobs with a single attempt wait only while a last retry is waiting too.
             if not any(doubt.is_of_retry for doubt in self.doubts.values()):
                 self.doubts.clear()
             return len(self.doubts) < old_count

@@ -22,10 +22,13 @@ class WorldGuard:
     """
 
     def __init__(self, mpi: Any, reason: str) -> None:
+        """Wrap every way in which the module `mpi` can use COMM_WORLD, so that each use is recorded."""
         self.first_use = ""
         self._world, self._size, self._reason = mpi.COMM_WORLD, mpi.COMM_WORLD.Get_size(), reason
-        self._use_at_import = ""
-        self._job_size: int | None = None  # None while no code of the user is running.
+        self._use_at_import = ""  # The first line that has used the world while the tasks were imported, or "".
+        self._job_size: int | None = None  # The ranks of the running job, or None while no code of the user is running.
+
+        # Wrap the public properties and methods of communicators.
         for owner in (mpi.Comm, mpi.Intracomm):
             for name, value in [*vars(owner).items()]:
                 if name.startswith("_") or name == "Abort":
@@ -36,9 +39,12 @@ class WorldGuard:
                     )
                 elif callable(value) and getattr(owner, name) is value:  # This leaves out class methods.
                     replace_attribute(owner, name, self._wrap_method)
+
+        # Wrap the class methods that create a window or a file from a communicator.
         creators = [(mpi.Win, name) for name in ("Create", "Create_dynamic", "Allocate", "Allocate_shared")]
         for owner, name in (*creators, (mpi.File, "Open")):
             replace_attribute(owner, name, self._wrap_creator)
+
         # A job may pass COMM_WORLD to a compiled library without calling any of its methods.
         mpi.__class__ = type("module", (ModuleType,), {"COMM_WORLD": property(self._look_up, self._rebind)})
 
@@ -52,16 +58,17 @@ class WorldGuard:
     @contextmanager
     def calling(self, size: int) -> Iterator[None]:
         """Watch a call on `size` ranks. It fails even if a library catches the exception and continues."""
-        # The hooks of a task are watched around its call.
-        outer = self._job_size
+        # These blocks can be nested, because the hooks of a task are watched around its call. An inner block keeps the
+        # use that the outer block has seen.
+        outer_size = self._job_size
         self._job_size = size
-        self.first_use = self.first_use if outer else self._use_at_import
+        self.first_use = self.first_use if outer_size else self._use_at_import
         try:
             self._check()
             yield
             self._check()
         finally:
-            self._job_size = outer
+            self._job_size = outer_size
 
     def _look_up(self, module: ModuleType) -> Any:
         comm = vars(module)["COMM_WORLD"]

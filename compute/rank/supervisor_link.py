@@ -73,18 +73,21 @@ class SupervisorLink:
         self._frames.put(None)
 
     def _receive(self, frame: Frame) -> None:
+        """Answer a control frame in the reading thread, or queue a frame with jobs for the main thread."""
         match frame.kind:
-            case Kind.TAKE_BACK:
+            case Kind.TAKE_BACK:  # The supervisor withdraws a batch. Confirm that if the batch has not started.
                 if self.claim(frame.chunk):
                     self._reply(frame)
-            case Kind.PROBE:
+            case Kind.PROBE:  # The supervisor asks for the counts of the running task's MPI calls.
                 # The lock keeps this reply from being sent after the frame that reports the end of the task call.
                 with self.reports.lock:
                     running = self.running
+                    # `running` is the pair of the call's chunk number and its counts.
                     if running is not None and running[0] == frame.chunk:
                         self._reply(frame._replace(payload=pack(astuple(running[1]))))
-            case Kind.NOTICE:
+            case Kind.NOTICE:  # The rank is about to be killed.
                 time.sleep(BLOCKED_S)
+                # If the task is blocked inside MPI, it cannot clean up, so tell the supervisor not to wait for that.
                 if not self.notice.has_arrived and (running := self.running) and running[1].is_inside:
                     self._reply(frame._replace(kind=Kind.UNWOUND))
             case Kind.MPI_BATCH:

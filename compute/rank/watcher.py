@@ -62,17 +62,18 @@ def become_rank(settings: LinkSettings, launcher_pid: int) -> None:
 
     # Only this process keeps the pipe's write end open, so `exit_reader` becomes readable when this process exits.
     exit_reader, exit_writer = os.pipe()
-    if watcher_pid := os.fork():
+    if watcher_pid := os.fork():  # The original process only waits for the watcher, and passes its exit code on.
         _, status = os.waitpid(watcher_pid, 0)
         os._exit(os.waitstatus_to_exitcode(status) % 256)
     os.close(exit_writer)
     os.setsid()
 
     env_reader, env_writer = os.pipe()
-    if rank_pid := os.fork():
+    if rank_pid := os.fork():  # The parent becomes the watcher.
         os.close(env_reader)
         os._exit(Watcher(settings, launcher_pid, exit_reader, rank_pid, env_writer).run())
 
+    # The child becomes the rank. It waits until the watcher sends its environment variables.
     os.close(env_writer)
     with open(env_reader, "rb") as pipe:
         variables = pipe.read()
@@ -105,9 +106,9 @@ class Watcher:
         self._stream: FrameStream | None = None  # The socket connection to the MPI rank that this process watches.
         self._last_received_s = time.monotonic()  # When the supervisor was last heard from.
         self._kill_s = math.inf  # The monotonic time at which to kill the MPI rank, or infinity if no kill is planned.
-        self._has_killed = False
-        self._status: int | None = None
-        self._is_starting = True
+        self._has_killed = False  # Whether this watcher has killed the rank.
+        self._status: int | None = None  # The rank's exit code (negative for a signal), or None while it runs.
+        self._is_starting = True  # True until the rank reports that it is ready.
         self._mpi_files: set[str] = set()  # The files that MPI created before the rank became ready.
 
         self._selector = DefaultSelector()
@@ -116,10 +117,15 @@ class Watcher:
         self._selector.register(self._rank_end, EVENT_READ, self._on_rank_exit)
 
         self._link = Link(settings.endpoint, self._silence_s, self._selector, self._receive, new_keys(), settings.key)
+        # The first message identifies this watcher to the supervisor.
         self._link.send(settings.secret.encode(), socket.gethostname().encode())
 
     def run(self) -> int:
-        """Watch the rank until it exits, and return its exit code (128 + N if it was killed by signal N)."""
+        """Watch the rank until it exits, and return its exit code (128 + N if it was killed by signal N).
+
+        Meanwhile, relay frames, send heartbeats, and kill the rank if the supervisor stays silent. At the end, remove
+        the rank's files, and tell the supervisor how the rank exited.
+        """
         heartbeat_interval_s = self._silence_s / BEATS
         next_heartbeat_s = time.monotonic() + heartbeat_interval_s
         while self._status is None:
@@ -128,7 +134,7 @@ class Watcher:
                 self._mpi_files |= mpi_files.files_of([self._launcher_pid, self._rank_pid])
                 wait_s = min(wait_s, SCAN_INTERVAL_S)
             for key, _ in self._selector.select(wait_s):
-                key.data()
+                key.data()  # The data of a selector key is its callback.
 
             now_s = time.monotonic()
             if now_s >= next_heartbeat_s:
@@ -137,19 +143,22 @@ class Watcher:
             if now_s >= self._kill_s:
                 self._kill()
             elif now_s >= self._last_received_s + self._silence_s and not self._has_killed and self._kill_s == math.inf:
+                # The supervisor is lost. Plan the kill, but let a running rank clean up its task first.
                 self._report_silence()
                 self._kill_s = now_s
                 if not self._is_starting and self._status is None:
                     give_notice(self._rank_pid)
                     self._kill_s += CLEANUP_S
 
+        # The rank has exited. Read its last stack trace before its files are removed.
         stack = "" if self._pool is None else take_stacks({0: self._pool.stack_file(self._rank_pid)}).get(0, "")
         if self._status:  # After a clean exit, the other ranks still need their files, and MPI removes them.
             mpi_files.remove(self._mpi_files)
         if self._pool is not None:
             shutil.rmtree(self._pool.folder, ignore_errors=True)
 
-        end = RankEnd(self._status, not self._has_killed or self._status != -signal.SIGKILL, stack)
+        has_exited_by_itself = not self._has_killed or self._status != -signal.SIGKILL
+        end = RankEnd(self._status, has_exited_by_itself, stack)
         self._link.send(Frame(Kind.RANK_ENDED, payload=pack(end)).encode())
         if self._status and not self._has_killed:
             # When this process exits, mpiexec kills all other ranks. Give the supervisor time to contact their watchers
@@ -159,6 +168,7 @@ class Watcher:
         return self._status if self._status >= 0 else 128 - self._status
 
     def _receive(self, parts: list[bytes]) -> None:
+        """Handle a message from the supervisor. Frames that are not meant for the watcher are forwarded to the rank."""
         if self._status is not None:
             return
         frame = frame_of(parts[0])
@@ -177,6 +187,7 @@ class Watcher:
                 self._cancel_flags.announce_stop(time.monotonic() + frame.seconds)
             case Kind.NOTICE:
                 assert self._stream is not None
+                # The rank is about to be killed, so interrupt its task.
                 give_notice(self._rank_pid)
                 self._stream.send(frame)
             case Kind.KILL:
@@ -197,6 +208,7 @@ class Watcher:
         ending = Ending(*(deadline_s + clock_offset_s for deadline_s in pool.ending))
         self._pool = pool = replace(pool, folder=str(directory), ending=ending)
 
+        # Record the warning signals of the batch system in the shared file, where the rank's tasks can see them.
         self._cancel_flags = flags = CancelFlags.create(pool.cancel_file)
         for warning_signal in WARNINGS:
             signal.signal(warning_signal, lambda number, frame: flags.announce_warning(number, time.monotonic()))
@@ -207,6 +219,7 @@ class Watcher:
         listener.listen()
         self._selector.register(listener, EVENT_READ, lambda: self._accept(listener))
 
+        # The variables have the settings, the rank's thread counts, and the paths of the host files and the token.
         variables = {VARIABLE: pool.to_text()}
         threads = share_cores(os.environ, int(os.environ.get("MPI_LOCALNRANKS", os.cpu_count() or 1)))
         variables |= {name: value for name, value in threads.items() if name not in os.environ}
@@ -252,6 +265,7 @@ class Watcher:
         self._status = os.waitstatus_to_exitcode(os.waitpid(self._rank_pid, 0)[1])
 
     def _report_silence(self) -> None:
+        """Write to stderr that the supervisor has never answered, or has stopped answering."""
         hostname = socket.gethostname()
         endpoint = self._link.endpoint
         if self._pool is None:

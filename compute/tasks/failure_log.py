@@ -37,7 +37,10 @@ class FailureLog:
         reason: str,
         raised: tuple[type[BaseException], BaseException, TracebackType] | None = None,
     ) -> None:
-        """Log a failed attempt of a job. `reason` has the form "ErrorType: message"."""
+        """Log a failed attempt of a job unless the rate limit is reached, and report it to Sentry if that is in use.
+
+        `reason` has the form "ErrorType: message", and `raised` is the exception as `sys.exc_info()` returns it.
+        """
         if not log.isEnabledFor(logging.ERROR) or not self._try_admit((task, reason.partition(":")[0])):
             return
 
@@ -59,9 +62,14 @@ class FailureLog:
                 log.error("%d more failed attempts were left out of this log: `penstock job list` shows them", count)
 
     def _try_admit(self, kind: tuple[str, str]) -> bool:
+        """Count a failure, and return whether the rate limit allows it to be logged.
+
+        `kind` is the pair of the task's name and the error's type. The first suppressed failure starts a timer, which
+        logs the number of suppressed failures at the end of the time window.
+        """
         with self._lock:
             now_s = time.monotonic()
-            if now_s >= self._window_end_s:
+            if now_s >= self._window_end_s:  # Start a new time window.
                 self._window_end_s, self._logged_count, self._kinds = now_s + FLOOD_S, 0, set()
 
             if self._logged_count < FLOOD_MAX or (
@@ -90,11 +98,12 @@ def _report_to_sentry(message: str, exc_info: object, extra: dict[str, Any]) -> 
         return
 
     logging_integration = sentry.get_client().get_integration("logging")
+    # The logging integration has such a handler if it reports error records.
     if getattr(logging_integration, "_event_handler", None) or getattr(logging_integration, "_handler", None):
         return
 
     if exc_info is not None:
         sentry.capture_exception(exc_info, extras=extra)
     else:  # group all crashes of one task into one Sentry issue
-        kind = message.split(": ")[1]
+        kind = message.split(": ")[1]  # the error's type, with which the reason in MESSAGE starts
         sentry.capture_message(message, "error", extras=extra, fingerprint=["penstock", extra["task"], kind])

@@ -53,7 +53,10 @@ class OnlyParent:
 
 
 def end_child(error: BaseException | None) -> NoReturn:
-    """Exit a child process that has left the user's code, with or without an exception."""
+    """Exit a forked child process that has left the user's code, with or without an exception.
+
+    The exit code and the printed message are those that Python would produce for an uncaught `error`.
+    """
     code = 0
     if isinstance(error, SystemExit):
         if isinstance(error.code, int):

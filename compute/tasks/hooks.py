@@ -92,6 +92,10 @@ def around_worker(function: F) -> F:
 
 
 def _register(function: Any, decorator: str, parameters: tuple[str, ...]) -> None:
+    """Register a hook. Raises InvalidArgument unless it is a generator function that takes these parameters.
+
+    `decorator` is the name of the decorator, for error messages.
+    """
     name = getattr(function, "__name__", "hook")
     example = f"write `@penstock.{decorator}` above `def {name}({', '.join(parameters)}):` with one `yield` in its body"
 
@@ -104,12 +108,14 @@ def _register(function: Any, decorator: str, parameters: tuple[str, ...]) -> Non
         raise InvalidArgument(f"{name} does not take the arguments of an {decorator} hook", example) from None
 
     def open(*arguments: Any) -> Any:
+        """Call the hook, and return its generator as a context manager."""
         hook_result = function(*arguments)
         if inspect.isasyncgen(hook_result):
             return asynccontextmanager(lambda: hook_result)()
         # A function that is already decorated with `@contextmanager` returns a context manager, which is used as it is.
         return contextmanager(lambda: hook_result)() if inspect.isgenerator(hook_result) else hook_result
 
+    # Only an `around_worker` hook has no parameters.
     registered.append(Hook(function, open, not parameters))
 
 
@@ -120,15 +126,16 @@ class Hooks:
     """
 
     def __init__(self, applies: Callable[[Hook], bool] = lambda hook: True, runner: Any = None) -> None:
+        """Create an object without hooks. `adopt` adds the registered hooks for which `applies` returns True."""
         self.job_hooks: list[Hook] = []
         self.context = copy_context()
         self._applies = applies
-        self._adopted_count = 0
-        self._thread = threading.get_ident()
+        self._adopted_count = 0  # How many entries of `registered` have been looked at.
+        self._thread = threading.get_ident()  # The thread that may run the event loop, or 0 for none.
         if runner is not None:  # Another thread runs its loop.
             self.runner = runner
             self._thread = 0
-        self._worker_stack = ExitStack()
+        self._worker_stack = ExitStack()  # The open `around_worker` hooks.
 
     @cached_property
     def runner(self) -> asyncio.Runner:
@@ -137,7 +144,10 @@ class Hooks:
         return asyncio.Runner()
 
     def adopt(self) -> None:
-        """Start the hooks that were registered since the last call. Errors from `around_worker` hooks propagate."""
+        """Take over the hooks that were registered since the last call. Errors from `around_worker` hooks propagate.
+
+        An `around_worker` hook runs up to its `yield` now. An `around_job` hook is added to `job_hooks`.
+        """
         while self._adopted_count < len(registered):
             hook = registered[self._adopted_count]
             if self._applies(hook):
@@ -148,6 +158,7 @@ class Hooks:
                     self.job_hooks.append(hook)
             self._adopted_count += 1
 
+        # Jobs start with the context variables that the hooks have set.
         self.context = copy_context()
 
     def close(self) -> None:
@@ -159,7 +170,10 @@ class Hooks:
                 self.runner.close()
 
     def call(self, job: CurrentJob, function: Callable[[], T], hooks: Sequence[Hook] | None = None) -> T:
-        """Call a function inside the `around_job` hooks."""
+        """Call a function inside the `around_job` hooks, and return its result.
+
+        Each recursive call enters the first of `hooks`, which are all job hooks by default.
+        """
         hooks = self.job_hooks if hooks is None else hooks
         if not hooks:
             return function()
@@ -175,7 +189,10 @@ class Hooks:
     async def acall(
         self, job: CurrentJob, function: Callable[[], Awaitable[T]], hooks: Sequence[Hook] | None = None
     ) -> T:
-        """Await a function inside the `around_job` hooks, all of them in the current asyncio task."""
+        """Await a function inside the `around_job` hooks, all of them in the current asyncio task.
+
+        Each recursive call enters the first of `hooks`, which are all job hooks by default.
+        """
         hooks = self.job_hooks if hooks is None else hooks
         if not hooks:
             return await function()
@@ -192,7 +209,7 @@ class Hooks:
                 except BaseException as error:
                     task_error = error
                     raise
-        raise task_error
+        raise task_error  # a hook suppressed the error, but the job still has no result
 
     def _make_synchronous(self, manager: Any) -> Any:
         if not hasattr(manager, "__aenter__"):
@@ -241,6 +258,10 @@ class _SyncAdapter:
         self._task = self._loop.create_task(self._enter_and_exit())
 
     async def _enter_and_exit(self) -> None:
+        """Enter the manager, wait until `__exit__` is called, and leave the manager.
+
+        The futures `_entered` and `_exited` pass the outcomes, or the exceptions, to the synchronous side.
+        """
         import asyncio
 
         try:

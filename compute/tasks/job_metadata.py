@@ -60,6 +60,7 @@ class BatchMetadata(NamedTuple):
         spans: list[Span] = []
         span_start = 0
         for offset, count, attempt, lease, published_ms, failures in self.spans:
+            # Intersect the span's indexes with the requested ones.
             low = max(first, span_start)
             high = min(end, span_start + count)
             if low < high:
@@ -77,7 +78,9 @@ class BatchMetadata(NamedTuple):
         )
 
     def iter_jobs(self) -> Iterator[JobMetadata]:
+        """Yield the metadata of each job, in order."""
         header_entries = self.headers or [None]
+        # Either each job has its own entry, or all jobs share one.
         headers = iter(header_entries) if len(header_entries) > 1 else repeat(header_entries[0])
         for first, count, attempt, lease, published_ms, failures in self.spans:
             # This builds the tuples without any Python code per job, which matters for tiny jobs.

@@ -3,6 +3,9 @@
 A job normally carries the name of its task, so that stubs and moved modules match. If this process knows different
 tasks with one name and queue (namesakes), each job carries its task's full name instead, such as `drafts.delete`. Only
 a pool whose task has that full name asks for these jobs (`pool/stand_ins.py`).
+
+A "stub" is a task with an empty function, which a submitter defines in place of the real task. A task's "home" is the
+module whose top-level code has created it.
 """
 
 from __future__ import annotations
@@ -50,10 +53,14 @@ def current_home() -> Home:
 
 
 def register(task: AnyTask) -> None:
-    """Record a new task, and the source files that the process has imported so far."""
+    """Record a new task, and the source files that the process has imported so far.
+
+    Also tell the client how to decode the results of the task's queue, and how to compare their code with the task's.
+    """
     _tasks_by_queue.setdefault(task.queue, {})[task.name] = task
     if not task.named:
         key = task.queue, task.name
+        # Append a weak reference to the task, and drop the references to tasks that no longer exist.
         _unnamed[key] = [*(task_ref for task_ref in _unnamed.get(key, ()) if task_ref()), ref(task)]
 
     comparing.remember_sources(_globals_of(task))
@@ -64,6 +71,7 @@ def register(task: AnyTask) -> None:
 @contextmanager
 def remembering_tasks() -> Iterator[None]:
     """Forget the tasks that the block defines, and restore the tasks that they have replaced."""
+    # The snapshot has a copy of `_tasks_by_queue` and a copy of `_unnamed`.
     snapshot = {queue: dict(tasks) for queue, tasks in _tasks_by_queue.items()}, dict(_unnamed)
     try:
         yield
@@ -89,11 +97,16 @@ def find_task(queue: str, name: str) -> AnyTask | None:
 
 
 def decoders_of(queue: str) -> dict[str, Any]:
-    """Return the decoders of a queue's tasks by each unambiguous name that their jobs may carry, or "" for no name."""
+    """Return the functions that decode the jobs of a queue's tasks, by each unambiguous name that a job may carry.
+
+    The keys are the short names and the full names. If the queue has only one task, the key "" stands for jobs without
+    a task name.
+    """
     tasks = dict(get_defined_tasks(queue))
     by_job_name = {name: task._unpack for name, task in tasks.items() if job_name(task) == name}
     if len(tasks) == len(by_job_name) == 1:
         (by_job_name[""],) = by_job_name.values()
+    # Add the full names. The tasks are listed oldest first, so that the newest task with a full name wins.
     return {
         qualified_name: task._unpack
         for name in tasks
@@ -109,7 +122,11 @@ def full_name(task: AnyTask) -> str | None:
 
 
 def job_name(task: AnyTask) -> str:
-    """Return the task name for the jobs of a task, or "" if no name tells it from a namesake."""
+    """Return the task name that the jobs of a task carry.
+
+    That is normally the task's own name. It is the full name if the task has a namesake, and "" if not even the full
+    name tells the two apart.
+    """
     if task.named or len(_unnamed.get((task.queue, task.name), ())) < 2 or _is_stub(task):
         return str(task.name)
 
@@ -118,6 +135,8 @@ def job_name(task: AnyTask) -> str:
     name = str(task.name)
 
     for namesake in _list_live_tasks(task.queue, task.name):
+        # A namesake does not count if it is the same function, predates a reload of its module, is a stub, or has no
+        # variable.
         is_outdated = namesake._home.run is not namesake._home.namespace.get("__spec__")
         if (
             namesake.function == task.function
@@ -126,6 +145,8 @@ def job_name(task: AnyTask) -> str:
             or not (other_variable := _variable_of(namesake))
         ):
             continue
+
+        # Two tasks that one module has made from the same code, as a factory does, differ only by their variables.
         is_sibling = namesake._home.namespace is home.namespace and namesake._home.run is home.run
         if (
             is_sibling
@@ -133,6 +154,8 @@ def job_name(task: AnyTask) -> str:
             and (variable is None or variable == other_variable or "<locals>" in variable)
         ):
             return ""
+
+        # Use the full name, unless the namesake is the same variable of the same module.
         if variable is not None and not (
             variable == other_variable and _is_same_module(home.namespace, namesake._home.namespace)
         ):
@@ -145,12 +168,17 @@ def _list_live_tasks(queue: str, name: str) -> list[AnyTask]:
 
 
 def _variable_of(task: AnyTask) -> str | None:
-    """Return the variable of its home that holds a task, or else the qualified name of the task's function."""
+    """Return the variable of its home that holds a task, or else the qualified name of the task's function.
+
+    Return None if no variable holds the task, and it was created inside a function of a script or of a module that has
+    been reloaded since.
+    """
     namespace = task._home.namespace
     qualified_name = str(getattr(task, "__qualname__", task.name))
     is_top_level = (
         "<locals>" not in qualified_name and _globals_of(task) is namespace and not inspect.ismethod(task.function)
     )
+    # In the usual case, the decorated function is at the top level, and its name still refers to the task.
     if is_top_level and (namespace.get(qualified_name, task) is task or "__file__" not in namespace):
         return qualified_name
 

@@ -28,17 +28,17 @@ def store(connection: Connection, job: JobMetadata, buffers: Sequence[Buffer], m
     """Store a value for a running job, and return its reference. Raises TooLarge, LeaseLost or StorageFull.
 
     Wait through an outage or a full disk, because the value may have taken hours. With `may_give_up`, return None
-    instead. Also return None if the broker is too old.
+    instead, unless the broker is private. Also return None if the broker is too old.
     """
     size = parts.size_of(buffers)
-    files = files_of(connection)
+    files = files_of(connection)  # The directory for large values if the broker is private, and otherwise None.
     has_warned = False
 
     if not parts.has_values(connection):
         return None
     if files is None and size > connection.session.max_body:
         raise make_too_large_error("the value", size, connection.session.max_body)
-    if files is not None and not files.is_durable:
+    if files is not None and not files.is_durable:  # The executor is temporary, and is not a study.
         _wait_for_reader(files, size)
 
     while True:
@@ -48,6 +48,8 @@ def store(connection: Connection, job: JobMetadata, buffers: Sequence[Buffer], m
         except (StorageFull, Timeout, NoQuorum, SessionExpired, NotFound) as error:
             if may_give_up and files is None:
                 return None
+            # Raise if a temporary executor's disk is still full, or if something other than the value itself is
+            # missing.
             is_hopeless = isinstance(error, StorageFull) and files is not None and not files.is_durable
             if is_hopeless or (isinstance(error, NotFound) and not error.message.startswith(MISSING)):
                 raise
@@ -61,7 +63,10 @@ def store(connection: Connection, job: JobMetadata, buffers: Sequence[Buffer], m
 def store_once(
     connection: Connection, job: JobMetadata, buffers: Sequence[Buffer], size: int, files: Files | None
 ) -> Steps[Ref]:
-    """Try once to store a value for a running job. Raises the broker's errors."""
+    """Try once to store a value for a running job, and return its reference. Raises the broker's errors.
+
+    The value is sent to the broker, or written into the directory `files` if the broker is private.
+    """
     # Each attempt has its own id, because a worker that has lost its lease may still be writing.
     id = f"{(yield from parts.owner_of(connection))}/{files.new_name(buffers) if files else os.urandom(16).hex()}"
     args = {"queue": job.queue, "id": id, "size": size, "job": [job.offset, job.lease]}
@@ -79,7 +84,10 @@ def store_once(
 
 
 def _wait_for_reader(files: Files, size: int) -> None:
-    """Wait while the disk is short of space, and the program keeps freeing some by reading earlier results."""
+    """Wait until the disk has `size` free bytes, while the program keeps freeing space by reading earlier results.
+
+    Give up once the directory's files have stayed the same for DRAIN_S.
+    """
     previous_names = None
     deadline_s = 0.0
     while files.free_bytes() < size:

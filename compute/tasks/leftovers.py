@@ -27,9 +27,11 @@ _warned: set[str] = set()
 async def end_steps(steps: Collection[asyncio.Task[Any]], may_finish: bool) -> None:
     """End the running steps of a failed job, because its next attempt would repeat them.
 
-    A step that is cut in two may leave its work half done, and is not saved. So a short step may finish first.
+    A step that is cut in two may leave its work half done, and is not saved. So with `may_finish`, the steps get
+    FINISH_S before they are cancelled.
     """
     try:
+        # `asyncio.wait` returns the pair (finished, unfinished).
         if may_finish and (unfinished := (await asyncio.wait(steps, timeout=FINISH_S))[1]):
             sys.stderr.write(CANCELLED_STEPS_WARNING.format(len(unfinished), FINISH_S))
     finally:
@@ -38,7 +40,10 @@ async def end_steps(steps: Collection[asyncio.Task[Any]], may_finish: bool) -> N
 
 
 def run_job(runner: asyncio.Runner, job: Coroutine[Any, Any, T]) -> T:
-    """Run a job alone in the loop, and warn once of each leftover. Cancelling those would end shared connections."""
+    """Run a job alone in the loop, and return its result. Warn once of each coroutine that it leaves unfinished.
+
+    These coroutines are not cancelled, because they may serve connections that later jobs share.
+    """
     loop = runner.get_loop()
     earlier_tasks = asyncio.all_tasks(loop)
     try:

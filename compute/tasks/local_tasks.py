@@ -13,16 +13,19 @@ from .parameters import signature_of
 
 
 def local_call(task: Any, target: Any) -> tuple[Any, Callable[..., Any]]:
-    """Return the function to send for a task or a `partial` of it, and a function that prepares each call's arguments.
+    """Return the function to send for a task, and a function that prepares each call's arguments.
 
-    Annotations do not restrict these arguments, because any object can be pickled.
+    `target` is the task or a `partial` of it. Annotations do not restrict the arguments, because any object can be
+    pickled.
     """
     rewrites_arguments = task.batch or task.collective or task.typed or task._positional is not None
     bound = target if type(target) is partial else partial(task)
 
     def prepare(args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+        """Check a call's arguments, and return the pair (args, kwargs) to send. Raises InvalidArgument."""
         if rewrites_arguments or task.validate:
             checked_arguments = _check_arguments(task, (*bound.args, *args), {**bound.keywords, **kwargs})
+            # Without positional arguments, the call is a single job of the batch task, and not a list of jobs.
             if (
                 task.batch
                 and not checked_arguments[0]
@@ -32,12 +35,15 @@ def local_call(task: Any, target: Any) -> tuple[Any, Callable[..., Any]]:
                 raise InvalidArgument(f"the partial sets a parameter of the batch task {task.name}", hint)
         return checked_arguments if rewrites_arguments else (args, kwargs)
 
+    # A `partial` is sent as it is, unless its arguments are merged into the rewritten ones.
     return target if bound is target and not rewrites_arguments else task.function, prepare
 
 
 def _check_arguments(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[Sequence[Any], dict[str, Any]]:
+    """Convert and validate the arguments of a call, and return them as (args, kwargs). Raises InvalidArgument."""
     signature = task._signature
     parameters = task._parameters
+    # The first argument of a batch task may be a whole list of jobs, by position or by name.
     if task.batch and not task.collective:
         first_parameter = "" if args else next(iter(signature_of(task.function).parameters), "")
         other_kwargs = {**kwargs}
@@ -45,6 +51,7 @@ def _check_arguments(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) 
         if (args and signature is None) or _is_job_list(positional[0], signature):
             return positional, other_kwargs  # This is a direct call with a list of jobs, and not one job.
 
+    # A `Handle`, such as a future, stands for a result that is not known yet, so it cannot be converted or validated.
     arguments = task.by_name(args, kwargs)
     resolved = {name: value for name, value in arguments.items() if not contains(value, Handle)}
     arguments |= signature.from_plain(resolved, is_json=True) if signature and task.typed else {}
@@ -53,6 +60,7 @@ def _check_arguments(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) 
     elif task.validate is not None:
         task._validate(arguments)
 
+    # Split the named arguments into positional and keyword arguments again.
     positional_count = 0 if task.batch else len(args)
     if parameters is not None and (parameters.args_key in arguments or task._positional is not None):
         args, arguments, _ = parameters.split(arguments, positional_count or None)

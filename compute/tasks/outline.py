@@ -44,6 +44,11 @@ def outline_functions(allowed: Collection[str], sources: Mapping[str, Source]) -
 def _list_parameters(
     task: Task[..., Any], signature: Signature, user_modules: Container[str], code_version: str
 ) -> list[Parameter]:
+    """Return the entries of a task's outline. Each has a name, whether it is optional, and a digest of its rules.
+
+    The rules are the annotations that decide which values a parameter accepts. Extra entries stand for all other
+    argument names, and for the task's `validate` function.
+    """
     checks_names = not task.batch  # A pool only converts the arguments of a batch task.
     parameters = []
     for name in signature.parameter_names:

@@ -42,6 +42,11 @@ class HandlerWatch:
         self._sampled_s = 0.0
 
     def sample(self, calls: Sequence[Running]) -> None:
+        """Record on each call which signals the task may be handling itself, and since when.
+
+        That is so if a signal has a foreign handler, which the worker has not installed, or if the last sample is too
+        old to rule one out.
+        """
         now_s = time.monotonic()
         previous_sample_s = max(self._sampled_s, now_s - meter.running_s)
         if calls:
@@ -50,30 +55,42 @@ class HandlerWatch:
                     signal.getsignal(number) not in self._usual_handlers
                     or _get_c_handler(number) not in self._usual_handlers
                 )
+                # NOTICES are the signals for which the worker installs its own handler.
                 if is_foreign or (number in NOTICES and now_s - previous_sample_s > SAMPLE_GAP_MAX_S):
                     for call in calls:
+                        # An earlier time for the same signal is kept.
                         call.handled_since_s = {number: previous_sample_s, **(call.handled_since_s or {})}
                         call.handles_signals |= is_foreign
         self._sampled_s = now_s
 
     def check(self, call: Running) -> None:
-        """Raise Interrupted or warn if a signal may have spoiled the value that a call or its step is returning."""
+        """Raise Interrupted or warn if a signal may have spoiled the value that a call or its step is returning.
+
+        Interrupted is raised if the pool is stopping. Otherwise the call goes on, but its result is not reused.
+        """
+        # Take a new sample if the last one is too old. A command (`polls_notices`) has no handlers in this process.
         if time.monotonic() > self._sampled_s + SAMPLE_GAP_MAX_S and not call.polls_notices:
             self.sample([call])
-        if (since_s := call.handled_since_s) is None:
+        if (handled_since_s := call.handled_since_s) is None:
             return
 
-        time.sleep(min(DELAY_MAX_S, DELAY_FRACTION * (time.monotonic() - max(call.checked_s, min(since_s.values())))))
-        call.checked_s, (number, warned_s) = time.monotonic(), pool_stop.warning()
+        # Wait briefly for a signal that is still on its way. Then read the pool's latest signal, and its time.
+        time.sleep(
+            min(DELAY_MAX_S, DELAY_FRACTION * (time.monotonic() - max(call.checked_s, min(handled_since_s.values()))))
+        )
+        call.checked_s, (warning_signal, warned_s) = time.monotonic(), pool_stop.warning()
         if not call.handles_signals:
-            since_s = {
+            # No foreign handler was seen, so leave out the signals that the worker's own handler has received since.
+            handled_since_s = {
                 signal_number: start_s
-                for signal_number, start_s in since_s.items()
+                for signal_number, start_s in handled_since_s.items()
                 if self.received_s.get(signal_number, -math.inf) < start_s
             }
 
-        is_warned = warned_s > since_s.get(number, math.inf)
-        if pool_stop.deadline_s() < math.inf and (is_warned or signal.SIGTERM in since_s):
+        is_warned = warned_s > handled_since_s.get(
+            warning_signal, math.inf
+        )  # The signal came while the task may have handled it.
+        if pool_stop.deadline_s() < math.inf and (is_warned or signal.SIGTERM in handled_since_s):
             call.interrupt("the job may have handled a signal by stopping early")
         elif is_warned:
-            call.distrust(f"{signal.Signals(number).name} has reached a signal handler")
+            call.distrust(f"{signal.Signals(warning_signal).name} has reached a signal handler")

@@ -30,7 +30,10 @@ class JobReport:
         self._size = 0
 
     def add(self, progress: tuple[float, str] | None, lines: Iterable[str] = (), dropped_count: int = 0) -> None:
-        """Merge a later report: its progress replaces the old progress, and its lines are appended."""
+        """Merge a later report: its progress replaces the old progress, and its lines are appended.
+
+        If the buffer is then too large, the oldest lines are dropped and counted.
+        """
         if progress is not None:
             self.progress = progress
         self.dropped_count += dropped_count
@@ -40,6 +43,8 @@ class JobReport:
 
         spared_count = 0
         while len(self._lines) > BUFFER_LINES_MAX or self._size > BUFFER_BYTES_MAX:
+            # The first few warnings from the pool, which start with NOTE, are moved to the end instead of being
+            # dropped.
             if self._lines[0].startswith(NOTE) and (spared_count := spared_count + 1) <= SPARED_WARNINGS_MAX:
                 self._lines.rotate(-1)
             else:

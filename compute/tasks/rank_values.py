@@ -26,9 +26,14 @@ STEP_WARNING: Final = (
 
 
 def ranks_differ(comm: Any, step: str, value: Any) -> bool:
-    """Compare a state, or the `partial` of a step, with the first rank's. All ranks must call this together."""
+    """Return whether any rank has another value than the first rank. All ranks must call this together.
+
+    If `step` is not empty, `value` is the `partial` of that step. Otherwise it is the state for `save`. Parts that are
+    None or cannot be packed are not compared.
+    """
     local_digests = [_digest(part) for part in (_list_step_inputs(value, comm) if step else _split_state(value))]
 
+    # The first rank prints a hint if the other ranks do not arrive.
     text = "penstock: the first rank is waiting for the others: all ranks must call `save` and `step` together\n"
     timer = threading.Timer(WARN_AFTER_S, copy_context().run, (sys.stderr.write, text))
     timer.daemon = True

@@ -47,7 +47,8 @@ def check_batch(task: str, results: object, count: int) -> Sequence[Any]:
     numpy = sys.modules.get("numpy")
     if numpy and isinstance(results, numpy.ndarray) and results.ndim:
         if len(results) == count:
-            # Records, dates and durations cannot be sent as NumPy scalars, so they stay arrays.
+            # The dtype kinds "V", "M" and "m" are records, dates and durations.
+            # These cannot be sent as NumPy scalars, so they stay arrays.
             return [results[row, ...] for row in range(count)] if results.dtype.kind in "VMm" else [*results]
         description = f"an array of shape {results.shape}"
     elif isinstance(results, list | tuple):
@@ -57,6 +58,7 @@ def check_batch(task: str, results: object, count: int) -> Sequence[Any]:
     else:
         description = f"a {type(results).__name__}"
 
+    # The value has the wrong type or length. Suggest a conversion if one suits its type.
     example = next((f", such as {code}" for method, code in _CONVERSIONS if hasattr(type(results), method)), "")
     raise ResultError(
         f"{DID_RUN}, but batch task {task!r} returned {description} for {count} jobs: "

@@ -46,6 +46,10 @@ class RuleText:
             self._add_class(cls)
 
     def add_value(self, value: Any) -> None:
+        """Add a description of a value, including the items of a container and the code of a function.
+
+        A container or function that has been described before is skipped.
+        """
         kind = type(value)  # `isinstance` would ask the object for its class, which loads a lazy object.
         if issubclass(kind, _CONSTANTS):
             self.lines.append(repr(value))
@@ -68,6 +72,7 @@ class RuleText:
         return is_new
 
     def _add_class(self, cls: type) -> None:
+        """Add a class's public annotations and required keys, and the members that the user's own classes define."""
         for name, annotation in hints_of(cls).items():
             if not name.startswith("_"):
                 self.lines.append(name)
@@ -94,6 +99,7 @@ class RuleText:
         self._add_code(function.__code__, function.__globals__)
 
     def _add_code(self, code: CodeType, namespace: dict[str, Any]) -> None:
+        """Add a function's bytecode, its constants, and the global variables in `namespace` that it names."""
         self.lines.append(repr((code.co_code, code.co_varnames, code.co_names)))
         for constant in code.co_consts:
             if isinstance(constant, CodeType):
@@ -105,6 +111,7 @@ class RuleText:
         for variable in variables:
             self.add_value(variable)
             if type(variable) is ModuleType and variable.__name__ in self._user_modules:
+                # The code may use attributes of this module, as in `limits.MAX`.
                 self.add_value([vars(variable).get(name) for name in code.co_names])
 
 

@@ -85,7 +85,7 @@ class JobOrigin:
         self.announce_failure: Callable[..., Any] | None = None  # See `WorkerProcess.announce_failure`.
         self.event_loop: Callable[[], Any] | None = None  # Returns the loop for the coroutines of this process.
         self._client: Client | None = None
-        self._pid = 0
+        self._pid = 0  # The process that has created `_client`.
         self._lock = threading.Lock()
 
     @property
@@ -101,6 +101,7 @@ class JobOrigin:
             if self._client is None or self._pid != os.getpid():  # a task may fork
                 self._client = connect(self.endpoints, name=TASK_CLIENT, retry_for=timeout_s)
                 if timeout_s < RETRY_FOR_S:
+                    # Later requests wait through an outage, as those of `client` always do.
                     self._client._connection.retry_for(RETRY_FOR_S * 1000)
                 self._pid = os.getpid()
             return self._client
@@ -157,10 +158,11 @@ class SavedValues:
         call: int | None = None, check_signals: Callable[..., None] = lambda *_: None,
     ) -> None:  # fmt: skip
         self.call = call
-        self._check_signals = check_signals
+        self._check_signals = check_signals  # Raises Interrupted if a signal has reached a subprocess of the task.
         self.is_used = False  # Whether the broker has a value of this call.
         self._inputs = inputs
-        self._saved_inputs = b""
+        self._saved_inputs = b""  # The record of inputs that was saved last.
+        # The id of the original job, if this job repeats or continues another one.
         self.first_id: str = (job.headers or {}).get(FIRST_JOB) or f"{job.queue}/{job.offset}"
         self.first_id += "" if call is None else f"#{call}"
         self.is_of_study = STUDY in (job.headers or {})
@@ -168,24 +170,26 @@ class SavedValues:
         self._is_cut_off = False
         self._is_reuse_forbidden = False  # Whether `forbid_reuse` has been called.
         self.ends_seen = 0  # How often the task has found `CurrentJob.ending` true.
+
         self._origin = origin
         self._job = job
         self._queue: QueueRef | None = None  # The queue that answered the first read.
         self._comm = comm
-        self._ranks_differ = False
-        self._is_new = not job.may_have_saved
+        self._ranks_differ = False  # Whether the ranks have been found to pass different values.
+        self._is_new = not job.may_have_saved  # True if no earlier attempt can have saved anything.
         self._names: set[str] = set()  # The names of the values that this attempt of the job has saved.
         # The names of the `CurrentJob.step` calls that this attempt has run or is running, each with the value that
         # `ends_seen` had at its start.
         self._steps: dict[str, int] = {}
-        self._cached_types: SavedTypes | None = None
+        self._cached_types: SavedTypes | None = None  # The types of the saved values, once they have been read.
         self._lock = threading.RLock()  # Steps may run in several threads, and all their types are one saved value.
 
     @contextmanager
     def step(self, name: str) -> Iterator[None]:
         """Reserve a step's name for the block. Raises InvalidArgument if this attempt has already used the name.
 
-        A second step with the same name would silently get the first step's value without running.
+        A second step with the same name would silently get the first step's value without running. Raises Interrupted
+        if the task has already noticed that its study is being stopped.
         """
         if name in self._steps:
             raise InvalidArgument(
@@ -203,7 +207,7 @@ class SavedValues:
             raise
 
     def find(self, name: str) -> Saved | None:
-        """Return the packed value with this name, or None if nothing was saved."""
+        """Return the packed value with this name and the description of its types, or None if nothing was saved."""
         if self._is_new and name not in self._names:
             return None
 
@@ -225,6 +229,7 @@ class SavedValues:
             return self._cached_types
 
     def _read(self, name: str) -> bytes | None:
+        """Return the bytes that are saved under this name, or None. The broker is asked only if it may have them."""
         if self._is_new and name not in self._names:
             return None
         if (local_values := self._origin.local_values) is not None and name in local_values:
@@ -233,6 +238,7 @@ class SavedValues:
         from ...client.connection.queue_ref import QueueRef  # These are imported late to keep startup fast.
         from ...client.large.stubs import read_saved_inline
 
+        # `tie` makes the request fail if the queue has been deleted since the first read, even if it was created again.
         queue = self._queue = self._queue or QueueRef(self._job.queue)
 
         def fetch(client: Client) -> bytes | None:
@@ -256,7 +262,10 @@ class SavedValues:
         return saved
 
     def compare_ranks(self, step: str, value: Any) -> str:
-        """Return a warning once, on the first rank, if the ranks bring different values to `save` or to a step."""
+        """Return a warning once, on the first rank, if the ranks bring different values to `save` or to a step.
+
+        Otherwise return "". `step` describes the step, and is empty for `save`.
+        """
         if self._comm is None or self._ranks_differ:
             return ""
         from .rank_values import SAVE_WARNING, STEP_WARNING, ranks_differ  # Imported late to keep startup fast.
@@ -279,7 +288,11 @@ class SavedValues:
         return self.ends_seen > 0 and self.is_of_study and pool_stop.deadline_s() < math.inf
 
     def check_return(self, subject: str, ends_seen_before: int = 0) -> None:
-        """Refuse or warn about the value of a call or step that may have stopped early because of `ending`."""
+        """Warn if a call or step has returned after it saw `CurrentJob.ending`, because it may have stopped early.
+
+        If its study is being stopped, also raise Interrupted, so that the value is not stored. `ends_seen_before` is
+        the value of `ends_seen` at the start of the step.
+        """
         if self._may_have_stopped_early or self.ends_seen > ends_seen_before:
             self._is_cut_off = self._may_have_stopped_early
             fate = "the next run continues from the last save" if self._is_cut_off else "its result will be reused"
@@ -314,20 +327,25 @@ class SavedValues:
         return b"" if data is None else bytes(unpack(data))
 
     def save_inputs(self, record: bytes, is_final: bool = False) -> None:
-        """Save the record of the job's inputs. `is_final` means that the record belongs to the job's result."""
+        """Save the record of the files and other inputs that the job has used, unless it is empty or unchanged.
+
+        `is_final` means that the record belongs to the job's result, so a study must keep it after the job is done.
+        """
         with self._lock:
             if record and record != self._saved_inputs:
                 self._store(INPUTS, pack(record))
                 self._saved_inputs = record
+        # A study keeps the record if any value is saved under OTHER_CODE. True there forbids reuse, and must stay.
         if is_final and self.is_of_study:
             self._names.add(OTHER_CODE)  # Without this, `_read` would not ask the broker in a first attempt.
             if self._read(OTHER_CODE) is None:
                 self._store(OTHER_CODE, pack(False))
 
     def _save(self, name: str, value: Any) -> Saved:
-        """Pack and store a value. Raises InvalidArgument if it cannot be saved.
+        """Pack and store a value, and return it with the description of its types. The name "" stands for the state.
 
-        That error makes the job dead at once, because a retry would repeat the side effects and fail again.
+        Raises InvalidArgument if the value cannot be saved. That error makes the job dead at once, because a retry
+        would repeat the side effects and fail again. Raises Interrupted if the task may have stopped early.
         """
         self._check_cut_off()
         if name in self._steps:
@@ -356,7 +374,10 @@ class SavedValues:
         return data, entry
 
     def _store_if_large(self, data: bytes, subject: str) -> bytes:
-        """Return a packed value, or its stub after storing it as a large value. Raises InvalidArgument."""
+        """Return a small packed value as it is. Store a large one separately, and return a stub that refers to it.
+
+        Raises InvalidArgument if the value is too large. `subject` names the value in that error.
+        """
         if len(data) <= SAVED_BYTES or self._origin.local_values is not None:
             return data
 
@@ -372,6 +393,10 @@ class SavedValues:
         return pack_stub([ref])
 
     def _store(self, name: str, data: bytes) -> None:
+        """Save bytes in the broker under this name, and keep trying through a full disk or an outage.
+
+        Raises LeaseLost if the job was cancelled, or if the pool no longer holds its lease.
+        """
         if self._origin.local_values is not None:
             self._origin.local_values[name] = data
             return
@@ -391,6 +416,8 @@ class SavedValues:
             except StorageFull:
                 time.sleep(RETRY_DELAY_S)
             except (LeaseLost, SessionExpired) as error:
+                # An expired session or a slow answer indicates an outage, after which the pool needs time to reclaim
+                # the lease.
                 if isinstance(error, SessionExpired) or time.monotonic() - sent_s > RETRY_DELAY_S:
                     reclaim_deadline_s = time.monotonic() + RECLAIM_S
                 if isinstance(error, LeaseLost) and self._is_cancelled():
@@ -407,11 +434,17 @@ class SavedValues:
             return False
 
     def _run_on_first_rank(self, action: Callable[[], Any]) -> Any:
+        """Call `action`, and return its result.
+
+        In a collective job, only the first rank calls it, and all get the result.
+
+        If it raises, the first rank raises the same exception, and the other ranks raise RuntimeError.
+        """
         if self._comm is None:
             return action()
 
         error: BaseException | None = None
-        outcome: tuple[Any, str] = (None, "")
+        outcome: tuple[Any, str] = (None, "")  # The result, and the reason of a failure.
         if self._comm.Get_rank() == 0:
             try:
                 outcome = (action(), "")

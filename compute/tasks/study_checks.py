@@ -23,7 +23,10 @@ def has_changed_file(listing: str) -> bool:
 
 
 def warn_of_changed_types(value: Any, restored: Any) -> None:
-    """Warn once for each type in `value` that its packed form does not keep. An executor's results keep all types."""
+    """Warn once for each type in `value` that is different in `restored`, its copy after packing and unpacking.
+
+    Users may not expect that, because an executor's results keep all types.
+    """
     pairs = [(value, restored)]
     while pairs:
         original, copy = pairs.pop()

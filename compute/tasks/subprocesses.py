@@ -36,7 +36,9 @@ class SubprocessWatch:
     """Sets `Running.signal` for the calls whose subprocesses a signal has reached. Create only one in a process."""
 
     def __init__(self) -> None:
+        """Start watching for new subprocesses, and poll them whenever the meter's thread takes a sample."""
         self._is_in_batch_job = "SLURM_JOB_ID" in os.environ or "PBS_JOBID" in os.environ
+        # The last value of `_read_child_usage`, and the ids of the known `multiprocessing` process objects.
         self._usage, self._processes = _read_child_usage(), set[int]()
         self._orphans: dict[int, int] = {}  # the start times of the processes that subprocesses have left running
         self._searched_s = time.monotonic()  # No search is needed until a subprocess has exited.
@@ -44,6 +46,8 @@ class SubprocessWatch:
         self._start_s = self._alive_s = self._exit_s = -math.inf
         self._warning = "", -math.inf  # The latest signal other than SIGTERM, and its time.
         self._warned_calls: list[Running] = []  # The calls that had a subprocess at that time.
+        # Whether a subprocess may be running, whether the task has its own SIGTERM handler, and whether SIGTERM has
+        # come.
         self._is_watching = self._task_handles_sigterm = self._is_terminated = False
 
         self._handlers = HandlerWatch(self.on_signal)
@@ -89,6 +93,7 @@ class SubprocessWatch:
         self._check_sigterm_handler()
 
     def _poll(self) -> None:
+        """Update when subprocesses were last alive or have exited, and mark the calls that a signal has reached."""
         now_s = time.monotonic()
         # The start methods "spawn" and "forkserver" raise no audit event, and the latter makes grandchildren.
         processes = {*map(id, [*getattr(sys.modules.get("multiprocessing.process"), "_children", ())])}
@@ -98,6 +103,7 @@ class SubprocessWatch:
             self._alive_s = now_s
         self._processes = processes
 
+        # Look for subprocesses that have exited or are still running.
         self._poll_orphans(now_s)
         if (usage := _read_child_usage()) != self._usage:
             self._usage = usage
@@ -108,6 +114,8 @@ class SubprocessWatch:
         elif now_s > self._alive_s + SIGNAL_SPREAD_S:
             self._is_watching = self._task_handles_sigterm = False
 
+        # Compare these times with the signals. If the task handles SIGTERM itself, only the pool's stop shows that
+        # signal.
         self._check_warning(*pool_stop.warning())
         self._check_sigterm_handler()
         if (
@@ -120,8 +128,10 @@ class SubprocessWatch:
 
     def _poll_orphans(self, now_s: float) -> None:
         """Follow the processes that run in the background, as after `os.system("solver &")`."""
+        # Search once after each exit of a subprocess, a short while later.
         if self._searched_s <= self._exit_s < now_s - SIGNAL_SPREAD_S / 2:
             self._searched_s, self._orphans = now_s, _find_orphans(self._is_in_batch_job)
+        # Forget the processes that are gone, and count that as an exit.
         if previous_orphans := self._orphans:
             self._alive_s, self._orphans = (
                 now_s,
@@ -141,6 +151,10 @@ class SubprocessWatch:
                 call.signal = "SIGTERM"
 
     def _wait_for_signal(self) -> None:
+        """Wait briefly for a signal that is on its way, before a call that has used subprocesses returns a value.
+
+        If a signal has reached a call's subprocess without ending it, keep the result of that call from being reused.
+        """
         self._poll()
         if self._is_in_batch_job:
             delay_s = DELAY_MAX_S if self._task_handles_sigterm else DELAY_FRACTION * (self._alive_s - self._start_s)
@@ -172,14 +186,13 @@ def _find_orphans(has_daemons: bool) -> dict[int, int]:
 
     for pid in {*system.pids()} - {worker_pid}:
         with suppress(ProcessLookupError, PermissionError):
-            os.kill(pid, 0)
+            os.kill(pid, 0)  # This raises an exception for a process that is gone, or that belongs to another user.
             is_adopted = has_daemons and system.parent_of(pid) in ancestors
+            # Penstock's own processes and their groups are no daemons, because other workers follow their own groups.
             arguments = (
                 argument for process_id in (pid, os.getpgid(pid)) for argument in system.command_line(process_id)
             )
-            is_daemon = is_adopted and not any(
-                map(_PENSTOCK_ARGUMENT.search, arguments)
-            )  # Other workers follow their own groups.
+            is_daemon = is_adopted and not any(map(_PENSTOCK_ARGUMENT.search, arguments))
             if (is_daemon or os.getpgid(pid) == worker_pid) and (start := _read_start_time(pid)) >= worker_start:
                 start_by_pid[pid] = start
     return start_by_pid

@@ -65,6 +65,7 @@ def check_task(task: Any, job_options: Collection[str]) -> None:
 
 
 def _check_definition(task: Any) -> None:
+    """Raise InvalidArgument if the task's queue, name or `validate` is invalid, or its function cannot be a task."""
     if not QUEUE.fits(task.queue):
         example = re.sub(r"[^A-Za-z0-9._]+", "_", str(task.queue)).strip("_")[:200] or "squares"
         raise _make_option_error(task, "queue", task.queue, f'give {QUEUE.words}, such as queue="{example}"')
@@ -92,6 +93,10 @@ def _check_definition(task: Any) -> None:
 
 
 def _check_options(task: Any, job_options: Collection[str]) -> None:
+    """Raise InvalidArgument if an option is invalid or unknown, or if options conflict.
+
+    `job_options` has the valid names of the defaults for the task's jobs, such as `priority`.
+    """
     if not isinstance(task.typed, bool):
         raise _make_option_error(task, "typed", task.typed, "give True or False")
     if not isinstance(task._positional, bool | None):
@@ -122,6 +127,7 @@ def _check_options(task: Any, job_options: Collection[str]) -> None:
         )
     for name, value in task.job_options.items():
         try:
+            # Packing an option checks its value.
             _ = pack_needs({name: value}) if name in NEED_OPTIONS else pack_properties({name: value})
         except InvalidArgument as error:
             raise _make_option_error(task, name, value, error.hint) from error

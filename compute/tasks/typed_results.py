@@ -3,7 +3,8 @@
 A task that is annotated `-> Order` but returns a dictionary must deliver that dictionary. So the submitter has to know
 whether a result was converted, while all other readers must see only the plain value. A converted result therefore
 has the mark that `protocol/values.py` describes. A result that has merely lost a class such as `Counter` has the soft
-mark of `protocol/soft_marks.py`.
+mark of `protocol/soft_marks.py`. Both marks are msgpack headers that are longer than necessary, so the value itself
+stays the same. A `Reading` says how a plain value is rebuilt, for example whether such classes are restored.
 """
 
 from __future__ import annotations
@@ -51,6 +52,7 @@ class ResultPacker:
 
     def pack_converted(self, result: Any) -> bytes:
         """Convert a result to a plain value, and pack it with its marks. Raises InvalidArgument."""
+        # List the ways in which the reader could rebuild the result, best first. The first one that works is used.
         readings = [_WITHOUT_CLASSES, PACKED]
         has_classes = self._converter.names_lost_class and self._converter.find_restorable_classes(result, "a result")
         if has_classes:
@@ -58,6 +60,7 @@ class ResultPacker:
 
         plain, reading = convert_checked(result, self._converter, _ERROR_LABEL, readings)
         data = values.pack_marked(plain)
+        # That reading restores the lost classes. Under a union, check that the reader would choose the right member.
         if reading is MARKED_RESULT:
             marked = add_soft_mark(data)
             if not self._converter.has_choice or self._keeps_classes(marked, result):
@@ -68,9 +71,10 @@ class ResultPacker:
         return data
 
     def mark_lost_classes(self, data: bytes | InPieces, result: Any) -> bytes | InPieces:
-        """Give a result that was packed as it is a soft mark, if it has lost a class that its reader can restore.
+        """Return a packed result, with a soft mark if the result has lost a class that its reader can restore.
 
-        The reader warns of a result that stays plain.
+        `data` is `result` packed without conversion. If the reader would restore the wrong classes, warn, and return
+        `data` unchanged.
         """
         if not self._converter.find_restorable_classes(result, "a result"):
             return data
@@ -137,16 +141,22 @@ class Decoder:
             )
 
     def decode(self, data: bytes) -> Any:
-        """Rebuild a result without warnings."""
+        """Unpack a result, and rebuild the annotated types as far as its marks ask for, without warnings.
+
+        Raises InvalidArgument if a converted result does not fit the annotation. Any other result that does not fit is
+        returned as a plain value.
+        """
         if self.returns is None:
             return values.unpack(data)
         has_soft_mark = self.returns.names_lost_class and may_have_soft_mark(data)
+        # The annotation names nothing to rebuild, so at most the lost classes are restored.
         if not (self._is_typed or self.returns.needs_rebuilding):
             plain = values.unpack(data)
             return self.returns.restore(plain, SOFTLY_MARKED_RESULT.classes) if has_soft_mark else plain
 
         plain = values.unpack_marked(data)
         is_converted = values.is_marked(data)
+        # A value that could have a mark but has none was returned as a plain value. Only `typed` rebuilds it.
         is_plain = not is_converted and not has_soft_mark and _can_be_marked(plain)
         if is_plain and not self._is_typed:
             return plain
@@ -166,6 +176,7 @@ class Decoder:
 
     def result(self, data: bytes, is_whole: bool) -> Any:
         """Return a result with its decimals and enums, or with all its types if `is_whole` is true."""
+        # `merge_parts` takes the decimals and enums from the rebuilt value, and all other parts from the plain value.
         value = (
             self.decode(data)
             if is_whole
