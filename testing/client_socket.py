@@ -35,9 +35,11 @@ class ClientSocket:
         self.waiting = WaitingRequests()
         self.received = 0
         self.has_timers = False
+
         # The socket has its own ZeroMQ context, because only terminating the context reliably drops unsent replies.
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         self.socket = self._context.socket(zmq.ROUTER)
+        # Never wait on close, queue any number of messages, and raise an error when sending to a client that is gone.
         options = ((zmq.LINGER, 0), (zmq.SNDHWM, 0), (zmq.RCVHWM, 0), (zmq.MAXMSGSIZE, FRAME_MAX))
         for option, value in (*options, (zmq.ROUTER_MANDATORY, 1)):
             self.socket.set(option, value)
@@ -96,6 +98,7 @@ class WaitingRequests:
 
     def add(self, route: bytes, frames: Frames) -> Frames:
         """Track a request if it has `wait_ms`, and return its frames for the node, with the longest allowed wait."""
+        # The second frame has the packed arguments. Search its bytes first, to avoid parsing most requests.
         if len(frames) < 2 or b"wait_ms" not in frames[1]:
             return frames
         try:
@@ -104,6 +107,7 @@ class WaitingRequests:
             return frames  # Pass the malformed request on unchanged, so that the node answers with the error.
 
         wait_ms: Any = request.args.get("wait_ms")
+        # A repeated request replaces the earlier one. A request with a zero or invalid wait is passed on unchanged.
         self._waits.pop((route, request.sequence), None)
         if type(wait_ms) is not int or not 0 < wait_ms <= WAIT_MAX_MS:
             return frames
@@ -111,7 +115,10 @@ class WaitingRequests:
         return wait.with_wait
 
     def on_reply(self, route: bytes, frames: Frames) -> None:
-        """Forget the request that this reply answers."""
+        """Forget the request that this reply answers.
+
+        If a session has reconnected, forget its old connection's requests.
+        """
         reply = wire.parse_reply(frames)
         self._waits.pop((route, reply.sequence), None)
         session = reply.body.get("session")

@@ -69,30 +69,39 @@ class DirectCaller(TaskCaller):
         return self._results
 
     def _search(self, jobs: Jobs) -> None:
-        """Run the jobs in as few calls as the task allows. Split a call that raises, so that only its culprits fail."""
+        """Run the jobs in as few calls as the task allows. Split a call that raises, so that only its culprits fail.
+
+        A culprit is a job that makes the task raise even when it runs alone.
+        """
         count = len(jobs.bodies)
         culprits = []
-        step = step_max = min(self._tasks[jobs.task]._batch_max or count, count)
+        call_size = call_size_max = min(self._tasks[jobs.task]._batch_max or count, count)
+        # `first` is the index of the next job to run, and `after_culprit` is the index after the latest culprit.
         # While `first` < `suspects_end`, one of the jobs in that range of indexes is known to make the task raise.
         first = suspects_end = after_culprit = 0
 
         while first < count:
-            end = min(count, first + (max(1, (suspects_end - first) // 2) if first < suspects_end else step))
+            # Run the first half of the suspects if there are any, and otherwise the next `call_size` jobs.
+            size = max(1, (suspects_end - first) // 2) if first < suspects_end else call_size
+            end = min(count, first + size)
             self._run_part(jobs, first, end)
             if self._has_raised:
                 suspects_end = end
                 continue
 
+            # Check whether a job that ran alone has failed as a culprit. Item 1 of the unpacked results lists the
+            # faults.
             if end - first == 1 and any(fault.is_culprit for fault in unpack_results(self._results[-1].payload)[1]):
                 culprits.append(next(jobs.metadata.cut(first, end).iter_jobs()))
-                step = min(step_max, max(1, first - after_culprit))
+                # Expect the next culprit after as many good jobs as came before this one.
+                call_size = min(call_size_max, max(1, first - after_culprit))
                 after_culprit = end
             else:
-                step = min(2 * step, step_max)
+                call_size = min(2 * call_size, call_size_max)
             first = end
 
-        if culprits and step_max > 1:
-            self._name_culprits(jobs.task, culprits, step_max)
+        if culprits and call_size_max > 1:
+            self._name_culprits(jobs.task, culprits, call_size_max)
 
     def _run_part(self, jobs: Jobs, first: int, end: int) -> None:
         self._has_raised = False

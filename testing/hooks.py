@@ -23,6 +23,7 @@ def hooks_for(namespaces: Iterable[dict[str, Any]]) -> Callable[[Hook], bool]:
         }
 
     def applies(hook: Hook) -> bool:
+        """Return whether a pool that imports the task modules would have this hook."""
         namespace = namespace_of(hook.function)
         if any(namespace is task_namespace for task_namespace in task_namespaces):
             return True

@@ -30,11 +30,15 @@ class LayeredDisk(MemoryDisk):
     def __init__(self, below: StoredData) -> None:
         super().__init__()
         self._below = below
+        # The keys that were deleted in memory, by table. They hide the rows in `below`.
         self._deleted: dict[str, set[bytes]] = {table: set() for table in self.tables}
-        self.hard = build_saved_state(below.state).hard
-        self.floor = below.floor
+        self.hard = build_saved_state(below.state).hard  # Raft's current term and vote.
+        self.floor = below.floor  # The index up to which the log has been deleted.
+
+        # Copy the state table, without the rows that describe only the original node's disk.
         state = {key: row for key, row in below.state.items() if key not in LOCAL_ROWS}
         if (raw := state.get(b"consensus")) is not None:
+            # Keep the first two fields (floor and term), and replace the membership history with this single node.
             state[b"consensus"] = pack_consensus(Consensus(*unpack_consensus(raw)[:2], history=[(0, Members((NODE,)))]))
         self.tables["state"] = state
 

@@ -28,12 +28,13 @@ class MemoryDisk:
 
     def __init__(self, room: int = 1 << 40) -> None:
         self.room = room
-        self.hard = HardState(0, 0)
-        self.log: dict[int, bytes] = {}
+        self.hard = HardState(0, 0)  # Raft's current term and vote.
+        self.log: dict[int, bytes] = {}  # The encoded log entries, by index.
         self.tables: dict[str, dict[bytes, bytes]] = {table: {} for table in TABLES}
+        # The indexes of the log entries above `floor` whose messages or results are still needed.
         self.pins: set[int] = set()
         self.disks: dict[int, int] = {}  # The id of each other node's data directory, as last seen.
-        self.floor = 0
+        self.floor = 0  # The index up to which the log is deleted, except for the entries that are still needed.
         # A cache of each table's sorted keys, which is valid until the next checkpoint.
         self._sorted: dict[str, list[bytes]] = {}
 
@@ -43,6 +44,7 @@ class MemoryDisk:
     # -- writing ------------------------------------------------------------------------------------------------------
 
     def commit(self, writes: Writes) -> None:
+        """Apply the writes of one turn of a node: log entries, Raft's term and vote, and a checkpoint."""
         if writes.truncate_from is not None:
             for index in [index for index in self.log if index >= writes.truncate_from]:
                 del self.log[index]
@@ -53,6 +55,7 @@ class MemoryDisk:
             self.hard = writes.hard
         if writes.checkpoint is not None:
             self.save(writes.checkpoint)
+        # Overwrite old entries with copies that hold only the needed bodies, unless the checkpoint has deleted them.
         for index, raw in writes.thinned:
             if index in self.log:
                 self.log[index] = raw
@@ -61,17 +64,27 @@ class MemoryDisk:
         self.tables["state"][b"consensus"] = consensus
 
     def save(self, checkpoint: Checkpoint) -> None:
+        """Write a checkpoint's rows, and delete the log entries up to its floor that are no longer needed.
+
+        A row whose value is None is deleted. `checkpoint.used` and `checkpoint.unused` are the indexes of the entries
+        whose messages or results have become needed, or are no longer needed.
+        """
         for table, rows in checkpoint.rows.items():
             assert all(len(key) <= KEY_MAX for key in rows), "a key is too long for LMDB"
             self.tables[table] |= {key: packed for key, packed in rows.items() if packed is not None}
             for key in [key for key, packed in rows.items() if packed is None]:
                 self.tables[table].pop(key, None)
 
+        # Pin the needed entries above the new floor, so that a later checkpoint keeps them.
         self.pins |= {index for index in checkpoint.used if index > checkpoint.floor}
+
+        # Unpin the entries that are no longer needed. Delete them if the floor has already passed them.
         for index in checkpoint.unused:
             self.pins.discard(index)
             if index <= self.floor:
                 self.log.pop(index, None)
+
+        # Delete the entries between the old and the new floor, except for those that are still needed.
         for index in range(self.floor + 1, checkpoint.floor + 1):
             if index not in checkpoint.used and index not in self.pins:
                 self.log.pop(index, None)
@@ -101,6 +114,10 @@ class MemoryDisk:
     def rows(
         self, table: str, start: bytes, end: bytes, limit: int, is_reverse: bool = False
     ) -> list[tuple[bytes, bytes]]:
+        """Return up to `limit` (key, value) pairs with `start` <= key < `end`, in ascending order of keys.
+
+        With `is_reverse`, return the last pairs of that range in descending order.
+        """
         keys = self._sorted.get(table)
         if keys is None:
             keys = self._sorted[table] = sorted(self.tables[table])

@@ -52,8 +52,8 @@ class NodeThread:
         self.closed = False
         self._endpoints = endpoints
         self._sockets: dict[int, ClientSocket] = {}  # The client socket of each running node, by node id.
-        self._calls: deque[Callable[[], None]] = deque()
-        self._wakeup = new_wakeup()
+        self._calls: deque[Callable[[], None]] = deque()  # The functions that `call` has queued for the thread.
+        self._wakeup = new_wakeup()  # Lets other threads interrupt the thread's wait for requests.
         self._thread = threading.Thread(target=self._run, name="penstock-testing", daemon=True)
         self._thread.start()
 
@@ -66,7 +66,7 @@ class NodeThread:
                 future.set_result(function())
             except PenstockError as error:
                 future.set_exception(error)
-            except BaseException as error:
+            except BaseException as error:  # This is a bug in the broker, so it also ends the thread.
                 future.set_exception(error)
                 raise
 
@@ -77,6 +77,7 @@ class NodeThread:
 
         self._calls.append(run)
         self._wakeup.set()
+        # Wake up every second to check that the thread has not ended without running the function.
         while not wait([future], 1.0).done:
             if not self._thread.is_alive() and not future.done():
                 raise self.error or Closed("the broker is closed", "create a new one")
@@ -124,11 +125,16 @@ class NodeThread:
             self.nodes.settle()
 
     def _run(self) -> None:
+        """Run the queued calls and serve the clients until `close`. Runs in the nodes' thread.
+
+        An exception ends the thread, and is stored in `error`.
+        """
         try:
             while not self.closed:
                 self._wait()
                 while self._calls:
-                    self._calls.popleft()()
+                    function = self._calls.popleft()
+                    function()
                 self._serve()
         except BaseException as error:
             log.exception("the broker under test has failed; the next call of the test raises this error")
@@ -139,12 +145,14 @@ class NodeThread:
 
     def _wait(self) -> None:
         """Block until a client request arrives, `call` passes a function, or a long-polling request times out."""
-        # The poller of pyzmq fails if freezegun has set a date after 2038.
+        # Do not use the poller of pyzmq, which fails if freezegun has set a date after 2038.
         watch(
             poller := new_poll(),
             self._wakeup.fd,
             *(client_socket.socket.fileno() for client_socket in self._sockets.values()),
         )
+
+        # Find the time at which the next long-polling request times out.
         due_s = min(
             (
                 deadline_s
@@ -153,10 +161,12 @@ class NodeThread:
             ),
             default=None,
         )
-        if not any(
-            client_socket.is_readable for client_socket in self._sockets.values()
-        ):  # The descriptors are edge-triggered.
-            poller.poll(None if due_s is None else max(0, round((due_s - monotonic()) * 1000)))
+
+        # The descriptors are edge-triggered, so the poll would not report requests that have already arrived.
+        has_requests = any(client_socket.is_readable for client_socket in self._sockets.values())
+        if not has_requests:
+            timeout_ms = None if due_s is None else max(0, round((due_s - monotonic()) * 1000))
+            poller.poll(timeout_ms)
         self._wakeup.clear()
 
     def _serve(self) -> None:

@@ -54,18 +54,19 @@ class Nodes:
         self.now_ms = now_ms
         self.running: dict[int, Node] = {}
         self._members = Members(tuple(endpoints))
+        # A test node has only one endpoint, which stands in for all of its addresses.
         self._addresses = {node: Address(endpoint, endpoint, endpoint) for node, endpoint in endpoints.items()}
         self._limits = limits
         self._random = Random(seed)
         self._send_replies = send_replies
         self._error_log = ErrorLog()
         self._disks = disks or {node: MemoryDisk() for node in endpoints}
-        # The inputs that each node has yet to process, by node id: client requests, messages from other nodes, crashed
-        # nodes, and disconnected clients.
-        self._requests: dict[int, list[Message]] = {}
-        self._peer_messages: dict[int, list[RaftMessage]] = {}
-        self._broken: dict[int, list[int]] = {}
-        self._lost: dict[int, list[bytes]] = {}
+
+        # The inputs that each node has yet to process, by node id.
+        self._requests: dict[int, list[Message]] = {}  # The requests from clients.
+        self._peer_messages: dict[int, list[RaftMessage]] = {}  # The messages from other nodes.
+        self._broken: dict[int, list[int]] = {}  # The ids of the nodes that have crashed.
+        self._lost: dict[int, list[bytes]] = {}  # The routing ids of the clients that have disconnected.
 
     @property
     def primary(self) -> int | None:
@@ -74,11 +75,13 @@ class Nodes:
     # -- start and crash ----------------------------------------------------------------------------------------------
 
     def start(self, number: int) -> None:
-        """Start a node from its disk, as a broker does."""
+        """Start a node from its disk, as a broker does, and elect a primary if there is none."""
         disk = self._disks[number]
         recovered = recover(disk, self._members, self._limits.cache_bytes, directory=None)
+        # Turn off Raft's election and heartbeat timers. `_elect` starts the elections instead.
         raft = recovered.raft(number, Timing(NEVER_MS, NEVER_MS), self._random, self.now_ms)
 
+        # `Surroundings` is what the node knows about its process and the other nodes.
         endpoint = self._addresses[number].client
         description = {
             "node": number, "cluster": "testing", "primary": endpoint, "version": VERSION, "pid": 0,
@@ -96,13 +99,17 @@ class Nodes:
         self._broken[number] = []
         self._lost[number] = []
 
+        # Tell the nodes about each other, and run them until the new node has caught up.
         self._connect_nodes()
         self._carry_out(number, node.begin(self.now_ms))
         self.settle()
         self._elect()
 
     def crash(self, number: int) -> None:
-        """Kill a node as `kill -9` does, so that it sends and writes nothing more."""
+        """Kill a node as `kill -9` does, so that it sends and writes nothing more.
+
+        The other nodes notice at once, and elect a new primary if they need one and still have a majority.
+        """
         del self.running[number]
         for peer, node in self.running.items():
             self._broken[peer].append(number)
@@ -128,6 +135,7 @@ class Nodes:
         if len(self.running) <= len(self._addresses) // 2:
             return
         logs = {number: node.raft.log for number, node in self.running.items()}
+        # Try the nodes with the most recent logs first. `TimeoutNow` makes a node start an election at once.
         for number in sorted(
             logs, key=lambda candidate: (-logs[candidate].last_term, -logs[candidate].last, candidate)
         ):
@@ -163,10 +171,11 @@ class Nodes:
         A real broker does that with heartbeats, which test nodes do not send.
         """
         node = self.running.get(self.primary or 0)
+        # `log.commit` is the index of the last entry that a node knows to be committed.
         commits = [peer.raft.log.commit for peer in self.running.values()]
         if node is None or min(commits) == node.raft.log.commit:
             return []
-        node.raft.has_broadcast = True
+        node.raft.has_broadcast = True  # Make the primary's next turn send its commit index to all nodes.
         return [node.raft.node]
 
     def _is_busy(self, number: int) -> bool:
@@ -176,6 +185,10 @@ class Nodes:
         return bool(self._requests[number] and not node.pauses_requests) or node.wait_ms(self.now_ms) == 0
 
     def _turn(self, number: int) -> None:
+        """Run one iteration of a node's main loop on its queued inputs, and carry out the result.
+
+        Client requests stay queued while the node pauses them.
+        """
         node = self.running[number]
         requests: list[Message] = []
         if not node.pauses_requests:
@@ -184,12 +197,12 @@ class Nodes:
 
         peer_messages = self._peer_messages[number]
         self._peer_messages[number] = []
-        broken = self._broken[number]
+        crashed_nodes = self._broken[number]
         self._broken[number] = []
-        lost = self._lost[number]
+        lost_clients = self._lost[number]
         self._lost[number] = []
 
-        self._carry_out(number, node.turn(self.now_ms, requests, lost, peer_messages, broken))
+        self._carry_out(number, node.turn(self.now_ms, requests, lost_clients, peer_messages, crashed_nodes))
 
     def _carry_out(self, number: int, turn: Turn) -> None:
         """Write and send what `Node.turn` returned. As in a real broker, replies and votes follow the writes."""
@@ -202,13 +215,14 @@ class Nodes:
             if peer != number:
                 self._peer_messages[peer] += turn.broadcasts
         disk.commit(turn.writes)
+        # Requests that the node has postponed go before the newer ones. Sending returns the clients that are gone.
         self._requests[number] = turn.postponed + self._requests[number]
         self._lost[number] += self._send_replies(number, turn.replies + node.writes_durable())
 
         if turn.crash:
             self.crash(number)
             return
-        if turn.deposed:
+        if turn.deposed:  # The node is no longer the primary, so it reloads its state from the disk.
             node.reset(load_state_machine(disk), self.now_ms)
         for peer, message in turn.peer_messages:
             if peer in self.running:
@@ -230,9 +244,10 @@ class Nodes:
         Stop early once `stop()` is true.
         """
         while self.now_ms < end_ms and not stop():
+            # Move by at least 1 ms, so that the loop always makes progress.
             self.now_ms = min(end_ms, max(self.now_ms + 1, self._next_step_ms(end_ms)))
             for number in list(self.running):
-                if number in self.running:
+                if number in self.running:  # A node may crash during a turn.
                     self._turn(number)
             self.settle()
 

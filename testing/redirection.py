@@ -28,12 +28,16 @@ STILL_OPEN: Final = (
 )
 
 log = logging.getLogger("penstock.testing")
+# The brokers of earlier tests that are kept open, each with the connections that still use it.
 _retained: list[tuple[Broker, list[BaseConnection]]] = []
 
 
 @contextmanager
 def open_redirected_broker() -> Iterator[Broker]:
-    """Yield a broker, and close it once the clients that were redirected to it are no longer in use."""
+    """Yield a new broker, to which `connect()` without an address is redirected within the block.
+
+    The broker is closed after the block, or after a later test if a redirected client is still in use.
+    """
     broker = Broker()
     redirect = factory.Redirect(broker.endpoints, INHERITED)
     old_redirect = factory.redirect
@@ -45,10 +49,14 @@ def open_redirected_broker() -> Iterator[Broker]:
         yield broker
     finally:
         factory.redirect = old_redirect
+
+        # Close the brokers of earlier tests whose clients have been closed since.
         for old_broker, connections in [*_retained]:
             if not any(map(_is_open, connections)):
                 _retained.remove((old_broker, connections))
                 old_broker.close()
+
+        # Keep this broker's nodes running if the application still holds one of its clients.
         if used := _find_used(redirect.connections):
             broker._end_test()
             _retained.append((broker, used))

@@ -108,6 +108,7 @@ async def _on_invalid_request(request: Request, error: RequestValidationError) -
 async def _on_http_error(request: Request, error: HTTPException) -> Response:
     """Respond to an HTTPException: an unknown path, an unsupported method, or an unreadable body."""
     cause: object = error.detail
+    # An error from reading the body arrives as a PenstockError that is wrapped in the HTTPException.
     if isinstance(cause, PenstockError):
         problem = Problem.of(cause)
     elif error.status_code == 404:

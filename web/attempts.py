@@ -66,6 +66,7 @@ class Refusals:
         self._until_s: dict[str, float] = {}
 
     def add(self, host: str) -> None:
+        """Record one refusal for `host`. If too many hosts are remembered, forget the expired ones or the oldest."""
         now_s = time.monotonic()
         if len(self._until_s) >= REMEMBERED_MAX:
             self._until_s = {name: until_s for name, until_s in self._until_s.items() if until_s > now_s}
@@ -98,10 +99,15 @@ class Attempts:
 
     @asynccontextmanager
     async def attempt(self, user: str, host: str) -> AsyncIterator[None]:
-        """Allow one password attempt within the block. Raise LimitReached if the host has to wait."""
+        """Allow one password attempt within the block. Raise LimitReached if the host has to wait.
+
+        If the block raises Unauthenticated, the password counts as wrong. If it succeeds, the host becomes trusted for
+        this user.
+        """
         self._check_pause(user, host)
         async with self._line.turn(host), AsyncExitStack() as stack:
-            count = self._check_pause(user, host)
+            # Check again, because an earlier attempt of this host may have failed while this one was waiting.
+            failure_count = self._check_pause(user, host)
             if (user, host) not in self._trusted_pairs:
                 await stack.enter_async_context(self._user_line.turn(user))
                 if self._user_refusals.has_many(user):
@@ -111,14 +117,17 @@ class Attempts:
             try:
                 yield
             except Unauthenticated:
+                # Record the wrong password. The pause grows with each one: 0, 1, 3, 7 seconds and so on.
                 self._user_refusals.add(user)
-                pause_s = min(PAUSE_MAX_S, 2.0 ** min(count, 10) - 1)  # Cap the exponent, because 2.0**1024 overflows.
-                self._failures[user, host] = count + 1, time.monotonic() + pause_s
+                # Cap the exponent, because 2.0**1024 overflows.
+                pause_s = min(PAUSE_MAX_S, 2.0 ** min(failure_count, 10) - 1)
+                self._failures[user, host] = failure_count + 1, time.monotonic() + pause_s
                 self._failures.move_to_end((user, host))
                 if len(self._failures) > REMEMBERED_MAX:
                     self._failures.popitem(last=False)
                 raise
 
+            # The password was right.
             self._failures.pop((user, host), None)
             self._trusted_pairs[user, host] = None
             self._trusted_pairs.move_to_end((user, host))

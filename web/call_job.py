@@ -31,7 +31,10 @@ class CallJob:
         return job.outcome
 
     async def discard(self) -> None:
-        """Cancel the job if it is waiting, or let it finish if a pool has it. Then forget it, unless it is dead."""
+        """Cancel the job if it is waiting, or let it finish if a pool has it.
+
+        Then delete the job's outcome from the broker, unless the job is dead. Errors are only logged.
+        """
         try:
             job = await self._submission
             status = await _end_gently(job)

@@ -97,11 +97,11 @@ class Caller:
         self.is_closed = False  # True once the broker connection can no longer be used.
         self.open_requests = 0  # The number of requests in progress.
         self.turns = Turns()
-        self._body_bytes = 0
-        self._waiting_requests = 0
+        self._body_bytes = 0  # The bytes of request bodies that this caller has in memory.
+        self._waiting_requests = 0  # The number of blocking requests, such as long polls, in progress.
         self.idle_since = 0.0  # When this caller's last request finished, on the event loop's clock.
-        self.timer: asyncio.TimerHandle | None = None
-        self._overview: AsyncOverview | None = None
+        self.timer: asyncio.TimerHandle | None = None  # Closes the connection when it has been idle for too long.
+        self._overview: AsyncOverview | None = None  # The statistics of all queues, once `queues` has been called.
         self._overview_lock = asyncio.Lock()
 
     async def queues(self) -> Mapping[str, QueueCounts]:
@@ -148,15 +148,16 @@ class Callers:
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
+        # The broker's current address, or None if the broker has no users.
         self.cluster = None if settings.address is None else Cluster(settings.address, settings.read_address)
-        self._attempts = Attempts()
-        self._line = WaitingLine(PENDING_TOKENS_MAX)
-        self._refusals = Refusals()
+        self._attempts = Attempts()  # Throttles password attempts.
+        self._line = WaitingLine(PENDING_TOKENS_MAX)  # Lets the broker check each host's tokens one at a time.
+        self._refusals = Refusals()  # The hosts that have recently sent invalid tokens.
         # Keyed by a token's secret alone, because the rest of a token can be written in many different ways.
         self._callers: dict[Credential, Caller] = {}
         self._pending: dict[Credential, Caller] = {}  # Callers whose keys the broker is still checking.
-        self._closing: set[asyncio.Task[None]] = set()
-        self._background: set[asyncio.Task[None]] = set()
+        self._closing: set[asyncio.Task[None]] = set()  # The tasks that are closing broker connections.
+        self._background: set[asyncio.Task[None]] = set()  # The tasks that `run_in_background` has started.
 
     @property
     def has_users(self) -> bool:
@@ -177,6 +178,7 @@ class Callers:
 
         caller.open_requests += 1
         if caller.timer is not None:
+            # The caller is no longer idle, so keep its connection open.
             caller.timer.cancel()
 
         try:
@@ -225,6 +227,7 @@ class Callers:
             await caller.client.logout()
 
     async def close(self) -> None:
+        """Wait briefly for the background work, cancel what remains, and close all broker connections."""
         if self._background:
             _, unfinished = await asyncio.wait(self._background, timeout=CLOSE_TIMEOUT_S)
             for task in unfinished:
@@ -254,6 +257,7 @@ class Callers:
 
         Raise Unauthenticated if the credential is malformed or belongs to another broker.
         """
+        # A broker without users has no tokens. The only valid secret is the web server's access key.
         if self.cluster is None:
             if not compare_digest(credential.secret.encode(), self._settings.key.encode()):
                 raise Unauthenticated("this is not the key of this web server", USE_LINK_HINT)
@@ -266,12 +270,17 @@ class Callers:
             token = Token.parse(credential.secret)
         except InvalidArgument as error:
             raise Unauthenticated(error.message, LOG_IN_HINT) from error
+        # The realm is a random string that identifies a cluster.
         if token.address.realm != self.cluster.address.realm:
             raise Unauthenticated("this token belongs to another broker", LOG_IN_HINT)
         return Credential(token.secret, credential.user)
 
     async def _admit(self, caller: Caller, host: str) -> AsyncClient:
-        """Connect for a new caller, and register the caller if the broker accepts the key."""
+        """Connect a new caller to the broker, and return its client.
+
+        If the broker accepts the credential, move the caller from `_pending` to `_callers`. Otherwise mark the caller
+        as closed and raise the error.
+        """
         try:
             client = await self._connect(caller.credential, host)
             try:
@@ -291,7 +300,11 @@ class Callers:
         return client
 
     async def _connect(self, credential: Credential, host: str) -> AsyncClient:
-        if self.cluster is None:
+        """Open a broker connection with `credential`, throttling the password and token guesses from `host`.
+
+        Raise Unauthenticated if the broker refuses the credential, and LimitReached if the host has tried too often.
+        """
+        if self.cluster is None:  # The broker has no users.
             return await connect_async([*self._settings.endpoints], name=NAME, retry_for=RETRY_FOR)
 
         # Ignore the address inside the token. This process must not connect to hosts that a stranger chooses.
@@ -300,6 +313,7 @@ class Callers:
             async with self._attempts.attempt(credential.user, host):
                 return await self.cluster.reach(partial(connect, user=credential.user, password=credential.secret))
 
+        # Check the host's tokens one at a time, but let the next check start after `TURN_S` at the latest.
         async with self._line.turn(host):
             if self._line.size(host) > GUESSED_MAX and self._refusals.has_many(host):
                 raise LimitReached(f"too many wrong tokens came from {host}", "try again in a minute", retryable=True)
@@ -332,11 +346,9 @@ class Callers:
         if len(user_callers) < CALLERS_PER_USER_MAX and len(callers) < CALLERS_MAX:
             return
 
-        idle = [
-            candidate
-            for candidate in (user_callers if len(user_callers) >= CALLERS_PER_USER_MAX else callers)
-            if not candidate.open_requests
-        ]
+        # If this user has too many connections, evict one of them. Otherwise evict any user's connection.
+        candidates = user_callers if len(user_callers) >= CALLERS_PER_USER_MAX else callers
+        idle = [candidate for candidate in candidates if not candidate.open_requests]
         if not idle:
             raise LimitReached(
                 "too many users are connected to this web server", "try again in a minute", retryable=True

@@ -19,7 +19,8 @@ T = TypeVar("T")
 class Cluster:
     """The current address of a broker that has users.
 
-    `look` is a function that reads the address again from where `penstock web` found it, such as the saved login.
+    `read_address` is a function that reads the address again from where `penstock web` found it, such as the saved
+    login.
     """
 
     def __init__(self, address: str, read_address: Callable[[], str | None] | None = None) -> None:
@@ -61,6 +62,7 @@ class Cluster:
             log.warning("cannot look up the broker's address: %s", error)
             return False
 
+        # The realm identifies a cluster, so an address with another realm belongs to another broker.
         if address.realm != self.address.realm or address.nodes == self.address.nodes:
             return False
         self.address = address

@@ -42,6 +42,7 @@ class Connection(HttpToolsProtocol):
         self._mark_idle()
 
     def data_received(self, data: bytes) -> None:
+        """Parse `data`, and enforce the time and size limits while a request's headers are incomplete."""
         super().data_received(data)
         # Headers usually arrive in one piece, and then need no timer.
         if self._has_begun:

@@ -38,6 +38,7 @@ async def readyz(request: Request) -> Response:
     # This route is unauthenticated, so cache the result and ask the nodes at most once a second.
     state = request.app.state
     now_s = time.monotonic()
+    # `state.ready` holds the start time and the task of the latest check.
     checked_s, check = getattr(state, "ready", (-FRESH_S, None))
     if check is None or (check.done() and now_s - checked_s > FRESH_S):
         check = asyncio.create_task(_find_problems(state.settings, state.callers.cluster))
@@ -56,6 +57,7 @@ async def address(request: Request) -> Response:
 
 async def _find_problems(settings: Settings, cluster: Cluster | None) -> list[str]:
     """Return the reasons why no node can serve clients, or an empty list."""
+    # With users, the web server may not ask for the status, so only check that a node answers.
     if cluster is not None:
         return [] if await cluster.is_reachable() else [f"no node answers at {', '.join(cluster.address.nodes)}"]
     timeout_s = SSH_TIMEOUT_S if any(map(is_ssh, settings.endpoints)) else READY_S

@@ -31,15 +31,18 @@ class Proxies:
         self._has_advised = False
 
     def apply_forwarded_headers(self, scope: Scope) -> None:
-        """Replace the client address and scheme in `scope` with those that a trusted proxy reports."""
+        """Replace the client address and scheme in `scope` with those that a trusted proxy reports.
+
+        If a local proxy reports a client address but is not trusted, log advice once.
+        """
         if _FORWARDED.isdisjoint(dict(scope["headers"])):
             return
 
         address = _parse_address((scope.get("client") or ("",))[0])
         is_local = address is not None and address.is_loopback
         headers = Headers(scope=scope)
-        is_proxy = self._settings.behind_proxy
-        if not (is_proxy or is_local):
+        is_behind_proxy = self._settings.behind_proxy
+        if not (is_behind_proxy or is_local):
             return
 
         scheme = headers.get("x-forwarded-proto", "").strip().lower()
@@ -50,7 +53,8 @@ class Proxies:
         clients = headers.getlist("x-forwarded-for")
         if not clients:
             return
-        if is_proxy or self._settings.root_path:
+        # A root path is configured only for a reverse proxy, so it makes a local sender trusted too.
+        if is_behind_proxy or self._settings.root_path:
             # Trust only the last address in X-Forwarded-For, which our proxy appended. Earlier addresses can be forged.
             client = _parse_address(clients[-1].rpartition(",")[2].strip())
             if client is not None:
@@ -76,12 +80,13 @@ def _origin_of(host: str) -> str:
 @lru_cache(maxsize=128)
 def _parse_address(text: str) -> IPv4Address | IPv6Address | None:
     """Parse an IP address, ignoring the port that some proxies append. Return None if it is invalid."""
-    if text.startswith("["):
+    if text.startswith("["):  # "[IPv6]:port"
         text = text[1:].partition("]")[0]
-    elif text.count(":") == 1:
+    elif text.count(":") == 1:  # "IPv4:port"
         text = text.partition(":")[0]
     try:
         address = ip_address(text)
     except ValueError:
         return None
+    # Convert an address such as ::ffff:192.0.2.1 to plain IPv4.
     return getattr(address, "ipv4_mapped", None) or address

@@ -1,5 +1,7 @@
 """Renders the statistics and the timeline of a study as HTML, for the console and for `penstock job timeline`.
 
+A study is a set of jobs, such as a job array, and `Summary` has its statistics.
+
 The command has to work without the extra `web`, so this module uses no templates. `static/timeline.js` draws the
 timeline from the JSON that is embedded here.
 """
@@ -41,7 +43,11 @@ def study_file(study: Summary, timeline: dict[str, Any] | None) -> str:
 
 
 def study_panels(study: Summary, timeline: dict[str, Any] | None, root: str | None) -> str:
-    """Return the panels about a study. `root` is the console's path, or None if job ids should not be links."""
+    """Return the HTML panels about a study. `root` is the console's path, or None if job ids should not be links.
+
+    A panel without content is left out. In the tables, a title that starts with "#" marks a column of numbers.
+    """
+    # Full-width panels: the key statistics, the advice, the timeline, and the run times by function.
     panels = [_render_figures(study)]
     if advice := [*report.advice_of(study)]:
         items = "".join(f"<li>{_escape_text(sentence)}</li>" for sentence in advice)
@@ -58,9 +64,10 @@ def study_panels(study: Summary, timeline: dict[str, Any] | None, root: str | No
         titles = "Function", "Calls", "#Median", "#Longest", "#Total"
         panels.append(_render_panel("functions", "Functions", _render_table(titles, rows)))
 
+    # Two columns follow: the durations and the errors on the left, and the slowest jobs on the right.
     left_column = []
     right_column = []
-    if study.seconds.total:
+    if study.seconds.total:  # The number of jobs whose duration is known.
         lines = report.headline(study)
         facts = "".join(f"<dt>{name[0].upper()}{name[1:]}</dt><dd>{_escape_text(lines[name])}</dd>"
                         for name in ("duration", "memory", "CPU") if name in lines)  # fmt: skip
@@ -128,22 +135,24 @@ def _render_table(titles: Iterable[str], rows: Iterable[str]) -> str:
 
 
 def _render_figures(study: Summary) -> str:
+    """Return the HTML row of a study's key statistics, such as its progress and elapsed time.
+
+    Statistics that are unknown or do not apply are left out.
+    """
     done = study.counts[JobStatus.DONE]
     dead = study.counts[JobStatus.DEAD]
+    # Each item is (label, value as HTML, CSS class).
     figures = [("Done", f"{100 * done // max(1, study.total)} % <small>{done:,} of {study.total:,}</small>", "")]
     figures += [("Dead", f"{dead:,}", "bad")] if dead else []
     if (elapsed_s := study.elapsed_s) is not None:
         figures.append(("Elapsed", age_text(elapsed_s), ""))
     if study.unfinished:
-        figures.append(
-            (
-                "Time left",
-                "unknown" if (remaining_s := study.remaining_s) is None else f"about {age_text(remaining_s)}",
-                "",
-            )
-        )
+        remaining_s = study.remaining_s
+        time_left = "unknown" if remaining_s is None else f"about {age_text(remaining_s)}"
+        figures.append(("Time left", time_left, ""))
     if (busy := study.busy) is not None:
         figures.append(("Ranks busy", f"{100 * busy:.0f} %", ""))
+    # `total` is the number of jobs for which the value was measured.
     if study.seconds.total:
         figures.append(("Median job", age_text(study.seconds.percentile(50)), ""))
     if study.memory.total:
@@ -154,10 +163,12 @@ def _render_figures(study: Summary) -> str:
 
 
 def _render_timeline(timeline: dict[str, Any], root: str | None) -> str:
-    # Without a "<", no name of a pool or host can end the script element.
+    """Return the timeline panel, with the data embedded as JSON for `static/timeline.js` to draw."""
+    # Escape "<", so that the name of a pool or host cannot end the script element.
     data = json.dumps(
         timeline | {"root": root, "show": adapt_suggested_commands("penstock job show")}, separators=(",", ":")
     ).replace("<", "\\u003c")
+    # Multiplying by the boolean gives "" if the timeline is complete.
     cut_notice = '<p class="quiet">The study ran on too many ranks to show all of them.</p>' * timeline["is_cut"]
     content = (
         f'<script type="application/json" id="timeline-data">{data}</script><div class="timeline" data-own>'
@@ -169,12 +180,14 @@ def _render_timeline(timeline: dict[str, Any], root: str | None) -> str:
 def _render_histogram(seconds: Distribution) -> str:
     """Draw how many jobs had each duration. The time axis is logarithmic, so that a few slow jobs stay visible."""
     bounds, counts = _count_bins(seconds)
+    # Each bar is one unit wide, less a small gap. Its height is a percentage of the tallest bar, and at least 2.
     bars = "".join(
         f'<rect x="{index + 0.06}" y="{100 - height:.1f}" width=".88" height="{height:.1f}">'
         f"<title>{count:,} from {age_text(bounds[index])} to {age_text(bounds[index + 1])}</title></rect>"
         for index, count in enumerate(counts)
         if count and (height := max(2.0, 100 * count / max(counts)))
     )
+    # Label the time axis at its ends and at each quarter.
     times = "".join(f"<span>{_bound_text(bound)}</span>" for bound in _quarters(bounds[0], bounds[-1]))
     return (
         f'<div class="plot histogram"><div class="y" aria-hidden="true"><span>{max(counts):,}</span><span>0</span>'
@@ -192,8 +205,12 @@ def _quarters(low: float, high: float) -> Iterator[float]:
 
 
 def _count_bins(seconds: Distribution) -> tuple[list[float], list[int]]:
-    """Return the bounds of the histogram's bars, and the number of jobs in each."""
+    """Return the bounds of the histogram's bars in seconds, and the number of jobs in each bar.
+
+    The bars have equal widths on a logarithmic scale. `seconds.counts` maps each duration to its number of jobs.
+    """
     logs = {value: log10(max(value, SHORTEST_S)) for value in seconds.counts}
+    # Round the range outwards to tenths of a power of ten, with a margin so that it is never empty.
     low = floor(10 * min(logs.values()) - 0.5) / 10
     high = ceil(10 * max(logs.values()) + 0.5) / 10
     width = (high - low) / BINS_MAX

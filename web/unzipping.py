@@ -53,9 +53,13 @@ class _Decompressor:
                 return {"type": "http.request", "body": chunk, "more_body": not self._is_finished}
         return await self._receive()  # After the body, the only remaining message is the disconnect.
 
-    _has_begun = False
+    _has_begun = False  # Whether any input has arrived. An empty body does not count as truncated.
 
     def _decompress_chunk(self) -> bytes:
+        """Decompress up to `CHUNK_BYTES` of output from the pending input, and keep the input that is left over.
+
+        Raise Malformed if the data is invalid.
+        """
         self._has_begun = self._has_begun or bool(self._pending_input)
         if self._unzip.eof and self._pending_input:  # A body may consist of several concatenated gzip members.
             self._unzip = zlib.decompressobj(AUTO_DETECT)
@@ -66,5 +70,6 @@ class _Decompressor:
             raise Malformed(
                 f"the body cannot be decompressed: {error}", "leave Content-Encoding out, or use gzip"
             ) from None
+        # `unconsumed_tail` is the input that did not fit in this chunk. `unused_data` follows the end of a gzip member.
         self._pending_input = self._unzip.unconsumed_tail or self._unzip.unused_data
         return chunk

@@ -58,12 +58,13 @@ class Channel(virtual.Channel):
         super().__init__(connection, **options)
         if self.priority_order not in ORDERS:
             raise InvalidArgument(f"priority_order is {self.priority_order!r}", 'give "asc" or "desc"')
+        # `connection` is the `Transport`, and `connection.client` is kombu's connection.
         self._client = connection.penstock
-        self._target = connection.target
-        self._routes = connection.routes
+        self._target = connection.target  # The parsed URL, which maps kombu's names to Penstock's.
+        self._routes = connection.routes  # The exchanges' bindings and the temporary queues.
         self._publisher = Publisher(self._client, connection.client, self._ensure_queue)
         self._timeout_s = connection.client.connect_timeout
-        self._window = Window()
+        self._window = Window()  # The counters that enforce the prefetch count.
         self._subscriptions: dict[str, Subscription] = {}  # The channel's consumers, keyed by consumer tag.
         # The delivered messages that are not yet acked or rejected, keyed by delivery tag.
         self._unacked: dict[str, Arrival] = {}
@@ -94,6 +95,12 @@ class Channel(virtual.Channel):
         auto_delete: bool = False,
         **options: Any,
     ) -> Any:
+        """Create a queue if it is missing, and return its name and its numbers of ready messages and consumers.
+
+        With `passive`, only look the queue up, and raise ChannelError if it is missing. A queue that only this
+        connection uses is temporary: it is deleted with the connection. Any other queue with `auto_delete` is deleted
+        by its last consumer.
+        """
         queue = queue or f"amq.gen-{uuid()}"
         name = self._target.name(queue)
 
@@ -103,6 +110,7 @@ class Channel(virtual.Channel):
                     info = self._client.describe(name)
                 else:
                     is_new = not self._routes.is_temporary(queue)
+                    # `PRIVATE` matches the names of the queues that Celery creates for a single process.
                     is_private = exclusive or (auto_delete and PRIVATE.search(queue))
                     info = self._routes.create_temporary(queue) if is_private else self._ensure_queue(name)
                     if auto_delete and not is_private:
@@ -114,6 +122,7 @@ class Channel(virtual.Channel):
                         # the same name, and may include a shutdown command.
                         self._client.purge(name)
         except NotFound as error:
+            # Imitate RabbitMQ's error. (50, 10) is the AMQP class and method id of queue.declare.
             raise ChannelError(f"NOT_FOUND - {error}", (50, 10), "Channel.queue_declare", "404") from error
         return queue_declare_ok_t(queue, info.ready, info.consumers or 0)
 
@@ -186,9 +195,10 @@ class Channel(virtual.Channel):
     def basic_publish(self, message: Any, exchange: str, routing_key: str, **options: Any) -> None:
         """Publish a message, and return once it is durable in every queue that the exchange routes it to.
 
-        The tasks of a Celery group are confirmed together, after the whole group has been sent.
+        Without an exchange, the routing key names the queue. The tasks of a Celery group are confirmed together, after
+        the whole group has been sent.
         """
-        self._inplace_augment_message(message, exchange, routing_key)
+        self._inplace_augment_message(message, exchange, routing_key)  # kombu adds the delivery tag and delivery info.
         seconds = options.get("confirm_timeout") or options.get("timeout") or choose_timeout_s(self._timeout_s)
         with limit_wait(seconds):
             queues = self._lookup(exchange, routing_key) if exchange else [routing_key]
@@ -209,7 +219,7 @@ class Channel(virtual.Channel):
         options: dict[str, Any] = {
             "priority": self._get_message_priority(message, reverse=self.priority_order == "desc")
         }
-        if "task" not in headers:
+        if "task" not in headers:  # A plain kombu message, such as an event.
             if properties.get("expiration") is not None:  # The expiration is a string of milliseconds.
                 options["ttl"] = f"{max(1, int(properties['expiration']))}ms"
         # A Celery task gets no TTL. The worker must see an expired task, so that it can tell callers waiting for the
@@ -219,6 +229,7 @@ class Channel(virtual.Channel):
             options["key"] = str(headers["task"])
             if headers.get("tenant") is not None:
                 # An application may have its own header of this name, so a task is never refused because of it.
+                # Skip the tenant if it is invalid, or if the broker is too old to store tenants.
                 with suppress(InvalidArgument):
                     check_revision(self._client._connection, "store tenants")
                     options["tenant"] = Tenant(TENANT_MAX, 1).pack(headers["tenant"], "tenant")
@@ -244,10 +255,11 @@ class Channel(virtual.Channel):
         self._subscriptions[consumer_tag] = Subscription(queue, self._target.name(queue), no_ack, callback, record)
 
     def basic_cancel(self, consumer_tag: str) -> None:
+        """Remove a consumer. If it was the last consumer of a temporary or `auto_delete` queue, delete the queue."""
         if (cancelled := self._subscriptions.pop(consumer_tag, None)) is None:
             return
-        self.pull()
-        if cancelled.record is not None:
+        self.pull()  # Stop leasing from the queue, unless it has another consumer.
+        if cancelled.record is not None:  # The queue has `auto_delete`, and other processes may consume it too.
             self._routes.leave(cancelled.record)
         elif self._routes.is_temporary(cancelled.queue) and all(
             subscription.queue != cancelled.queue for subscription in self._subscriptions.values()
@@ -267,8 +279,8 @@ class Channel(virtual.Channel):
         self._pulled_queues = queues
         if queues:
             inbox = self.connection.inbox
-            keep = self._routes.keep
-            self._pullers.append(Puller(self._client, queues, self._window, inbox, self._deliver, keep))
+            restore_queues = self._routes.keep  # Recreates the temporary queues if their lease has expired.
+            self._pullers.append(Puller(self._client, queues, self._window, inbox, self._deliver, restore_queues))
 
     def _deliver(self, arrival: Arrival) -> None:
         """Pass a message to the callback of its queue's consumer, or release it if that consumer is gone."""
@@ -281,7 +293,10 @@ class Channel(virtual.Channel):
         arrival.give_back()
 
     def _unpack_message(self, arrival: Arrival, no_ack: bool) -> Any:
-        """Convert a leased message to a kombu message. If it is not in kombu's format, reject it and return None."""
+        """Convert a leased message to a kombu message. If it is not in kombu's format, reject it and return None.
+
+        The message is recorded under its delivery tag until it is settled. With `no_ack`, it is acked at once.
+        """
         message = arrival.message
         try:
             payload = message.arguments
@@ -338,7 +353,11 @@ class Channel(virtual.Channel):
         self._stop_consuming()
 
     def _stop_consuming(self) -> list[Callable[[], None]]:
-        """Stop consuming, and return the functions that wait for all acks and then delete unused queues."""
+        """Stop consuming, release all unacked messages, and close the channel without waiting for the broker.
+
+        Return the functions that finish the job when they are called in order: they wait for all acks, and then delete
+        the unused `auto_delete` queues. Return [] if the channel is closed or was inherited through a fork.
+        """
         if self.closed or self.connection.is_inherited:
             return []
 
@@ -348,11 +367,11 @@ class Channel(virtual.Channel):
             if subscription.record
         ]
         self._subscriptions.clear()
-        self.pull()
-        self.basic_recover()
+        self.pull()  # Without subscriptions, this stops the thread that leases messages.
+        self.basic_recover()  # Release the unacked messages.
         getters = [*self._getters.values()]
         for consumer in getters:
-            consumer.retire()
+            consumer.retire()  # Stop the consumer without waiting for the broker.
         super().close()
 
         return [*(puller.join for puller in self._pullers), *(consumer.flush for consumer in getters), *leaving]

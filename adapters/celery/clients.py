@@ -70,9 +70,10 @@ _lock = threading.Lock()
 
 
 def client_of(target: Target, other_nodes: Iterable[Target] = (), timeout_s: float | None = CONNECT_S) -> Client:
-    """Return this process's client for the node `target`. `other_nodes` are further nodes of the same broker.
+    """Return this process's client for the node `target`, and connect on first use.
 
-    Raise OSError if nothing listens at `target`. Errors from `connect` are passed on.
+    `other_nodes` are further nodes of the same broker. Raise OSError if nothing listens at `target` within `timeout_s`.
+    Errors from `connect` are passed on.
     """
     if not hasattr(select, "poll"):
         raise InvalidArgument(
@@ -80,15 +81,17 @@ def client_of(target: Target, other_nodes: Iterable[Target] = (), timeout_s: flo
             "start the worker with -P gevent or -P threads",
         )
 
-    key = target._replace(path="")
+    key = target._replace(path="")  # The path is only a prefix for names, so all paths share one client.
     with _lock:
         if key not in _clients:
-            # Without a host, the endpoint may be an SSH login, which needs time for its prompts.
+            # Connect within the time that the caller's `limit_wait` leaves. Without a host, there is no such limit,
+            # because the endpoint may be an SSH login, which needs time for its prompts.
             limit_s = None if target.host is None else get_remaining_s()
             retry_for_s = RETRY_FOR_MS / 1000 if limit_s is None else max(limit_s, 1)
             probe([target], timeout_s)
             endpoints = [*dict.fromkeys(node.endpoint for node in (target, *other_nodes))]
             client = connect(endpoints if target.host else None, target.user, token=target.token, retry_for=retry_for_s)
+            # From now on, requests wait for the default time, unless their thread sets a shorter limit.
             client._connection.retry_for(RETRY_FOR_MS)
             obey_limits(client)
             _clients[key] = client
@@ -99,7 +102,7 @@ def probe(targets: Sequence[Target], timeout_s: float | None) -> None:
     """Raise OSError if none of the nodes listens. ZeroMQ would keep retrying, but kombu needs a quick failure."""
     for target in targets:
         try:
-            if target.host is not None:
+            if target.host is not None:  # A target without a host cannot be probed, and counts as listening.
                 socket.create_connection((target.host, target.port), timeout_s).close()
             return
         except OSError as error:

@@ -30,6 +30,7 @@ class Unreachable(OperationalError):
 def obey_limits(client: Client) -> None:
     """Make the requests of `client` fail with Timeout at the end of the calling thread's `limit_wait`."""
     connection: Any = client._connection
+    # Wrap the method through which the client runs every operation. `steps` is a generator of its requests.
     run = connection.run
 
     def run_within(steps: Steps[Any]) -> Any:
@@ -72,9 +73,11 @@ def choose_timeout_s(timeout_s: float | None, app: Any = None) -> float | None:
     Pass the Celery `app` for a request that kombu does not retry. It then gets the time of all permitted attempts.
     """
     celery = sys.modules.get("celery._state")  # kombu also works without Celery.
+    # A worker, and code that runs inside a task, should outlast a fail-over.
     if not timeout_s or (celery is not None and (celery.task_join_will_block() or celery.get_current_task())):
         return None
     if app is None or not app.conf.task_publish_retry:
         return timeout_s
+    # `max_retries=None` means that Celery retries forever.
     retries = (app.conf.task_publish_retry_policy or {}).get("max_retries", 3)
     return None if retries is None else float(timeout_s * (1 + retries))

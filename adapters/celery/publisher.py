@@ -49,12 +49,18 @@ class Publisher:
     def publish(
         self, queues: Sequence[str], message: Mapping[str, Any], options: Mapping[str, Any], timeout_s: float | None
     ) -> None:
-        """Publish a message to all of these queues. Raise Timeout if the broker does not answer within `timeout_s`."""
+        """Publish a message to all of these queues. Raise Timeout if the broker does not answer within `timeout_s`.
+
+        Return once the message is durable. A task of a Celery group may be confirmed later, when the connection is
+        returned to kombu's pool.
+        """
+        # Only a task for a single queue goes through the shared producer. Other messages are sent in transactions.
         if len(queues) != 1 or "task" not in message["headers"]:
             for start in range(0, len(queues), SENDS_MAX):
                 self._send(queues[start : start + SENDS_MAX], message, options)
             return
 
+        # If kombu is retrying after a timeout, wait for the earlier attempt instead of sending the task again.
         (queue,) = queues
         receipt = self._find_earlier_receipt(queue, message)
         if receipt is None:
@@ -63,6 +69,7 @@ class Publisher:
             receipt = producer_of(self._client, queue).send(values.pack(message), **options)
 
         self._unconfirmed.append(Sent(receipt, queue, message, options))
+        # Unless the confirmation can wait for the end of the group, confirm the earlier tasks, and then this one.
         if not (message["headers"].get("group") and self._confirms_at_release()):
             last = self._unconfirmed.pop()
             self.confirm_group()  # kombu's retry would cover only the last task, so it must not see these errors.
@@ -85,7 +92,12 @@ class Publisher:
                 self._confirm(choose_timeout_s(self._connection.connect_timeout, celery and celery.get_current_app()))
 
     def _confirm(self, timeout_s: float | None) -> None:
-        """Wait until all sent tasks are durable. If any were refused, raise the first error."""
+        """Wait until all sent tasks are durable, and record them in `SentTasks`.
+
+        If any were refused, raise the first error.
+
+        A timeout is raised at once, and its task is remembered for kombu's retry.
+        """
         unconfirmed = self._unconfirmed
         self._unconfirmed = []
         refusals: list[PenstockError] = []
@@ -93,7 +105,7 @@ class Publisher:
             try:
                 offset = sent.receipt.wait(timeout_s)
                 get_sent_tasks(self._client).add(sent.queue, offset, sent.receipt, sent.message)
-            except NotFound:
+            except NotFound:  # The queue does not exist. `_send` creates it.
                 self._send([sent.queue], sent.message, sent.options)
             except Timeout:
                 _overdue[self._connection] = sent
@@ -104,6 +116,10 @@ class Publisher:
             raise refusals[0]
 
     def _send(self, queues: Sequence[str], message: Mapping[str, Any], options: Mapping[str, Any]) -> None:
+        """Send a message to these queues in one transaction, and wait until it is durable.
+
+        A missing queue is created, unless the message is transient. A transient message is dropped for that queue.
+        """
         try:
             with self._client.transaction() as transaction:
                 for queue in queues:
@@ -129,13 +145,17 @@ class Publisher:
         return release is not None
 
     def _release(self, release: Callable[[], None]) -> None:
-        """Wait until the broker has confirmed the sent tasks, then return the connection to kombu's connection pool."""
+        """Wait until the broker has confirmed the sent tasks, then return the connection to kombu's connection pool.
+
+        `_confirms_at_release` has installed this method in place of the connection's own `release`, which is restored
+        here.
+        """
         self._connection.release = release
         try:
             self.confirm_group()
         except BaseException:
             # A kombu producer releases its connection first. If that raises, the producer never returns to its own
-            # pool, so return it here.
+            # pool, so return it here. A pool's `_dirty` holds the producers that are in use.
             active_producers = [producer for pool in producers.values() for producer in [*pool._dirty]]
             releases = [
                 producer.release for producer in active_producers if producer.__connection__ is self._connection

@@ -115,8 +115,8 @@ class Puller:
         self._consumer = client._new_consumer(queues, prefetch=0)
         self._inbox = inbox
         self._restore_queues = restore_queues
-        self.stopped = False
-        self._unsettled = 0
+        self.stopped = False  # True after `stop`, or after an error has ended the leasing.
+        self._unsettled = 0  # How many of this thread's messages are not yet acked, rejected or released.
         self._thread = threading.Thread(target=self._run, name="penstock-kombu", daemon=True)
         self._thread.start()
 
@@ -149,6 +149,10 @@ class Puller:
             window.changed.notify_all()
 
     def _run(self) -> None:
+        """Lease messages until `stop` is called or an error occurs, and then close the consumer. Runs in the thread.
+
+        An error is put into the inbox, so that the application's thread raises it.
+        """
         window = self._window
         try:
             while limit := self._await_free_slots():
@@ -163,6 +167,7 @@ class Puller:
                 self.stopped = True
                 self._inbox.add([error])
 
+        # Keep the consumer open until the application has settled all messages that it has leased.
         with window.changed:
             window.changed.wait_for(lambda: not self._unsettled)
         # If an ack was refused, the client has already logged it, and the message will be delivered again.
@@ -177,6 +182,7 @@ class Puller:
             return 0 if self.stopped else window.free_slots
 
     def _add_arrivals(self, messages: Sequence[Message]) -> None:
+        """Count newly leased messages and put them into the inbox, or release them if `stop` has been called."""
         if not messages:
             return
         first, *others = self._consumer.queues

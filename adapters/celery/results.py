@@ -1,4 +1,7 @@
-"""The Celery result backend. Results are rows in a table, and waiting for a result watches its row."""
+"""The Celery result backend. Results are rows in a table, and waiting for a result watches its row.
+
+A chord is a group of tasks (its header) with a callback (its body), which runs once all header tasks have finished.
+"""
 
 from __future__ import annotations
 
@@ -125,10 +128,12 @@ class ResultBackend(Waiting, BaseKeyValueStoreBackend, SyncBackendMixin):
         meta = self._get_result_meta(result=result, state=state, traceback=traceback, request=request)
         meta["task_id"] = bytes_to_str(task_id)
         key = self.get_key_for_task(task_id)
-        (latest_key, version) = self._latest
+        # Expect the row version that this backend wrote last for the key, or else version 0, which means no row yet.
+        latest_key, version = self._latest
         row = key, self.encode(meta), version if key == latest_key else 0
         store_alone = partial(super()._store_result, task_id, result, state, traceback, request, **options)
 
+        # `mark_as_done` has announced a chord's header task. `on_chord_part_return` will store its result.
         if key in self._unstored:
             self._unstored[key] = Unstored(row, self._ttl(state), store_alone)
             return result
@@ -137,6 +142,7 @@ class ResultBackend(Waiting, BaseKeyValueStoreBackend, SyncBackendMixin):
             version = self._results.put(*row, ttl=self._ttl(state))
         except Conflict:
             return store_alone()
+        # After a success, expect version 0, so that another write conflicts instead of overwriting the success.
         self._latest = key, version if state != states.SUCCESS else 0
         return result
 
@@ -211,11 +217,16 @@ class ResultBackend(Waiting, BaseKeyValueStoreBackend, SyncBackendMixin):
             return
 
         chord = self.get_key_for_chord(request.group)
+        # The position makes the rows sort in the order of the header. "~" sorts after all digits.
         position = "~" if request.group_index is None else f"{request.group_index:010d}"
         unstored = self._unstored.pop(self.get_key_for_task(request.id), None)
-        if not self.task_ended(chord, f"{position}/{request.id}", [state, self.encode_result(result, state)], unstored):
+        is_last = self.task_ended(
+            chord, f"{position}/{request.id}", [state, self.encode_result(result, state)], unstored
+        )
+        if not is_last:
             return
 
+        # Send the body with the results of the header. If that fails, report the error as the chord's error.
         body = maybe_signature(request.chord, app=self.app)
         try:
             body.delay(self._header_results(request.group, chord))
@@ -235,11 +246,13 @@ class ResultBackend(Waiting, BaseKeyValueStoreBackend, SyncBackendMixin):
             with self._client.transaction() as transaction:
                 if unstored is not None:
                     transaction.put(self._results.name, *unstored.row, ttl=unstored.ttl)
+                # `version=0` raises Conflict if the outcome is already recorded, so that a task counts only once.
                 transaction.put(table.name, f"{chord}{TASKS}{task}", self.encode(outcome), version=0)
                 transaction.add(table.name, chord + ENDED, 1)
-                transaction.add(table.name, chord + SIZE, 0)
+                transaction.add(table.name, chord + SIZE, 0)  # Adding 0 reads the size within the transaction.
             ended, size = transaction.sums
         except Conflict:
+            # The conflict may come from the result's row. Store the result separately, and try again without it.
             if unstored is not None:
                 unstored.store_alone()
                 return self.task_ended(chord, task, outcome)
@@ -247,7 +260,7 @@ class ResultBackend(Waiting, BaseKeyValueStoreBackend, SyncBackendMixin):
             # sending the chord's body.
             rows = table.get_many([chord + ENDED, chord + SIZE])
             ended, size = (0 if row is None else row.value for row in rows)
-        return 0 < size <= ended
+        return 0 < size <= ended  # The size is 0 until Celery has stored it.
 
     def _header_results(self, group_id: str, chord: str) -> list[Any]:
         """Return the results of a chord's header tasks. Raise ChordError if one of them failed."""
@@ -257,6 +270,7 @@ class ResultBackend(Waiting, BaseKeyValueStoreBackend, SyncBackendMixin):
                 joined: list[Any] = header.join_native(timeout=self.app.conf.result_chord_join_timeout, propagate=True)
                 return joined
 
+        # Otherwise read the outcomes that `task_ended` has recorded. Each row's key ends with the task's id.
         results = []
         for row in self._chords.scan(chord + TASKS):
             state, value = self.decode(row.value)

@@ -50,13 +50,12 @@ class Routes:
         self._client = client
         self._target = target
         self._table = client.table(target.name(BINDINGS))
-        self._hold: Hold | None = None
-        self._temporary_bindings: dict[
-            str, set[Binding]
-        ] = {}  # The bindings of each of this connection's temporary queues.
+        self._hold: Hold | None = None  # The lease to which the temporary queues are tied. It is taken on first use.
+        # The bindings of each of this connection's temporary queues.
+        self._temporary_bindings: dict[str, set[Binding]] = {}
         self.auto_deleted: set[str] = set()  # The other queues that this connection has declared with `auto_delete`.
         self._consumers: set[Binding] = set()  # This connection's consumers of those queues.
-        self._sweep_at = 0.0
+        self._sweep_at = 0.0  # The monotonic time of the next search for the queues of dead consumers.
         self._lock = threading.RLock()
 
     # -- exchanges -------------------------------------------------------------------------------------------------
@@ -70,6 +69,10 @@ class Routes:
         return [Binding(*row.value) for row in rows]
 
     def bind(self, binding: Binding) -> None:
+        """Store a binding in the shared table, and create the table if it is missing.
+
+        The binding of a temporary queue, or the record of a consumer, is tied to this connection's lease.
+        """
         with self._lock:
             is_temporary = binding.queue in self._temporary_bindings
             if is_temporary:
@@ -147,7 +150,10 @@ class Routes:
             return info
 
     def keep(self) -> None:
-        """Restore what a lease that expired has taken with it, and delete the unique queues of dead consumers."""
+        """Recreate this connection's temporary queues and bindings if their lease was lost. Call this periodically.
+
+        Every `SWEEP_INTERVAL_S`, also delete the `auto_delete` queues that are left over from dead consumers.
+        """
         with self._lock:
             if self._hold is not None and self._hold.lost:
                 lost_hold = self._hold
@@ -155,7 +161,8 @@ class Routes:
                 try:
                     for queue in self._temporary_bindings:
                         self.create_temporary(queue)
-                    for binding in self._consumers.union(*self._temporary_bindings.values()):
+                    all_bindings = self._consumers.union(*self._temporary_bindings.values())
+                    for binding in all_bindings:
                         self.bind(binding)
                 except BaseException:
                     self._hold.abandon()  # The next call starts again.

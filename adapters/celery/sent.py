@@ -41,11 +41,13 @@ class SentTasks:
         self._polled_s = 0.0
 
     def add(self, queue: str, offset: int, receipt: Receipt, message: Message) -> None:
-        """Remember a task that the broker has stored."""
+        """Remember a task that the broker has stored. Forget the oldest tasks if they take too much memory."""
         ref = QueueRef.of_reply(queue, receipt._batch.answer)
         with self._change_lock:
             # Drop any old entry with the same offset, left from a queue that was deleted and recreated.
             self._pop_message(queue, offset)
+            # Start reading the queue's outcomes at this task, if the queue is new here or was recreated. The
+            # incarnation tells a queue from an earlier queue with the same name, whose tasks are forgotten.
             if queue not in self._streams or self._streams[queue][0].incarnation != ref.incarnation:
                 if queue in self._streams:
                     for key in [key for key in self._messages if key[0] == queue]:
@@ -58,7 +60,10 @@ class SentTasks:
                 self._pop_message(*next(iter(self._messages)))
 
     def poll_ended(self) -> Iterator[tuple[Message, JobOutcome]]:
-        """Yield the message and outcome of each task that was cancelled or became a dead letter since the last call."""
+        """Yield the message and outcome of each task that was cancelled or became a dead letter since the last call.
+
+        The broker is asked at most once every `POLL_INTERVAL_S`. Calls in between yield nothing.
+        """
         # Skip the poll if another thread is already polling.
         if self._messages and self._poll_lock.acquire(blocking=False):
             try:
@@ -69,9 +74,11 @@ class SentTasks:
                 self._poll_lock.release()
 
     def _read_outcomes(self) -> Iterator[tuple[Message, JobOutcome]]:
+        """Read each queue's new outcomes without waiting. Yield and forget the remembered tasks that have one."""
         for queue, (ref, stream) in [*self._streams.items()]:
             outcomes: list[JobOutcome] = []
             with suppress(NotFound):  # The queue has been deleted.
+                # `tie` makes the request raise NotFound even if a new queue has the same name. 0 is the time to wait.
                 outcomes = self._client._run(ref.tie(stream.read(0)))
             for outcome in outcomes:
                 with self._change_lock:

@@ -42,19 +42,31 @@ class Transport(virtual.Transport):
             mingle.Mingle.compatible_transports |= {self.driver_type}
 
     def establish_connection(self) -> Any:
-        kombu = self.client
-        self.target = Target.of(kombu.hostname, kombu.port, kombu.userid, kombu.password, kombu.virtual_host)
-        other_nodes = [Target.parse(url) for url in kombu.alt if "://" in url]
-        seconds = choose_timeout_s(kombu.connect_timeout)
+        """Get the process's shared client for the URL, and set up this connection's routes and inbox.
+
+        Raise OSError or Timeout if the broker cannot be reached in time.
+        """
+        # kombu's `Connection` has the parsed URL, and its `alt` lists the fail-over URLs.
+        kombu_connection = self.client
+        self.target = Target.of(
+            kombu_connection.hostname,
+            kombu_connection.port,
+            kombu_connection.userid,
+            kombu_connection.password,
+            kombu_connection.virtual_host,
+        )
+        other_nodes = [Target.parse(url) for url in kombu_connection.alt if "://" in url]
+        seconds = choose_timeout_s(kombu_connection.connect_timeout)
         with limit_wait(seconds):
-            self.penstock = client_of(self.target, other_nodes, kombu.connect_timeout or None)
+            self.penstock = client_of(self.target, other_nodes, kombu_connection.connect_timeout or None)
+            # The shared client may have lost its connection. If so, fail quickly or wait until it has reconnected.
             if seconds is not None and not self.penstock._connection.stands:
                 probe([self.target, *other_nodes], seconds)
                 await_broker(self.penstock, seconds)
 
         self.routes = Routes(self.penstock, self.target)
         self.inbox = Inbox()
-        self._pid = os.getpid()
+        self._pid = os.getpid()  # For detecting a fork.
         return super().establish_connection()
 
     @property
@@ -106,13 +118,16 @@ class Transport(virtual.Transport):
             channel.pull()
 
     def _deliver_all(self) -> int:
-        """Deliver up to PULL_MAX messages from the inbox, and return how many were delivered."""
+        """Deliver up to PULL_MAX messages from the inbox, and return how many were delivered.
+
+        Raise an error that a `Puller` thread has put into the inbox.
+        """
         count = 0
         while count < PULL_MAX and (item := self.inbox.take()) is not None:
             if isinstance(item, PenstockError):
                 raise item
             assert item.puller is not None
-            item.puller.count(waiting=-1)
+            item.puller.count(waiting=-1)  # One message fewer is waiting to be delivered.
             item.puller.deliver(item)
             count += 1
         return count

@@ -15,6 +15,7 @@ class PenstockConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def ready(self) -> None:
+        """Install Penstock's hooks for Django's transactions and database connections. Django calls this at startup."""
         from ...client.jobs import context
         from ...client.process_client import defaults
         from ...compute.tasks.hooks import around_messages, registered
@@ -22,12 +23,16 @@ class PenstockConfig(AppConfig):
         from .connections import HOOKS, fresh_connections
         from .event_loop import in_request
 
-        defaults.outbox = outbox
-        context.call_hook = in_request
+        defaults.outbox = outbox  # Jobs that are enqueued inside a transaction go into the outbox table.
+        context.call_hook = in_request  # `on_enqueue` hooks run in the thread that has the request's connections.
+
+        # TENANT_APPS and SHARED_APPS are settings of django-tenants.
         if any(app.startswith(self.name) for app in getattr(settings, "TENANT_APPS", ())):
             logging.getLogger("penstock").warning(
                 "%s must be only in SHARED_APPS: no pool submits the jobs that are left in a tenant's outbox", self.name
             )
+
+        # Give each job and message usable database connections. Register the hooks only once.
         if HOOKS[0] not in registered:
             registered[:0] = HOOKS  # These run first, because the application's own hooks may use the database.
             around_messages.append(fresh_connections)

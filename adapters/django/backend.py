@@ -1,4 +1,9 @@
-"""The backend for Django's tasks framework. Use the dotted path of `Backend` in the TASKS setting."""
+"""The backend for Django's tasks framework. Use the dotted path of `Backend` in the TASKS setting.
+
+The outbox is a database table that holds the jobs enqueued inside a transaction until it has committed. Each job gets
+a random token, and the id of its `TaskResult` is "QUEUE-TOKEN". A job's body has `args`, `kwargs`, and, if the job
+comes from `enqueue`, `about` with the details for its `TaskResult`.
+"""
 
 from __future__ import annotations
 
@@ -65,7 +70,11 @@ class Task(base.Task):
     def _prepare(
         self, args: Sequence[Any], kwargs: Mapping[str, Any], is_written: bool, has_inputs: bool
     ) -> tuple[dict[str, Any], dict[str, Any]]:
-        """Return the body and the headers of a job that does not come from `enqueue`."""
+        """Return the body and the headers of a job that does not come from `enqueue`.
+
+        `has_inputs` says that an argument is another job, which raises InvalidArgument. Arguments that the task does
+        not accept raise TypeError.
+        """
         if has_inputs:
             raise InvalidArgument(
                 f"an argument of {self.module_path} is a job, but Django's tasks take only JSON values",
@@ -100,6 +109,7 @@ class Backend(BaseTaskBackend):
         return {**self.options, **task_options, "priority": bisect_right(PRIORITY_STEPS, task.priority)}
 
     def enqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+        """Submit a call of `task`, or store it in the outbox if a transaction is open. Return its `TaskResult`."""
         outbox, relay = _import_modules()
         self.validate_task(task)
         _check_call(task, args, kwargs)
@@ -108,17 +118,19 @@ class Backend(BaseTaskBackend):
         queue = task.queue_name
         body = body_of(task, f"{queue}-{token}", normalize_json(args), normalize_json(kwargs), time.time())
         due_s = body["about"]["run_after"]
-        spec = with_context(_spec_of(task, self, {"id": token, "due": due_s}))
+        spec = with_context(_spec_of(task, self, {"id": token, "due": due_s}))  # This runs the `on_enqueue` hooks.
 
+        # `store` returns None if the job need not wait in the outbox, so submit it now.
         if outbox.store(spec, body, token) is None:
             client = default_client()
+            # `submit` also accepts a `JobSpec` as `task`, although its signature does not say so.
             job = client.submit(queue, body, task=cast(str, spec._replace(unpack=None)), **spec.options)
             # Store the job's offset, because the broker may have forgotten the job's deduplication id by the time a
             # deferred job runs.
             if due_s is not None:
                 try:
                     relay.remember(client, token, job, due_s)
-                except NotFound:
+                except NotFound:  # The broker's table does not exist yet.
                     client.create_table(relay.TABLE, exist_ok=True)
                     relay.remember(client, token, job, due_s)
 
@@ -130,21 +142,33 @@ class Backend(BaseTaskBackend):
         return await await_in_request(partial(self.enqueue, task, args, kwargs))
 
     def _job_id(self, result_id: str) -> Parent:
-        """Return the id of a result's job, which is a stand-in while the job is in the outbox."""
+        """Return the id of a result's job, with its queue's incarnation, for use as the parent of another job.
+
+        While the job is in the outbox, return a placeholder id, which is replaced when the child is submitted. The
+        incarnation tells a queue from an earlier queue with the same name. Raise TaskResultDoesNotExist if the job is
+        unknown.
+        """
         _, relay = _import_modules()
         queue, _, token = result_id.rpartition("-")
-        if in_request(
+        # `in_request` runs the query in the thread that has the caller's database connections.
+        is_in_outbox = in_request(
             lambda: can_query() and any(relay.waiting_row(alias, queue, token) for alias in relay.databases())
-        ):
+        )
+        if is_in_outbox:
             return Parent(f"{relay.STAND_IN}{queue}.{token}/0", None)
         if (job := relay.job_of(default_client(), queue, token)) is None:
             raise TaskResultDoesNotExist(f"{result_id} has expired, or its transaction was rolled back")
         return Parent(job.id, job._ref.incarnation)
 
     def get_result(self, result_id: str) -> Any:
+        """Return the `TaskResult` with this id, from an outbox or else from the broker.
+
+        Raise TaskResultDoesNotExist if the id is malformed or unknown.
+        """
         _, relay = _import_modules()
         queue, _, token = str(result_id).rpartition("-")
-        if QUEUE.fits(queue) and token.isascii() and token.isalnum() and len(token) < 64:
+        is_well_formed = QUEUE.fits(queue) and token.isascii() and token.isalnum() and len(token) < 64
+        if is_well_formed:
             for alias in relay.databases():
                 if (row := relay.waiting_row(alias, queue, token)) is not None:
                     call = relay.call_of(row)
@@ -155,6 +179,10 @@ class Backend(BaseTaskBackend):
         raise TaskResultDoesNotExist(result_id)
 
     def _result_of(self, first_job: Job, result_id: str) -> Any:
+        """Return the `TaskResult` of a job that the broker has, or of its latest retry.
+
+        Raise TaskResultDoesNotExist if the result has expired.
+        """
         client = default_client()
         queue = first_job.queue
         job = first_job.describe()
@@ -163,9 +191,12 @@ class Backend(BaseTaskBackend):
         if job.status == JobStatus.EXPIRED and not job.reason:  # The result has expired.
             raise TaskResultDoesNotExist(result_id)
 
+        # A successful job's result includes its body as "call". Otherwise get the body from the broker.
         outcome = client.job(job.id).result() if job.status == JobStatus.DONE else {}
         body = outcome.get("call") or job.arguments or _fetch_large_body(*parse_id(job.id))
         result = self._new_result(job.task, body, queue, result_id)
+
+        # `_run` has saved the class path of each failed attempt's exception.
         raised = client._run(read_saved_inline(*parse_id(job.id), RAISED)) if job.failures else None
         add_details(result, job, {} if raised is None else unpack(raised))
         set_fields(result, _return_value=outcome.get("return_value"))
@@ -184,13 +215,14 @@ class Backend(BaseTaskBackend):
         def run(args: Sequence[Any] = (), kwargs: dict[str, Any] | None = None, about: Any = None, **named: Any) -> Any:
             """Run the task. `named` holds the arguments of a job from the command line, HTTP or a schedule."""
             kwargs = {**(kwargs or {}), **named}
+            # A job that does not come from `enqueue` has only named arguments, so recover the positional ones.
             if not (about or args):
                 args, kwargs, _ = parameters.split(kwargs)
             return _run(task, {"args": args, "kwargs": kwargs, "about": about})
 
         wrapper = PoolTask(run, queue=task.queue_name, name=task.module_path, **self.options_of(task))
         wrapper._queues = queues
-        wrapper._shares_limit = False
+        wrapper._shares_limit = False  # A new queue does not get this task's `max_failures`.
         return wrapper
 
 
@@ -203,16 +235,17 @@ def _fetch_large_body(queue: str, offset: int) -> Any:
 
 
 def _spec_of(task: Any, backend: Backend, options: Mapping[str, Any]) -> JobSpec:
+    """Return the `JobSpec` for a Django task's jobs. `options` override the task's own, and the queue is created."""
     job_options = {"create": True, **backend.options_of(task), **options}
     return JobSpec(
         task.queue_name,
         task.module_path,
         job_options,
-        {},
-        None,
-        lambda data: unpack(data)["return_value"],
-        task,
-        ["backend"],
+        {},  # headers
+        None,  # reuse
+        lambda data: unpack(data)["return_value"],  # unpack: converts a stored result to the task's return value
+        task,  # source: the object that checks the arguments
+        ["backend"],  # features: what some destinations of jobs do not support
     )
 
 
@@ -240,11 +273,12 @@ def _call_task(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any
     """Call the task, and return its result as a JSON value. Raises ResultError if it cannot be converted."""
     value = task.acall(*args, **kwargs) if iscoroutinefunction(task.func) else task.call(*args, **kwargs)
     if isawaitable(value):
+        # Run an async task in the worker's event loop.
         running = running_call()
         assert running is not None
         assert running.origin.event_loop is not None
         value = run_in(running.origin.event_loop(), value)
-    mark_returned()
+    mark_returned()  # From here on, a kill does not interrupt the handling of the result.
     try:
         return normalize_json(value)
     except BaseException as error:
@@ -252,9 +286,11 @@ def _call_task(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any
 
 
 def _run(task: Any, body: dict[str, Any]) -> dict[str, Any]:
-    """Run the task in a worker process, and send Django's signals."""
+    """Run the task in a worker process, send Django's signals, and return the value to store as the job's result."""
     job = current_job()
     running = running_call()
+
+    # Refuse arguments that do not fit. If `enqueue` has accepted them, the submitter has another version of the task.
     try:
         _check_call(task, body["args"], body["kwargs"])
     except TypeError as error:
@@ -262,6 +298,7 @@ def _run(task: Any, body: dict[str, Any]) -> dict[str, Any]:
         mark_refusal(refusal, task.module_path)
         raise (OtherVersion(refusal) if body["about"] else refusal) from None
 
+    # Report the start. Django counts attempts by `worker_ids`, so add an empty id for each earlier failure.
     assert running is not None
     assert running.first_metadata is not None
     result = new_result(task, body, job.queue, job.id)
@@ -273,11 +310,13 @@ def _run(task: Any, body: dict[str, Any]) -> dict[str, Any]:
     try:
         context = [base.TaskContext(task_result=result)] if task.takes_context else []
         value = _call_task(task, [*context, *result.args], result.kwargs)
-    except Interrupted:
+    except Interrupted:  # The job is given back, which is not a failure.
         raise
     except BaseException as error:
         if running.is_killed:  # Only the supervisor knows whether this counts as a failure.
             raise
+
+        # Report the failure. Save the exception's class path by attempt, so that `get_result` can show it later.
         path = f"{type(error).__module__}.{type(error).__qualname__}"
         trace = "".join(format_exception(error))
         result.errors.append(base.TaskError(exception_class_path=path, traceback=trace))

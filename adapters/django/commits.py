@@ -3,8 +3,9 @@
 The job's row is in one database, and names the others in `Call.waits`. Django reports a commit through `on_commit`.
 It has no hook for a rollback, but it then drops the callbacks, which a finalizer notices.
 
-A sweeper must not submit a committed row while its process is still waiting for another database. So the sweeper first
-only marks the row, and a thread of the waiting process keeps removing that mark.
+A sweeper is a thread that submits the jobs left in the outbox table. It must not submit a committed row while the row's
+process is still waiting for another database. So the sweeper first only marks the row in its `error` column, and a
+heartbeat thread of the waiting process keeps removing that mark.
 """
 
 from __future__ import annotations
@@ -31,19 +32,25 @@ class Commits:
     """Waits for the connections in `waiting` to commit. They may include the row's own database."""
 
     def __init__(self, row: OutboxJob, waiting: Sequence[Any]) -> None:
+        """Register the callbacks that submit `row` once all `waiting` connections have committed."""
         self._row = row
-        self._alias = row._state.db
+        self._alias = row._state.db  # The database that has the row.
         self._uncommitted = {connection.alias for connection in waiting}
-        self._is_over = threading.Event()
-        self._is_dropped = False
+        self._is_over = threading.Event()  # Set once the wait has ended, which stops the heartbeat.
+        self._is_dropped = False  # True after a rollback or the submission, when there is nothing left to do.
+        # If the row is already committed, a sweeper can see it.
         if self._alias not in self._uncommitted and not connections[self._alias].in_atomic_block:
             self._start_heartbeat()
 
         for connection in waiting:
-            connection.on_commit(on_commit := partial(self._on_commit, connection.alias))
+            on_commit = partial(self._on_commit, connection.alias)
+            connection.on_commit(on_commit)
+            # A rollback drops the callback, which runs this finalizer. The exit of the process must not run it.
             weakref.finalize(on_commit, self._on_callback_dropped, connection.alias).atexit = False
-            # An exception in an earlier callback drops the later ones, which must not look like a rollback. In a
-            # `TestCase`, `captureOnCommitCallbacks` relies on the positions of the callbacks.
+
+            # Move the callback to the front, because an exception in an earlier callback drops the later ones, which
+            # must not look like a rollback. In a `TestCase`, leave it in place, because `captureOnCommitCallbacks`
+            # relies on the positions of the callbacks.
             if not connection.atomic_blocks[0]._from_testcase:
                 connection.run_on_commit.insert(0, connection.run_on_commit.pop())
             connection.on_commit(self._submit)
@@ -57,10 +64,15 @@ class Commits:
             self._start_heartbeat()
 
     def _on_callback_dropped(self, alias: str) -> None:
+        """Give up the job if the database `alias` has rolled back. Runs when Django drops the commit callback.
+
+        Django also drops the callback after a commit, in which case this does nothing.
+        """
         if alias not in self._uncommitted or self._is_dropped:
             return
         self._is_dropped = True
         self._is_over.set()
+        # A rollback of the row's own database removes the row by itself. Otherwise delete the row here.
         if alias != self._alias and not connections[self._alias].needs_rollback:
             try:
                 self._query_row().delete()
@@ -71,9 +83,10 @@ class Commits:
         """Let a sweeper submit the row, in case another callback fails before `_submit`."""
         row = self._row
         call = call_of(self._row)
-        row.call = Call(*call[:3]).pack()
+        row.call = Call(*call[:3]).pack()  # Keep the task, arguments and options, and drop `waits` and `is_ahead`.
         try:
-            # A sweeper may have given up a row that was committed ahead of the transactions.
+            # If no row was updated, a sweeper may have deleted it. That happens only to a row that was committed
+            # ahead of the transactions, so insert such a row again.
             if not self._query_row().update(call=row.call, error="") and call.is_ahead:
                 row.save(using=self._alias, force_insert=True)
         except DatabaseError as error:

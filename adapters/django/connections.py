@@ -33,10 +33,10 @@ def close_stale_connections() -> None:
 
 @contextmanager
 def using(borrowed: Sequence[Any]) -> Iterator[None]:
-    """Let this thread or asyncio task use connections that another one has opened."""
+    """Within the block, let this thread or asyncio task use database connections that another one has opened."""
     previous = {existing.alias: existing for existing in connections.all(initialized_only=True)}
     for connection in borrowed:
-        connection.inc_thread_sharing()
+        connection.inc_thread_sharing()  # Otherwise Django refuses to use a connection from another thread.
         connections[connection.alias] = connection
     try:
         yield
@@ -64,10 +64,13 @@ async def _refresh_in_loop() -> AsyncIterator[None]:
 
     The event loop gets the same connection objects, so that what a hook sets on them, such as a schema, applies.
     """
+    # Reuse the connections of a running `TestCase`, and create new ones for all other databases.
     test_by_alias = {test_connection.alias: test_connection for test_connection in _test_connections.get()}
     job_connections = [connections.create_connection(alias) for alias in connections if alias not in test_by_alias]
     async with ThreadSensitiveContext():
-        with using(borrowed := [*test_by_alias.values(), *job_connections]):
+        borrowed = [*test_by_alias.values(), *job_connections]
+        with using(borrowed):
+            # Install the connections in the ORM's thread too. `in_thread` is closed there, with the job's connections.
             await sync_to_async((in_thread := ExitStack()).enter_context)(using(borrowed))
             for connection in job_connections:
                 in_thread.callback(connection.close)

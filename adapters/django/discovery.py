@@ -24,6 +24,7 @@ def find_instances(kind: type) -> Iterator[tuple[dict[str, Any], Any]]:
     if urls := getattr(settings, "ROOT_URLCONF", None):
         import_module(urls)
     for name, module in sys.modules.copy().items():
+        # Skip Penstock's own modules.
         namespace = {} if name.partition(".")[0] == "penstock" else attributes_of(module)
         # Avoid `isinstance`, which would evaluate lazy objects.
         yield from ((namespace, value) for value in [*namespace.values()] if issubclass(type(value), kind))
@@ -62,7 +63,8 @@ def native_tasks() -> dict[str, Task[..., Any]]:
     """Return the `@penstock.task` functions by name. Raise InvalidArgument if two have the same name."""
     tasks: dict[str, Task[..., Any]] = {}
     for _, task in find_instances(Task):
-        if (namesake := tasks.setdefault(task.name, task)) is not task:
+        namesake = tasks.setdefault(task.name, task)
+        if namesake is not task:
             raise InvalidArgument(
                 f"{namesake.__module__} and {task.__module__} both have a task called {task.name!r}",
                 f'give one of them another name, such as @task(name="{task.__module__}.{task.name}")',

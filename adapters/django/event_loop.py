@@ -79,63 +79,75 @@ async def await_in_request(function: Callable[[], T]) -> T:
     if can_query():
         return function()
 
+    # Run the function here if this thread has the connections, as when a transaction surrounds `asyncio.run`.
     thread = _find_query_thread()
     function = _with_schema(function)
     with _hide_loop():
         if _has_connections(thread):
             return function()
+    # Otherwise run it in the thread in which Django runs the queries of coroutines.
     return cast(T, await sync_to_async(function)())
 
 
 def in_request(function: Callable[[], T], is_optional: bool = False) -> T:
     """Call a function where the caller's database connections are, which for a coroutine is another thread.
 
-    This is `sync_to_async` for code that cannot await. Raises Timeout, because that thread may be waiting for the loop.
-    With `is_optional`, the function then runs in this thread instead, with a warning.
+    This is `sync_to_async` for code that cannot await. That thread may be waiting for the blocked event loop, so raise
+    Timeout if it does not start the function within `BUSY_TIMEOUT_S`. With `is_optional`, the function then runs in
+    this thread instead, with a warning.
     """
     if can_query():
         return function()
 
+    # Run the function here if this thread has the connections, as when a transaction surrounds `asyncio.run`.
     thread = _find_query_thread()
     function = _with_schema(function)
     with _hide_loop():
         if _has_connections(thread):
             return function()
 
+    # Otherwise pass it to the thread that runs the queries. If there is none, `future` is None and it runs here.
     try:
         future = None if thread is None else thread.submit(copy_context().run, function)
     except RuntimeError:  # The request is over.
         future = None
 
+    # `cancel` succeeds only if the function has not started. Once it has started, wait for its result.
     if future is not None and not wait([future], BUSY_TIMEOUT_S).done and future.cancel():
         error = Timeout("the thread with the database connections is busy", "write `await task.aenqueue(...)`")
         if not is_optional:
             raise error
         logging.getLogger("penstock").warning("a job does not wait for any transaction, because %s", error)
         future = None
+
     return function() if future is None else future.result()
 
 
 def run_in(loop: asyncio.AbstractEventLoop, awaitable: Awaitable[Any]) -> Any:
     """Await a task in its worker's event loop, so that its connections to services outlive the job.
 
-    Its `sync_to_async` calls, and so its queries, run in the calling thread.
+    Return the task's result. Its `sync_to_async` calls, and so its queries, run in the calling thread.
     """
     finished = threading.Event()
     thread = None if loop.is_running() else threading.Thread(target=_run_loop, args=[loop, finished], daemon=True)
-    # `async_to_sync` uses the loop that has called this thread, and otherwise creates a loop for this call alone.
+
+    # `async_to_sync` uses the loop that has called this thread, and otherwise creates a loop for this call alone. So
+    # pretend that `loop` is that caller, in asgiref's thread-local state.
     caller = SyncToAsync.threadlocal
     saved_state = {**vars(SyncToAsync.threadlocal)}
     caller.main_event_loop, caller.main_event_loop_pid = loop, os.getpid()
 
+    # If nobody is running the loop, run it in a helper thread, and wait until it has started.
     if thread is not None:
-        loop.call_soon((started := threading.Event()).set)
+        started = threading.Event()
+        loop.call_soon(started.set)
         thread.start()
         started.wait()
 
     try:
         return async_to_sync(cancellable)(awaitable)
     finally:
+        # Restore asgiref's state, and stop the helper thread.
         vars(caller).clear()
         vars(caller).update(saved_state)
         if thread is not None:

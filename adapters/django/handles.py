@@ -95,7 +95,7 @@ class PendingJob(Handle):
                 raise NotFound(
                     "the job does not exist", "its transaction was rolled back, or is still open in another thread"
                 )
-            job._unpack = self._unpack
+            job._unpack = self._unpack  # The function that converts the job's stored result to its value.
             self._job = job
         return self._job
 
@@ -115,6 +115,10 @@ class AsyncPendingJob(Handle):
         return self._pending._source()
 
     def __getattr__(self, name: str) -> Any:
+        """Return an attribute of the submitted job, or for a method, a coroutine function that finds the job first.
+
+        Raise NotFound for a plain attribute while the job has not been found yet.
+        """
         if name.startswith("_") or not hasattr(AsyncJob, name):
             raise AttributeError(f"a job has no attribute {name!r}")
         if not callable(getattr(AsyncJob, name)):
@@ -125,7 +129,8 @@ class AsyncPendingJob(Handle):
         async def call(*args: Any, **options: Any) -> Any:
             # This raises NotFound while the job is still in the outbox.
             await await_in_request(partial(getattr, self._pending, name))
-            return await getattr(await self._wait_for_job(Deadline(0)), name)(*args, **options)
+            job = await self._wait_for_job(Deadline(0))
+            return await getattr(job, name)(*args, **options)
 
         return call
 

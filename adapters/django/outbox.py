@@ -43,34 +43,41 @@ def store(spec: JobSpec, args: Any, token: str = "") -> PendingJob | None:
 
 
 def _store(spec: JobSpec, args: Any, token: str) -> PendingJob | None:
+    """Do the work of `store`, in the thread that has the caller's database connections."""
     open_connections = _list_open_connections()
+    # Outside a transaction, a job is stored only if a parent is still in the outbox, and so has a stand-in id.
     if not open_connections and not any(is_stand_in(parent.id) for parent in parents_of(spec.options.get("after"))):
         return None
 
     call = _call_of(spec, args)
-    usable = databases()
-    preferred = router.db_for_write(OutboxJob)
-    if not usable:
+
+    # Choose the database for the row: one with an open transaction if possible, and preferably the router's choice.
+    usable_aliases = databases()
+    preferred_alias = router.db_for_write(OutboxJob)
+    if not usable_aliases:
         raise ImproperlyConfigured("The database routers must let one database migrate the application 'penstock'.")
     outbox_connection = min(
-        (connection for connection in open_connections if connection.alias in usable),
-        key=lambda connection: connection.alias != preferred,
+        (connection for connection in open_connections if connection.alias in usable_aliases),
+        key=lambda connection: connection.alias != preferred_alias,
         default=None,
     )
     if outbox_connection is not None:
         alias = outbox_connection.alias
-    elif preferred in usable:
-        alias = preferred
+    elif preferred_alias in usable_aliases:
+        alias = preferred_alias
     else:
-        alias = usable[0]
+        alias = usable_aliases[0]
 
-    # Without autocommit, Django has no on_commit hook, so `manage.py penstock_pool` submits the job later.
+    # List the transactions whose commits the job waits for. Without autocommit, Django has no on_commit hook, so
+    # `manage.py penstock_pool` submits the job later.
     waiting = (
         [connection for connection in open_connections if _has_hooks(connection)]
         if outbox_connection is None or _has_hooks(outbox_connection)
         else []
     )
-    if other_aliases := [connection.alias for connection in waiting if connection is not outbox_connection]:
+    other_aliases = [connection.alias for connection in waiting if connection is not outbox_connection]
+    if other_aliases:
+        # The job also waits for other databases. `is_ahead` means that its row is committed before them.
         call = call._replace(waits=other_aliases, is_ahead=outbox_connection is None)
     elif outbox_connection is None and open_connections:
         raise ImproperlyConfigured(
@@ -85,6 +92,7 @@ def _store(spec: JobSpec, args: Any, token: str) -> PendingJob | None:
         sweep_at=timezone.now() + FIRST_SWEEP,
     )
 
+    # Arrange to submit the job after the commit. `Commits` registers its own callbacks with all the databases.
     if other_aliases:
         Commits(row, waiting)
     elif outbox_connection is not None and outbox_connection.in_atomic_block:
@@ -93,25 +101,31 @@ def _store(spec: JobSpec, args: Any, token: str) -> PendingJob | None:
 
 
 async def astore(spec: JobSpec, args: Any) -> tuple[JobSpec, AsyncPendingJob | None]:
-    """Call `store` from a coroutine. A coroutine is in a transaction if synchronous code called it from one.
+    """Run the `on_enqueue` hooks and `store` from a coroutine. Return the spec after the hooks, and the handle.
 
-    The `on_enqueue` hooks run in the same thread, where they see the database connections of the request.
+    The handle is None if the job can be submitted at once. A coroutine is in a transaction if synchronous code called
+    it from one. The hooks run in the same thread as `store`, where they see the database connections of the request.
     """
 
     def run_hooks_and_store() -> tuple[JobSpec, AsyncPendingJob | None]:
-        pending = store(full_spec := with_context(spec), args)
+        full_spec = with_context(spec)
+        pending = store(full_spec, args)
         return full_spec, None if pending is None else AsyncPendingJob(pending)
 
     return await await_in_request(run_hooks_and_store)
 
 
 def _list_open_connections() -> list[Any]:
-    """Return the connections that have an open transaction. The transaction of a `TestCase` does not count."""
+    """Return the connections that have an open transaction, with the default database first.
+
+    The transaction of a `TestCase` does not count.
+    """
     return [
         connection
         for connection in sorted(
             connections.all(initialized_only=True), key=lambda connection: connection.alias != DEFAULT_DB_ALIAS
         )
+        # A transaction is open inside an `atomic` block, and on a live connection without autocommit.
         if (
             not all(block._from_testcase for block in connection.atomic_blocks)
             if connection.in_atomic_block
@@ -132,6 +146,7 @@ def _call_of(spec: JobSpec, args: Any) -> Call:
     """
     spec, body = job_for(OUTBOX, spec.queue, args, spec, spec.options)
     options = with_headers(spec.options, spec.headers)
+    # Packing validates the options, and returns them as the broker would receive them.
     properties = spec.pack(body).args
     if "tenant" in properties:
         options["tenant"] = properties["tenant"]
@@ -140,6 +155,8 @@ def _call_of(spec: JobSpec, args: Any) -> Call:
         now_s = defaults.test_clocks[-1]() if defaults.test_clocks else time.time()
         options["due"] = properties.get("due_ms", 1000 * now_s + properties.get("delay_ms", 0)) / 1000
     if "after" in properties:
+        # A parent is stored as [id, incarnation], or as its id alone. The incarnation tells a queue from an earlier
+        # queue with the same name.
         options["after"] = [
             [*parent] if parent.incarnation is not None else parent.id for parent in parents_of(spec.options["after"])
         ]

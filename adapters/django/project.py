@@ -14,6 +14,8 @@ from .discovery import framework_tasks, native_tasks
 def project_tasks() -> dict[str, Task[..., Any]]:
     """Return all of the project's tasks by name. Raise InvalidArgument if two have the same name."""
     tasks = native_tasks()
+
+    # Find Penstock's backends in the TASKS setting. They are the ones with a `pool_task` method.
     paths = {alias: config.get("BACKEND", "") for alias, config in getattr(settings, "TASKS", {}).items()}
     aliases = [alias for alias, path in paths.items() if hasattr(import_string(path), "pool_task")]
     if not aliases:
@@ -22,11 +24,13 @@ def project_tasks() -> dict[str, Task[..., Any]]:
     from .framework import task_backends
 
     backends = [task_backends[alias] for alias in aliases]
+    # A backend without a list of queues allows any queue, which None stands for.
     queues = (
         sorted(set().union(*(backend.queues for backend in backends)))
         if all(backend.queues for backend in backends)
         else None
     )
+
     for path, task in framework_tasks().items():
         # Include tasks of other backends, because `using(backend=...)` can send them to Penstock.
         if task.backend not in aliases:

@@ -1,8 +1,13 @@
 """Submits each job in the outbox exactly once, however often and however late the submission is attempted.
 
+The outbox is a database table that holds the jobs enqueued inside a transaction. Each job has a random token. To relay
+a job is to submit it to the broker, and to sweep an outbox is to relay the jobs that are left in it.
+
 One broker transaction submits the job and creates a row for its token in the table TABLE. A second attempt finds that
 row and submits nothing. The row does not expire until the job has been deleted from the outbox. Its value is first the
 job's deduplication id, and later its offset.
+
+A queue's incarnation is a string that tells it from an earlier queue with the same name.
 """
 
 from __future__ import annotations
@@ -83,7 +88,7 @@ def call_of(row: OutboxJob) -> Call:
 def relay_after_commit(row: OutboxJob) -> None:
     """Submit a job right after the commit. Errors are only logged, because the transaction has already committed."""
     global _down_until_s
-    if monotonic() < _down_until_s:
+    if monotonic() < _down_until_s:  # The broker was unreachable a moment ago, so leave the job to the sweeper.
         return
     try:
         rows = OutboxJob.objects.using(row._state.db)
@@ -102,7 +107,10 @@ def relay_after_commit(row: OutboxJob) -> None:
 
 
 def relay(row: OutboxJob) -> None:
-    """Submit a job unless it has already been submitted, and delete it from the outbox."""
+    """Submit a job unless it has already been submitted, and delete it from the outbox.
+
+    Parents that are still in the outbox are submitted first. If a parent will never exist, the job is dropped.
+    """
     client = default_client()
     call = call_of(row)
     if call.options.get("after"):
@@ -115,9 +123,11 @@ def relay(row: OutboxJob) -> None:
     try:
         job = _submit(client, row, call)
     except NotFound:
+        # The queue or TABLE is missing. The option `create` is False, True, or the options for the new queue.
         create = call.options.get("create", False)
         if create is not False:
             with suppress(AlreadyExists):
+                # The last two arguments are `exist_ok` and `lease`.
                 client._run(create_queue(row.queue, pack_options({} if create is True else create), False, None))
         client.create_table(TABLE, exist_ok=True)
         job = _submit(client, row, call)
@@ -127,10 +137,15 @@ def relay(row: OutboxJob) -> None:
 
 
 def _with_parents(client: Client, call: Call) -> Call | None:
-    """Replace the stand-ins among a job's parents with ids. Return None if one of these parents will never exist."""
-    ids: dict[str, Parent] = {}
+    """Return `call` with real ids in place of the stand-ins among its parents, and in its arguments.
+
+    Parents that are still in the outbox are submitted first. Return None if a parent will never exist, and raise
+    Conflict if a parent still waits for a commit.
+    """
+    parent_by_stand_in: dict[str, Parent] = {}
     after = [Parent(entry, None) if isinstance(entry, str) else Parent(*entry) for entry in call.options["after"]]
     for stand_in in filter(is_stand_in, (entry.id for entry in after)):
+        # A stand-in has the form STAND_IN + "QUEUE.TOKEN/0".
         queue, _, token = stand_in.removeprefix(STAND_IN).partition("/")[0].rpartition(".")
         for parent in filter(None, (waiting_row(alias, queue, token) for alias in databases())):
             if call_of(parent).waits:
@@ -138,12 +153,13 @@ def _with_parents(client: Client, call: Call) -> Call | None:
             relay(parent)
         if (job := job_of(client, queue, token)) is None:
             return None
-        ids[stand_in] = job._as_parent()
+        parent_by_stand_in[stand_in] = job._as_parent()
 
+    # A `ParentValue` is an argument that stands for a parent's result.
     def resolve_parent(value: ParentValue) -> ParentValue:
-        return ParentValue.of(ids.get(value.id, value).id, value.place, value.number, value.is_pickled)
+        return ParentValue.of(parent_by_stand_in.get(value.id, value).id, value.place, value.number, value.is_pickled)
 
-    after = [ids.get(entry.id, entry) for entry in after]
+    after = [parent_by_stand_in.get(entry.id, entry) for entry in after]
     return call._replace(
         args=replace_instances(call.args, ParentValue, resolve_parent), options={**call.options, "after": after}
     )
@@ -155,13 +171,14 @@ def _submit(client: Client, row: OutboxJob, call: Call) -> Job | str:
     id = options["id"] = options.get("id") or row.token
     task: Any = JobSpec(row.queue, call.task, {}, has_context=True)  # The hooks ran when the job was enqueued.
 
+    # Usually, submit the job and create the token's row in one transaction. `version=0` requires a new row.
     if call.options.get("once") is None and call.options.get("if_exists", "error") in ("error", "return"):
         try:
             with client.transaction() as transaction:
                 transaction.put(TABLE, row.token, id, version=0)
                 transaction.send(row.queue, call.args, task=task, **options)
             return client.job(transaction.sent[0])
-        except Conflict:
+        except Conflict:  # The token's row exists, so an earlier attempt has submitted the job.
             pass
         except AlreadyExists as error:
             if error.job is None:
@@ -190,12 +207,13 @@ def remember(client: Client, token: str, job: Job | str, due_s: float | None) ->
         transaction.put(TABLE, token, job if isinstance(job, str) else job.offset, ttl=ttl)
         if not isinstance(job, str):
             if job._ref.incarnation is None:
-                client._run(job._ref.ask())
+                client._run(job._ref.ask())  # Ask the broker for the incarnation.
             transaction.put(TABLE, f"{token}/queue", job._ref.incarnation, ttl=ttl)
 
 
 def job_of(client: Client, queue: str, token: str) -> Job | None:
     """Return the job with this token, or None if the broker does not know it."""
+    # The token's row has the job's offset or deduplication id. Without a row, the token itself is that id.
     offset_or_id: int | str | None = token
     ref = QueueRef(queue)
     with suppress(NotFound):
@@ -203,6 +221,7 @@ def job_of(client: Client, queue: str, token: str) -> Job | None:
         offset_or_id = token if row is None else row.value
         ref.incarnation = queue_row and queue_row.value
 
+    # Look up the offset for a deduplication id. `tie` raises NotFound if the queue was deleted or recreated.
     if isinstance(offset_or_id, str):
         with suppress(NotFound):
             offset_or_id = client._run(ref.tie(find_jobs(queue, [offset_or_id])))[0]
@@ -238,7 +257,7 @@ def waiting_row(alias: str, queue: str, token: str) -> OutboxJob | None:
 
 
 def sweep(alias: str, is_eager: bool = False) -> int:
-    """Submit the jobs that are left in the outbox of a database, and return how many were submitted.
+    """Submit up to `SWEEP_ROWS` jobs that are left in the outbox of a database, and return how many were submitted.
 
     A job that the broker refuses stays in the outbox, and does not hold up the other jobs. With `is_eager`, as in
     tests, even jobs that were just added are submitted, and a refusal is raised.
@@ -253,16 +272,20 @@ def sweep(alias: str, is_eager: bool = False) -> int:
         except PenstockError as error:
             if is_eager or isinstance(error, _UNREACHABLE):
                 raise
-            if (
-                rows.filter(pk=row.pk).update(sweep_at=timezone.now() + REFUSAL_DELAY, error=str(error))
-                and not row.error
-            ):
+            # Try again later. Log only the first refusal, and only if the row still exists.
+            updated_count = rows.filter(pk=row.pk).update(sweep_at=timezone.now() + REFUSAL_DELAY, error=str(error))
+            if updated_count and not row.error:
                 log.error("%s stays in the outbox, because the broker has refused it: %s", row, error)
     return count
 
 
 def _is_ready(row: OutboxJob) -> bool:
-    """Return whether a row may be submitted. A row that waits for other databases is left to its process."""
+    """Return whether a row may be submitted. A row that waits for other databases is left to its process.
+
+    Such a row is marked with WAITING, and its process keeps removing the mark. If the mark is still there after
+    `SILENCE_MAX`, the process counts as dead. The row is then deleted if it was committed ahead of the transactions,
+    and is submitted otherwise.
+    """
     call = call_of(row)
     same_row = OutboxJob.objects.using(row._state.db).filter(pk=row.pk)
     if not call.waits:
@@ -276,7 +299,9 @@ def _is_ready(row: OutboxJob) -> bool:
         log.error("%s with the task %s is dropped, because %s", row, call.task, reason)
         same_row.filter(error=WAITING).delete()
         return False
-    if is_claimed := bool(same_row.filter(error=WAITING).update(call=Call(*call[:3]).pack(), error="")):
+    # Claim the row if it is still marked, and keep only its task, arguments and options, so that it no longer waits.
+    is_claimed = bool(same_row.filter(error=WAITING).update(call=Call(*call[:3]).pack(), error=""))
+    if is_claimed:
         log.warning("%s is submitted, although %s", row, reason)
     return is_claimed
 
@@ -289,8 +314,8 @@ class Sweeper:
 
     def __init__(self) -> None:
         self._stopping = threading.Event()
-        self._with_outbox: set[str] = set()
-        self._failing: set[str] = set()
+        self._with_outbox: set[str] = set()  # The databases that are known to have the outbox table.
+        self._failing: set[str] = set()  # The databases whose last sweep failed.
         threading.Thread(target=self._run, name="penstock outbox", daemon=True).start()
 
     def stop(self) -> None:
@@ -302,9 +327,11 @@ class Sweeper:
                 self._sweep(alias)
 
     def _sweep(self, alias: str) -> None:
+        """Submit all due jobs in the outbox of a database, if it has one. Log only the first error of a series."""
         try:
             if alias in self._with_outbox or has_outbox(alias):
                 self._with_outbox.add(alias)
+                # A full batch means that more jobs may be due.
                 while sweep(alias) == SWEEP_ROWS and not self._stopping.is_set():
                     pass
             self._failing.discard(alias)

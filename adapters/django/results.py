@@ -84,13 +84,15 @@ def to_datetime(seconds: float | None) -> datetime | None:
 def add_details(result: Any, job: JobDetails, raised: Mapping[str, str]) -> None:
     """Update a Django `TaskResult` with the status, times and errors that the broker has for its job.
 
-    `raised` has the class path of the exception of each attempt that has recorded one.
+    `raised` maps the number of an attempt, as a string, to the class path of its exception, if that was recorded.
     """
     statuses = base.TaskResultStatus
+    # IN_HAND means that a pool has leased the job or is running it.
     status = statuses.RUNNING if job.status in IN_HAND else statuses.READY
     if job.status not in UNFINISHED:
         status = statuses.SUCCESSFUL if job.status == JobStatus.DONE else statuses.FAILED
 
+    # Each lease in the history is one attempt, and each failed attempt becomes a `TaskError`.
     leases = [step for step in job.history if step.what == "leased"]
     failures = [step for step in job.history if step.what in _FAILURES and step.attempt]
     last_error = job.error or {}
@@ -98,6 +100,7 @@ def add_details(result: Any, job: JobDetails, raised: Mapping[str, str]) -> None
         _make_task_error(step.reason or step.what, last_error, step is failures[-1], raised.get(str(step.attempt)))
         for step in failures
     ]
+    # Django has no status for a cancelled or expired job, so report it as a failure with an extra error.
     if status == statuses.FAILED and job.status != JobStatus.DEAD:
         errors.append(base.TaskError(exception_class_path=_NO_EXCEPTION, traceback=job.reason or job.status))
 
@@ -114,14 +117,17 @@ def add_details(result: Any, job: JobDetails, raised: Mapping[str, str]) -> None
 
 
 def _make_task_error(reason: str, last_error: Mapping[str, Any], is_last: bool, known_path: str | None) -> Any:
-    """Return the `TaskError` of a failed attempt.
+    """Return the `TaskError` of a failed attempt, whose `reason` looks like "ValueError: message".
 
-    The broker keeps only the last attempt's traceback. Without a `known_path`, the class path is sought there.
+    The broker keeps only the last attempt's traceback, in `last_error`. Without a `known_path`, the exception's class
+    path is looked up in that traceback, and then among the built-in exceptions.
     """
     name = reason.partition(":")[0]
     trace = str(last_error.get("traceback") or "")
+    # Find the traceback's lines of the form "package.module.Name: message".
     paths = re.findall(rf"(?m)^([\w.]+\.{re.escape(name)})(?::|$)", trace)
-    is_builtin = isinstance(kind := getattr(builtins, name, None), type) and issubclass(kind, BaseException)
+    kind = getattr(builtins, name, None)
+    is_builtin = isinstance(kind, type) and issubclass(kind, BaseException)
     if paths:
         path = paths[-1]
     elif is_builtin:

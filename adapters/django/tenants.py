@@ -41,13 +41,18 @@ def warn_of_outer_schema() -> None:
 def with_tenants(function: Callable[[], T], outer_tenants: Mapping[str, Any], loop_tenants: Mapping[str, Any]) -> T:
     """Call a function with the tenants from outside the event loop, unless this thread has tenants of its own.
 
-    The `loop_tenants` only cause a warning, because concurrent requests may share a coroutine's connections.
+    Both mappings give the tenant for each database alias: `outer_tenants` for the code around `asyncio.run`, and
+    `loop_tenants` for the coroutine. The `loop_tenants` only cause a warning, because concurrent requests may share a
+    coroutine's connections.
     """
     with ExitStack() as stack:
+        # Switch the connections that are in the public schema to the outer tenant, until the function has returned.
         for alias in outer_tenants.keys() - get_tenants().keys():
             stack.callback(connections[alias].set_tenant, connections[alias].tenant)
             connections[alias].set_tenant(outer_tenants[alias])
             warn_of_outer_schema()
+
+        # Warn if a connection ends up in another schema than the caller has chosen.
         for alias, tenant in {**outer_tenants, **loop_tenants}.items():
             if (schema := connections[alias].schema_name) != tenant.schema_name:
                 warn_once(

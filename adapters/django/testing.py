@@ -43,8 +43,10 @@ class Broker(testing.Broker):
         _sweep()
         while True:
             by_queue = self._group_by_queue(tasks)
+            # The two Nones mean that all hooks apply, and that the number of attempts is not limited.
             round_counts = copy_context().run(self._run_tasks, by_queue, None, None, until_empty)
             ran = ran.plus(round_counts)
+            # Go on if the jobs have put further jobs into the outbox, or may have created further queues.
             if not _sweep() and (not round_counts.done or by_queue.keys() == self._group_by_queue(tasks).keys()):
                 return ran
 

@@ -51,9 +51,10 @@ def _is_large(value: Any) -> bool:
 def run_isolated(batch: Any) -> Any:
     """Run a batch in a pool, so that no call sees what an earlier call has written to a large argument.
 
-    joblib's own workers get such an array read-only.
+    joblib's own workers get such an array read-only. Here, each call gets a copy of a shared large argument, except for
+    the last call that uses it.
     """
-    remaining_uses = count_shared_arrays(batch)
+    remaining_uses = count_shared_arrays(batch)  # How many calls have yet to use each such argument, by `id`.
 
     def call(function: Any, /, *args: Any, **kwargs: Any) -> Any:
         arguments = _by_id(args, kwargs)
@@ -64,6 +65,7 @@ def run_isolated(batch: Any) -> Any:
             **{name: copies[id(argument)] for name, argument in kwargs.items()},
         )
 
+    # Each item is (function, args, kwargs). Route all of them through `call`.
     batch.items = [(call, (function, *args), kwargs) for function, args, kwargs in batch.items]
     return batch()
 

@@ -42,7 +42,7 @@ class PenstockBackend(AutoBatchingMixin, ParallelBackendBase):
         super().__init__(nesting_level=nesting_level, inner_max_num_threads=inner_max_num_threads)
         self._connect = partial(Executor, endpoint, queue=queue, pickled_results=True, **options)
         self._open_executor: Executor | None = None
-        self._arrays: ArrayFolder | None = None
+        self._arrays: ArrayFolder | None = None  # The shared directory for large arrays, if `configure` has set one up.
 
     @property
     def _executor(self) -> Executor:
@@ -63,7 +63,7 @@ class PenstockBackend(AutoBatchingMixin, ParallelBackendBase):
             raise ValueError("n_jobs == 0 in Parallel has no meaning")
         if n_jobs is not None and n_jobs > 0:
             return n_jobs
-        return max(LEAST_JOBS, self._count_ranks() + 1 + (n_jobs or -1))
+        return max(LEAST_JOBS, self._count_ranks() + 1 + (n_jobs or -1))  # -1 or None means all ranks, -2 all but one.
 
     def _count_ranks(self) -> int:
         if self._open_executor is not None:
@@ -91,6 +91,11 @@ class PenstockBackend(AutoBatchingMixin, ParallelBackendBase):
         return self.effective_n_jobs(n_jobs)
 
     def submit(self, func: Callable[[], Any], callback: Callable[[Future[Any]], object] | None = None) -> JobFuture:
+        """Submit a batch of calls as one job, and return its future. `callback` is called when the job has finished.
+
+        With a shared directory, large arrays are passed in files. Without one, the batch runs through `run_isolated` if
+        its calls share a large array, and if all pools can run blocks, which are jobs with several calls.
+        """
         if (
             self._arrays is None
             and count_shared_arrays(func)

@@ -38,11 +38,13 @@ class Application:
         directories = (self.path.parent, Path.cwd())
         # The directories whose files belong to the application, each with a trailing slash.
         self._directories = tuple(os.path.join(directory, "") for directory in directories)
-        self._library = os.path.join(sysconfig.get_path("stdlib"), "")
+        self._library = os.path.join(sysconfig.get_path("stdlib"), "")  # The standard library's directory.
         self.owns = cache(self._owns)
+
         # The directory to put on `sys.path`, and the name under which the application is imported from there.
         self._import_root = self.path.parent
         self._name = self.path.stem
+        # If the file is in a package, walk up to the top-level package and build the dotted name.
         while (self._import_root / "__init__.py").exists():
             self._import_root, self._name = self._import_root.parent, f"{self._import_root.name}.{self._name}"
 
@@ -63,7 +65,10 @@ class Application:
     def importable(self) -> Iterator[None]:
         """Make the application importable within the block, and restore `sys.modules` afterwards."""
         sys.path.insert(0, str(self._import_root))
-        imported = {name: sys.modules[name] for name in [self._name, *self._list_own_modules()] if name in sys.modules}
+        # Remember the application's modules that are already imported, to put them back afterwards.
+        saved_modules = {
+            name: sys.modules[name] for name in [self._name, *self._list_own_modules()] if name in sys.modules
+        }
         sys.modules.pop(self._name, None)
         importlib.invalidate_caches()
         try:
@@ -71,7 +76,7 @@ class Application:
         finally:
             self._unload_modules()
             sys.path.remove(str(self._import_root))
-            sys.modules.update(imported)
+            sys.modules.update(saved_modules)
 
     def _unload_modules(self) -> None:
         for name in self._list_own_modules():
@@ -95,6 +100,7 @@ def find_processes(module: ModuleType) -> list[Marked]:
     """Return the processes to simulate: the `@process` functions, and workers for the tasks. Raises InvalidArgument."""
     functions = find_marked(module, Role.PROCESS)
     queues: dict[str, list[Task[..., Any]]] = {}
+    # Group the tasks by queue. Keying by `id` skips a task that the module has under a second name.
     for task in {id(value): value for value in vars(module).values() if isinstance(value, Task)}.values():
         queues.setdefault(task.queue, []).append(task)
     functions += [Marked(queue, make_worker(queue, tasks), WORKERS) for queue, tasks in queues.items()]
@@ -118,9 +124,9 @@ def make_worker(queue: str, tasks: Sequence[Task[..., Any]]) -> Callable[[], Non
     def work() -> None:
         with connect(name=queue) as client:
             prepare_queues(client, {queue: queue_tasks})
-            with Worker(
-                client, origin_of(client, []), {queue: queue_tasks}, time.monotonic, namespace={}
-            ) as task_worker:
+            worker = Worker(client, origin_of(client, []), {queue: queue_tasks}, time.monotonic, namespace={})
+            with worker as task_worker:
+                # Run jobs without a limit. The source waits for further jobs forever, so this never returns.
                 task_worker.run_ready(queue, None, EndlessSource(client, {queue: None}, WAIT_S))
 
     return work

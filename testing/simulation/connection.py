@@ -39,6 +39,7 @@ class SimulatedSocket:
 
     def __init__(self, process: Process, endpoint: str) -> None:
         self.endpoint = endpoint
+        # `IoLoop` reads this attribute. It stays None in a simulation.
         self.refusal: Unauthenticated | LimitReached | None = None
         self.replies: deque[list[bytes]] = deque()
         # If this is set, the reply to the next request is dropped and the network is cut for this many milliseconds.
@@ -47,7 +48,8 @@ class SimulatedSocket:
         self.fds = next(_fds), next(_fds)
         self._process = process
         self._network = process.world.network
-        self.stands = self._network.connect(self)
+        self.stands = self._network.connect(self)  # True while the socket is connected.
+        # The unread connection events: "" means connected, and any other string says why the socket is not.
         self._events = deque(["" if self.stands else "nobody listens there"])
 
     @property
@@ -156,8 +158,9 @@ class BaseSimulatedConnection(BaseConnection):
         world = self.process.world
         args = request.args
         thread = here.thread
-        callback = request.then
+        callback = request.then  # `then` is called when the reply arrives. `on_reply` wraps it.
         if request.op == "pull":
+            # A pull names either one queue, or several in rows that start with the queue's name.
             world.record_pull([args["queue"]] if "queue" in args else [queue for queue, *_ in args["queues"]])
 
         def on_reply(request: Request) -> None:
@@ -165,6 +168,7 @@ class BaseSimulatedConnection(BaseConnection):
             if _has_changed(request):
                 world.record_change()
             elif thread is not None and (request.error is None or not request.error.retryable):
+                # Count the request that changed nothing, to detect a thread that is only polling.
                 thread.count(f"{request.op} {args}", world.monotonic_ms, world.changed_ms)
             if callback is not None:
                 callback(request)

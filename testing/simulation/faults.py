@@ -37,6 +37,13 @@ class Kind(Enum):
 # The relative probabilities of the fault types that find the most bugs. All other types have the weight 1.
 WEIGHTS = {Kind.kill_worker: 3, Kind.expire_lease: 3, Kind.lose_reply: 2}
 
+# Values for the `purpose` of `Faults._roll_dice`. Each gives a different random number for the same location.
+_ROLL_GAP = 0
+_ROLL_KIND = 1
+_ROLL_DELAY = 2
+_ROLL_RANK = 3
+_ROLL_DETAILS = 4
+
 
 class Fault(NamedTuple):
     """A fault to inject. `random` is the source for its details, such as its duration."""
@@ -51,26 +58,28 @@ class Faults:
     def __init__(self, seed: int, kinds: Collection[Kind], only: Collection[str] | None = None) -> None:
         random = Random(seed)
         draws_delays = Kind.delay in kinds and random.random() < DELAYS_SHARE
-        self.delays = draws_delays if only is None else Kind.delay.name in only
-        self._kinds = [kind for kind in Kind if kind in kinds and kind is not Kind.delay]
+        self.delays = draws_delays if only is None else Kind.delay.name in only  # Whether this run delays calls.
+        self._kinds = [kind for kind in Kind if kind in kinds and kind is not Kind.delay]  # The other allowed types.
         # For each process, the number of its next call to Penstock at which a fault is injected.
         self._next_calls: dict[str, int] = {}
-        self._remaining = random.randint(0, FAULTS_MAX) if self._kinds else 0
+        self._remaining = random.randint(0, FAULTS_MAX) if self._kinds else 0  # How many faults may still be drawn.
+        # The type of the fault at each location, if the faults are given.
         self._only = None if only is None else dict(_parse_fault(name) for name in only if name != Kind.delay.name)
-        self._injected: list[str] = []
+        self._injected: list[str] = []  # The names of the faults that have been injected so far.
         self._seed = seed
 
     def draw_fault(self, process: str, call: int, possible: Collection[Kind] = frozenset(Kind)) -> Fault | None:
         """Return the fault to inject at a process's `call`-th call to Penstock, or None.
 
-        The fault has one of the `possible` types.
+        A randomly drawn fault has one of the `possible` types. The fault is recorded in `causes`.
         """
         location = f"{process}@{call}"
-        if self._only is not None:
+        if self._only is not None:  # Repeat exactly the given faults.
             if location not in self._only:
                 return None
             kind = self._only[location]
         else:
+            # Draw a fault if any remain and this process has reached the call at which its next fault is due.
             if not self._remaining or call < self._next_calls.setdefault(process, self._draw_gap(process, 0)):
                 return None
             kinds = [kind for kind in self._kinds if kind in possible]
@@ -79,16 +88,16 @@ class Faults:
             self._next_calls[process] = call + self._draw_gap(process, call)
             self._remaining -= 1
             weights = [WEIGHTS.get(kind, 1) for kind in kinds]
-            kind = Random(self._roll_dice(process, call, 1)).choices(kinds, weights)[0]
+            kind = Random(self._roll_dice(process, call, _ROLL_KIND)).choices(kinds, weights)[0]
 
         self._injected.append(f"{location}={kind.name}")
-        return Fault(kind, Random(self._roll_dice(process, call, 4)))
+        return Fault(kind, Random(self._roll_dice(process, call, _ROLL_DETAILS)))
 
     def delay_ms(self, process: str, call: int) -> int:
         """Return how many milliseconds to delay a process's `call`-th call to Penstock."""
         if not self.delays:
             return 0
-        roll = self._roll_dice(process, call, 2)
+        roll = self._roll_dice(process, call, _ROLL_DELAY)
         if roll % DELAY_RATE:
             return 0
         roll //= DELAY_RATE
@@ -96,7 +105,7 @@ class Faults:
 
     def rank(self, process: str, call: int) -> int:
         """Return a scheduling priority. Of all runnable threads, the thread with the lowest value runs next."""
-        return self._roll_dice(process, call, 3) if self.delays else 0
+        return self._roll_dice(process, call, _ROLL_RANK) if self.delays else 0
 
     @property
     def causes(self) -> list[str]:
@@ -104,7 +113,7 @@ class Faults:
         return ([Kind.delay.name] if self.delays else []) + self._injected
 
     def _draw_gap(self, process: str, call: int) -> int:
-        return round(math.pow(GAP_MAX, self._roll_dice(process, call, 0) / 2**32))
+        return round(math.pow(GAP_MAX, self._roll_dice(process, call, _ROLL_GAP) / 2**32))
 
     def _roll_dice(self, process: str, call: int, purpose: int) -> int:
         # Python's hash of integers is the same in every process, unlike its hash of strings.

@@ -25,12 +25,17 @@ class Lock:
         self._at_fork_reinit = self._lock._at_fork_reinit  # type: ignore[attr-defined]  # the standard library needs it
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
-        process = here.process
+        """Acquire the lock, waiting in simulated time.
+
+        Return False after a timeout, or if not `blocking` and it is held.
+        """
+        process = here.process  # The simulated process of the current thread, if any.
         while not self._try_acquire():
             if not blocking:
                 return False
             if process is None:  # A thread outside the simulation waits in real time.
                 return self._lock.acquire(blocking, timeout)
+            # Wait until the lock is released or its holder is killed. A negative timeout means forever.
             if not process.wait_for(lambda: not self.locked() or self._is_abandoned, None if timeout < 0 else timeout):
                 return False
         return True

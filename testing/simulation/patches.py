@@ -81,6 +81,10 @@ def _signal(world: World, number: int, handler: Any) -> Any:
 
 
 def _log(world: World, logger: logging.Logger, record: logging.LogRecord) -> None:
+    """Send a simulated process's log record to the run's event log. This replaces `Logger.callHandlers`.
+
+    Records of the muted loggers are dropped, and records from outside a simulated process are handled as usual.
+    """
     if record.name.partition(".")[0] in MUTED_LOGGERS:
         return
     if here.process is None or here.thread is None:
@@ -108,18 +112,22 @@ def _resolve_endpoints(*_: Any) -> tuple[list[str], None]:
 @contextmanager
 def install_patches(world: World) -> Iterator[None]:
     """Install the patches, so that this thread and the processes of `world` run in the simulation."""
-    # A module that was first imported under the patches would keep simulated locks.
+    # Trigger Penstock's lazy imports now. A module that was first imported under the patches would keep simulated
+    # locks.
     for name in dir(penstock):
         getattr(penstock, name)
 
     monotonic = _switch(lambda simulation: simulation.monotonic_ms / 1000, time.monotonic)
+    # Each patch is (object, attribute name, replacement).
     patches: list[tuple[Any, str, Any]] = [
+        # Clocks.
         (time, "time", _switch(lambda simulation: (simulation.monotonic_ms + WALL_MS) / 1000, time.time)),
         (time, "time_ns", _switch(lambda simulation: (simulation.monotonic_ms + WALL_MS) * 1_000_000, time.time_ns)),
         (time, "monotonic", monotonic),
         (time, "monotonic_ns", _switch(lambda simulation: simulation.monotonic_ms * 1_000_000, time.monotonic_ns)),
         (time, "perf_counter", _switch(lambda simulation: simulation.monotonic_ms / 1000, time.perf_counter)),
         (time, "sleep", _switch(_sleep, time.sleep)),
+        # Process ids and random numbers.
         (
             os,
             "getpid",
@@ -128,6 +136,7 @@ def install_patches(world: World) -> Iterator[None]:
         (os, "urandom", _switch(lambda simulation, size: simulation.random.randbytes(size), os.urandom)),
         (random, "_urandom", _switch(lambda simulation, size: simulation.random.randbytes(size), os.urandom)),
         (random, "Random", _Random),
+        # Threads, and the locks and queues that they wait on.
         (threading.Thread, "start", lambda thread: _switch(_start, start_thread)(thread)),
         (threading, "Lock", Lock),
         (threading, "_allocate_lock", Lock),
@@ -135,9 +144,11 @@ def install_patches(world: World) -> Iterator[None]:
         (threading, "_time", monotonic),
         (queue, "time", monotonic),
         (queue, "SimpleQueue", queue._PySimpleQueue),  # type: ignore[attr-defined]  # made of locks
+        # Output and signals.
         (logging.Logger, "callHandlers", lambda *args: _switch(_log, real_call_handlers)(*args)),
         (signal, "signal", _switch(_signal, real_signal)),
         (builtins, "print", _switch(_print, real_print)),
+        # Event loops and Penstock's own connections.
         (connection, "Connection", SimulatedConnection),
         (async_connection, "AsyncConnection", SimulatedAsyncConnection),
         (asyncio.events, "new_event_loop", _switch(_create_event_loop, asyncio.new_event_loop)),
@@ -148,6 +159,7 @@ def install_patches(world: World) -> Iterator[None]:
         (io_loop, "NodeSocket", lambda process, endpoint, *_: SimulatedSocket(process, endpoint)),
     ]
 
+    # Seed the global random generator for this run, and restore its state afterwards.
     random_state = random.getstate()
     random.seed(world.random.getrandbits(64))
     try:

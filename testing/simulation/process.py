@@ -134,7 +134,7 @@ class Process:
         self.connections: list[Connection] = []
         self.is_finished = False
         self.is_spared = is_spared
-        self._errors = 0
+        self._errors = 0  # How many times in a row the process has ended with a non-retryable error.
         self._function = function
         # The times at which the process's injected freeze and its injected network outage end.
         self._frozen_until_ms = self._cut_until_ms = 0
@@ -142,7 +142,7 @@ class Process:
         self.threads = [self._main]
         self.pid = next(world.pids)
         self._thread_count = 0  # The number of threads that this process has started so far.
-        self._dead_threads: list[Thread] = []
+        self._dead_threads: list[Thread] = []  # Threads that were killed or left behind. `end` unwinds them.
 
     # -- called by the scheduler ---------------------------------------------------------------------------------------
 
@@ -164,10 +164,13 @@ class Process:
             return False
 
         now_ms = self.world.monotonic_ms
+        # A process is busy if it is cut off or frozen, has not started yet, or has a thread that can run.
         if self.is_cut or now_ms < self._frozen_until_ms or not self._main.has_begun or self.list_runnable(now_ms):
             return True
+        # It is also busy if a connection has something to do now, or has to reconnect.
         if any(connection.due_ms == NOW_MS or not connection.stands for connection in self.connections):
             return True
+        # Otherwise it is busy only if a paused thread has more to do than to poll or to wait for messages.
         awaits_messages = any(connection.awaits_messages for connection in self.connections)
         return any(
             thread.is_busy(since_ms, awaits_messages) and not (ignores_rounds and thread.is_between_rounds)
@@ -197,7 +200,11 @@ class Process:
             connection.turn()
 
     def resume(self, thread: Thread) -> None:
-        """Run a thread until it waits or exits. Its exceptions propagate, except for Penstock errors."""
+        """Run a thread until it waits or exits, and finish the process if that was its last working thread.
+
+        A Penstock error ends only the thread, or restarts the process if it is the main thread. Other exceptions
+        propagate, as do all exceptions of a process that is spared from faults.
+        """
         thread.run_until_paused()
         if not thread.is_finished:
             return
@@ -249,13 +256,18 @@ class Process:
 
         self._thread_count += 1
         simulated = self._new_thread(f"{self.name}.{self._thread_count}", run, self.world.monotonic_ms, thread.daemon)
+
+        # The real thread never starts. Make the object report the state of the simulated thread instead.
         thread._started.set()  # type: ignore[attr-defined]  # so it cannot be started again
         thread.is_alive = lambda: not simulated.is_finished  # type: ignore[method-assign]
         thread.join = join  # type: ignore[method-assign]
         self.threads.append(simulated)
 
     def _new_thread(self, name: str, function: Callable[[], object], wake_ms: int, is_daemon: bool = False) -> Thread:
+        """Return a simulated thread of this process, which starts to run `function` at `wake_ms`."""
+
         def run() -> None:
+            # Fill in the thread-local state, from which the patches learn that this thread is simulated.
             here.world = self.world
             here.process = self
             here.thread = thread
@@ -271,7 +283,8 @@ class Process:
         """Mark a point at which the current thread may be paused or suffer a fault."""
         thread = here.thread
         if thread is not None and thread.is_ending:
-            thread.pause()
+            thread.pause()  # The run is over, so this raises `Ended`.
+        # Faults hit only the threads of the running process.
         if thread is None or self.world.current is not self or self.is_spared:
             return
 
@@ -280,6 +293,7 @@ class Process:
         if fault is not None:
             self._inject_fault(fault)
 
+        # Pause for a random delay, or for 1 ms at every `CALLS_PER_MS`-th call.
         delay_ms = self.world.faults.delay_ms(thread.name, thread.calls) or int(thread.calls % CALLS_PER_MS == 0)
         if delay_ms:
             thread.pause_until(self.world.monotonic_ms + delay_ms, is_delayed=True)
@@ -290,6 +304,7 @@ class Process:
         That finds bugs such as a crash between a payment and its database record. Only kills happen here, because other
         faults would interleave processes inside a function that stands in for an external system.
         """
+        # Ignore C functions, and code that does not belong to the application.
         if event not in FUNCTION_EVENTS or not self.world.owns(
             frame.f_code.co_filename, frame.f_globals.get("__name__", "")
         ):
@@ -300,9 +315,11 @@ class Process:
         flags = frame.f_code.co_flags
         if name == MODULE:  # Do not kill a process during an import, because all simulated processes share the module.
             thread.spare_depth += 1 if event == "call" else -1
+        # `spare_depth` is positive while the thread must not be killed.
         if thread.spare_depth or thread.is_ending or self.world.current is not self:
             return
 
+        # These events are counted separately from the calls to Penstock, under the name "THREAD.code".
         thread.functions += 1
         if fault := self.world.faults.draw_fault(f"{thread.name}.code", thread.functions, KILLS):
             if flags & RESUMABLE_FLAGS:
@@ -315,13 +332,17 @@ class Process:
 
     def sleep(self, seconds: float) -> None:
         """Sleep in simulated time. Programs use sleeps to represent work, so faults can happen during them."""
-        self.call()
+        self.call()  # A fault can be injected at each `call`.
         thread = current_thread()
         end_ms = self.world.monotonic_ms + math.ceil(seconds * 1000)
+
+        # Record the sleep, so that the scheduler can recognize a loop that only polls.
         thread.sleeps += 1
         thread.count(f"sleep {seconds}", self.world.monotonic_ms, self.world.changed_ms)
-        for part in reversed(range(SLEEP_CALLS)):
-            thread.pause_until(end_ms - (end_ms - self.world.monotonic_ms) * part // (part + 1))
+
+        # Sleep in `SLEEP_CALLS` equal parts. `parts_left` is the number of parts that follow the current one.
+        for parts_left in reversed(range(SLEEP_CALLS)):
+            thread.pause_until(end_ms - (end_ms - self.world.monotonic_ms) * parts_left // (parts_left + 1))
             self.call()
 
     def wait_for(self, ready: Callable[[], object], timeout_s: float | None, counts: bool = True) -> bool:
@@ -334,8 +355,9 @@ class Process:
         end_ms = None if timeout_s is None else self.world.monotonic_ms + math.ceil(timeout_s * 1000)
         while not ready():
             if end_ms is not None and self.world.monotonic_ms >= end_ms:
-                thread.sleeps += counts
+                thread.sleeps += counts  # True counts as 1.
                 return False
+            # Tell the scheduler to resume this thread once the condition is true, or at `end_ms`.
             thread.ready = ready
             thread.in_wait = True
             thread.pause_until(end_ms)
@@ -351,13 +373,14 @@ class Process:
     # -- faults ----------------------------------------------------------------------------------------------------
 
     def _inject_fault(self, fault: Fault) -> None:
+        """Carry out a fault in this process, and add it to the run's event log, where "*" marks faults."""
         random = fault.random
         world = self.world
         tell = world.story.tell
         match fault.kind:
             case Kind.kill_worker:
                 self._die(random)
-            case Kind.expire_lease:
+            case Kind.expire_lease:  # Freeze the whole process, so that it cannot renew its leases.
                 freeze_ms = random.choice(FREEZES_MS)
                 tell(self.name, f"* stands still for {freeze_ms // 1000} s")
                 world.record_fault(freeze_ms)
@@ -375,7 +398,7 @@ class Process:
                 self.cut(outage_ms)
             case Kind.kill_primary:
                 tell("broker", "* the primary is killed")
-                world.kill_primary(random.choice((100, 5_000)))
+                world.kill_primary(random.choice((100, 5_000)))  # The milliseconds until it restarts.
 
     def _die(self, random: Random, where: str = "") -> None:
         """Kill the process and schedule its restart. The thread is never resumed, so no `finally` block runs."""
@@ -387,6 +410,10 @@ class Process:
         current_thread().pause()
 
     def _restart(self, pause_ms: int, is_noticed: bool) -> None:
+        """End the process's threads and connections, and start it again with a new pid after `pause_ms`.
+
+        With `is_noticed`, the nodes see the connections close.
+        """
         self._finish(is_noticed)
         self.is_finished = False
         calls = self._main.calls

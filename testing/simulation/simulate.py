@@ -75,7 +75,11 @@ class Outcome(NamedTuple):
 
 
 def play(application: Application, seed: Seed, kinds: Collection[Kind], records_story: bool = False) -> Outcome:
-    """Run the application once. Call this within `application.importable()`. Raises InvalidArgument."""
+    """Run the application once, and return the outcome: the setup first, then the processes, then the invariants.
+
+    `kinds` are the allowed types of faults. With `records_story`, the outcome includes the run's event log. Call this
+    within `application.importable()`. Raises InvalidArgument.
+    """
     faults = Faults(seed.number, kinds, seed.only)
     world = World(seed.number, faults, application.owns, records_story)
     # `install_patches` must be the outer context, so that the processes end while the patches are still active.
@@ -93,7 +97,7 @@ def play(application: Application, seed: Seed, kinds: Collection[Kind], records_
             world.run()
             for check in find_marked(module, Role.INVARIANT):
                 world.run_alone(check.name, check.function)
-        except NotSimulated:
+        except NotSimulated:  # This is a limit of the simulator, not a failure of the application.
             raise
         except Exception as error:
             failure = _describe_error(error, application.path)
@@ -166,12 +170,13 @@ def search(
     end = first + seeds
     with play_seeds(application, range(first, end), kinds, jobs) as runs:
         for number, fails in runs:
-            if number >= end:
+            if number >= end:  # `end` is lowered after the first failure.
                 break
             played()
             if not fails:
                 continue
 
+            # Repeat the failing run in this process, to learn which faults it injected.
             outcome = play(application, Seed(number), kinds)
             if not outcome.failure:
                 raise NotSimulated(
@@ -179,6 +184,7 @@ def search(
                     "does the application use datetime.now(), a set of strings or anything else that is not simulated?",
                 )
 
+            # Keep the seed with the fewest faults, which `only` lists. Stop early once at most one fault is left.
             reduced = reduce_faults(application, Seed(number, outcome.causes), kinds)
             if best is None:
                 end = min(end, number + MORE_SEEDS)
@@ -252,6 +258,7 @@ def silence_output(stops: bool = False) -> Iterator[None]:
 
     `breakpoint()` is disabled too, unless `stops` is true.
     """
+    # Save the current settings. `manager.disable` is the level of the latest `logging.disable` call.
     level = logging.root.manager.disable
     unraisablehook = sys.unraisablehook
     breakpointhook = sys.breakpointhook

@@ -54,7 +54,7 @@ class Story:
         args = request.args
         body = request.body
         match request.op:
-            case "append" | "call":
+            case "append" | "call":  # "call" submits a job and waits for its result.
                 bodies = _unpack_bodies(request.payload)
                 target = f"{args['queue']}/{body['offset']}" if "offset" in body else args["queue"]
                 verb = "calls" if request.op == "call" else "sends"
@@ -64,11 +64,12 @@ class Story:
                 )
             case "pull":
                 return self._describe_pull(request)
-            case "extend":
+            case "extend":  # The renewal of a lease.
                 return "learns that its lease has ended" if body.get("lost") else ""
             case "transact":
                 return self._describe_transaction(args, _unpack_bodies(request.payload))
             case "rows_get":
+                # The reply has None for each missing row, and its payload has the values of the other rows.
                 row_bodies = iter(_unpack_bodies(request.data))
                 rows = body.get("rows") or [None] * len(args["rows"])
                 values_read = ["nothing" if row is None else _format_body(next(row_bodies)) for row in rows]
@@ -77,11 +78,11 @@ class Story:
             case "job_result":
                 status = body.get("status", "")
                 return f"sees that job {args['queue']}/{args['offset']} is {status}" if status else "waits for a job"
-            case "hold":
+            case "hold":  # A hold is a lease without messages.
                 return "opens a hold"
             case "rows_scan" | "rows_changes":
                 return f"{'scans' if request.op == 'rows_scan' else 'looks for changes in'} {args['table']}"
-            case op if op in VERBS:
+            case op if op in VERBS:  # The request settles leased messages.
                 reasons = [_last_line(text) for name in ("reason", "error_text") if (text := args.get(name))]
                 return ": ".join([f"{VERBS[op]} {self._format_ids(args['lease'], args.get('ranges'))}", *reasons])
             case op:
@@ -89,13 +90,19 @@ class Story:
                 return " ".join([op.replace("_", " "), *names])
 
     def _describe_pull(self, request: Request) -> str:
+        """Describe the messages that a pull has received, or return "" if it got none.
+
+        Also remember the lease's queue, because later requests name only the lease.
+        """
         lease = request.body.get("lease")
         if not lease:
             return ""
         queue = request.body.get("queue") or request.args.get("queue", "")
         self._queues[lease] = queue
+
         messages = []
         bodies = iter(_unpack_bodies(request.data))
+        # Each range is a run of `count` consecutive offsets. The payload has their bodies in the same order.
         for first, count, attempt, *_ in request.body["ranges"]:
             suffix = f" (attempt {attempt})" if attempt > 1 else ""
             messages += [
@@ -110,8 +117,15 @@ class Story:
         return _format_list([f"{queue}/{first + number}" for first, count in ranges or () for number in range(count)])
 
     def _describe_transaction(self, args: Mapping[str, Any], bodies: Sequence[bytes]) -> str:
-        remaining = iter(bodies)
-        parts = [f"puts {table}/{key} = {_format_body(next(remaining, b''))}" for table, key, *_ in args.get("put", ())]
+        """Describe the row changes, settled messages and sent messages of a transaction.
+
+        `bodies` has the values of the `put` rows, then the results of the completed jobs, and then the sent messages.
+        """
+        remaining_bodies = iter(bodies)
+        parts = [
+            f"puts {table}/{key} = {_format_body(next(remaining_bodies, b''))}"
+            for table, key, *_ in args.get("put", ())
+        ]
         parts += [f"deletes {table}/{key}" for table, key, *_ in args.get("remove", ())]
         parts += [f"adds {amount} to {table}/{key}" for table, key, amount, *_ in args.get("add", ())]
         parts += [
@@ -119,11 +133,16 @@ class Story:
             for op in ("ack", "complete")
             for lease_ranges in args.get(op, ())
         ]
+
+        # Skip the results of the completed jobs, which are not shown.
         for _, ranges in args.get("complete", ()):
             for _ in range(sum(count for _, count in ranges)):
-                next(remaining, None)
+                next(remaining_bodies, None)
+
         for queue, count, *_ in args.get("send", ()):
-            parts.append(f"sends to {queue} {_format_list([_format_body(next(remaining, b'')) for _ in range(count)])}")
+            parts.append(
+                f"sends to {queue} {_format_list([_format_body(next(remaining_bodies, b'')) for _ in range(count)])}"
+            )
         return ", ".join(parts) or "checks rows"
 
 
@@ -147,7 +166,7 @@ def _format_body(body: bytes) -> str:
         text = body.decode()
         if not text.isprintable() or not text:
             raise ValueError
-    except ValueError:
+    except ValueError:  # The body is not printable text. This includes UnicodeDecodeError.
         try:
             text = repr(values.unpack(body))
         except PenstockError:

@@ -38,6 +38,8 @@ class TurnThread:
         self._function = function
         # This is 0 while the simulation runs. After that, it counts how often `Ended` was raised in the thread.
         self._end_count = 0
+        # Both locks start out held, and act as signals. The scheduler releases `_resume_lock` to let the thread run,
+        # and the thread releases `_pause_lock` to hand control back.
         self._resume_lock, self._pause_lock = allocate_lock(), allocate_lock()
         self._resume_lock.acquire()
         self._pause_lock.acquire()
@@ -48,6 +50,7 @@ class TurnThread:
         """Let the thread run until it pauses or exits. Raises NotSimulated if it runs too long without pausing."""
         self._hand_over()
         while not self._pause_lock.acquire(timeout=BUSY_TIMEOUT_S):
+            # The thread has not paused in time. That is fine only if it has stopped in a debugger.
             stack = traceback.extract_stack(sys._current_frames().get(self._thread.ident or 0))
             if not any(Path(frame.filename).name in DEBUGGERS for frame in stack):
                 location = "".join(traceback.format_list(stack[-3:]))
@@ -57,13 +60,18 @@ class TurnThread:
                 )
 
     def pause(self) -> None:
-        """Yield to the scheduler until the next `resume`. Only the thread itself may call this. Raises Ended."""
-        if not self._end_count:
+        """Yield to the scheduler until the next `resume`. Only the thread itself may call this.
+
+        Raises Ended once the run is over.
+        """
+        if not self._end_count:  # The run is still going on, so hand control back and wait.
             self._pause_lock.release()
             self._resume_lock.acquire()
+
+        # This is not an `else`, because `end` may have been called during the wait.
         if self._end_count:
             self._end_count += 1
-            if self._end_count > UNWOUND_MAX:
+            if self._end_count > UNWOUND_MAX:  # The function keeps catching `Ended`, so give up on it.
                 self._pause_lock.release()
                 self._resume_lock.acquire()  # Block forever, because nothing releases this lock again.
             raise Ended
@@ -88,6 +96,7 @@ class TurnThread:
             start_thread(self._thread)
 
     def _run(self) -> None:
+        """Wait for the first `resume`, run the function, and hand control back. Runs in the thread itself."""
         self._resume_lock.acquire()
         try:
             self._function()

@@ -102,6 +102,10 @@ class World:
     # -- scheduling ----------------------------------------------------------------------------------------------------
 
     def _step(self, eligible: list[Process]) -> None:
+        """Serve all connections that are due, and run one thread of the `eligible` processes until it pauses.
+
+        If no thread can run, move the clock instead.
+        """
         now_ms = self.monotonic_ms
         for process in self.processes:
             process.turn_connections(now_ms)
@@ -120,7 +124,10 @@ class World:
             self.current = None
 
     def _advance(self) -> None:
-        """Move the clock to the next time at which a process or node has something to do."""
+        """Move the clock to the next time at which a process or node has something to do.
+
+        The clock moves by at least 1 ms and at most `IDLE_MS`. Killed nodes are restarted when their time has come.
+        """
         now_ms = self.monotonic_ms
         due_times = [due_ms for process in self.processes if (due_ms := process.due_ms()) is not None]
         if self._restart_ms is not None:
@@ -135,6 +142,10 @@ class World:
     # -- the end ---------------------------------------------------------------------------------------------------
 
     def _is_idle(self) -> bool:
+        """Return whether the run can end, because the application has no work left.
+
+        Raise NotDone if work is still left well after the time limit.
+        """
         now_ms = self.monotonic_ms
         if now_ms > UPTIME_MS + LIMIT_MS:
             # A schedule can keep the application active forever, so accept any moment at which no work is left.
@@ -145,6 +156,7 @@ class World:
 
         if self.network.primary is None:
             return False
+        # Periodic loops never stop, so ignore them once they have had `ROUNDS_MS` to recover from the last fault.
         if now_ms >= self._fault_ms + ROUNDS_MS and any(process.has_rounds for process in self.processes):
             return not self._describe_unfinished(ignores_rounds=True)
         return now_ms >= self.changed_ms + IDLE_MS and not self._describe_unfinished()
@@ -157,12 +169,14 @@ class World:
         if self.network.in_flight:
             return "a request is not answered"
 
+        # Look for unfinished messages in the queues that have a consumer, except for dead-letter queues.
         node = self.network.primary
         state = None if node is None else node.context.state
         for name in sorted(self._pulled_queues):
             if state is not None and name in state.queues and not name.endswith(DEAD_SUFFIX):
                 info = queue_info(state, state.queue(name), self.network.nodes.now_ms)
                 remaining = info["delayed"] + info["leased"]
+                # Ready and waiting messages count only until nothing has changed for `UNCONSUMED_MS`.
                 if self.monotonic_ms < self.changed_ms + UNCONSUMED_MS:
                     remaining += info["ready"] + info["waiting"]
                 if remaining:

@@ -32,6 +32,7 @@ def body_text(body: bytes, size: int = LINE_MAX) -> str:
     except UnicodeDecodeError:
         text = f"{len(body):,} bytes"
 
+    # Try to unpack the body as msgpack. If that fails, fall back to the text, or to the size of a binary body.
     try:
         return cut(value_text(values.unpack(body), indent=None), size)
     except ProtocolError:
@@ -53,6 +54,10 @@ def json_text(value: Any) -> str | None:
 
 
 def _to_displayable(value: Any, depth: int) -> Any:
+    """Return a version of `value` that JSON can represent, with long strings and collections truncated.
+
+    `depth` is the nesting level of `value`. Bytes become their size, and an array becomes a one-line summary.
+    """
     if isinstance(value, str):
         return cut(value, STRING_MAX)
     if isinstance(value, (int, float, bool, type(None))):
@@ -66,6 +71,7 @@ def _to_displayable(value: Any, depth: int) -> Any:
     if isinstance(value, Mapping):
         return dict(_to_displayable_pairs(value, depth))
     if isinstance(value, (list, tuple, set, frozenset)):
+        # Zipping with the range stops after `ITEMS_MAX` items. Sets cannot be sliced.
         items = [_to_displayable(item, depth + 1) for item, _ in zip(value, range(ITEMS_MAX), strict=False)]
         return items + ([f"… {len(value) - ITEMS_MAX:,} more"] if len(value) > ITEMS_MAX else [])
     if hasattr(value, "dtype") and hasattr(value, "tobytes"):  # A NumPy array.

@@ -55,9 +55,11 @@ def to_client_options(options: Mapping[str, Any]) -> dict[str, Any]:
 
 
 async def copy_of(client: AsyncClient, id: str) -> tuple[dict[str, Any], list[str]]:
-    """Return the options for a copy of a job, and the options that are unknown because an older broker stored the job.
+    """Return the options for a copy of a job, and the names of the options that could not be recovered.
 
-    The copy waits for the latest retries of the job's parents. Raises NotFound if the options or parents are gone.
+    Options cannot be recovered if an older broker stored the job. The copy waits for the latest retries of the job's
+    parents. Raises NotFound if the options or parents are gone, and InvalidArgument if the job's arguments are results
+    of its parents.
     """
     job = client.job(id)
     reply = await client._run(operations.fetch_job_message(job.queue, job.offset))
@@ -65,22 +67,25 @@ async def copy_of(client: AsyncClient, id: str) -> tuple[dict[str, Any], list[st
         raise NotFound(f"the options of job {id} are no longer kept")
 
     info = reply.body
+    # The payload is (bodies, headers of each message or None), and it holds only this job.
     headers = (wire.unpack_payload(reply.data)[1] or [None])[0] or {}
     if FROM_PARENTS in headers:
         raise InvalidArgument("its arguments are the results of other jobs")
 
     copied_headers = {name: value for name, value in headers.items() if name not in UNCOPIED_HEADERS}
+    # ONLY_TASK says that the submitter knew only one task of the queue. Keep it if no pool offers the job's task.
     offers = await client._run(operations.list_pool_offers(job.queue)) if ONLY_TASK in headers else []
     if offers and not any((job.queue, info["task"]) in offer.runs for offer in offers):
-        copied_headers[ONLY_TASK] = (
-            True  # The pools know the task by another name, and need this header to run the copy.
-        )
+        # The pools know the task by another name, and need this header to run the copy.
+        copied_headers[ONLY_TASK] = True
 
+    # An older broker does not report the job's properties, apart from its priority and tenant.
     options = options_of(
         copied_headers, info.get("properties", {name: info[name] for name in ("priority", "tenant") if info[name]})
     )
     unknown = [] if "properties" in info else ["retry options"]
     if "after" in options:
+        # Raise NotFound if a parent's queue was deleted. Its incarnation tells it from a new queue with the same name.
         for queue in {queue for queue, _, _ in headers[AFTER]}:
             await client._run(QueueRef.of_parent(queue, info.get(INCARNATIONS)).ask())
         options["after"] = [(await client.job_array(parents).latest()).id for parents in options["after"]]
@@ -94,22 +99,28 @@ def commands_for(queue: str, arguments: Any, options: Mapping[str, Any]) -> dict
     A command is None if it cannot express all the options. The curl command expects the API's URL in `$U`, and the
     Authorization header in the file `key`.
     """
-    text = json.dumps(arguments, ensure_ascii=False)
+    arguments_json = json.dumps(arguments, ensure_ascii=False)
     headers = options.get("headers", {})
     client_options = to_client_options(options)
 
-    argv = ["penstock", "job", "submit", queue, text]
+    # Build the shell command. A list repeats its flag, and each header becomes `--header KEY=VALUE`.
+    argv = ["penstock", "job", "submit", queue, arguments_json]
     for name, value in (
         client_options | {"headers": [], "header": [f"{key}={header_value}" for key, header_value in headers.items()]}
     ).items():
         for item in value if isinstance(value, list) else [value]:
             argv += [f"--{name.replace('_', '-')}", "none" if item is None else str(item)]
-    are_strings = all(isinstance(header_value, str) and "=" not in key for key, header_value in headers.items())
+    # `--header` can express only string values, and only keys without "=".
+    headers_fit_flags = all(isinstance(header_value, str) and "=" not in key for key, header_value in headers.items())
 
     url = f"$U/queues/{queue}/jobs?{urlencode(options, doseq=True, safe='/,')}".removesuffix("?")
     keywords = "".join(f", {name}={value!r}" for name, value in client_options.items())
     return {
-        "Shell": shlex.join(argv) if are_strings and "".join(argv[5:]).isprintable() else None,
-        "curl": None if headers or None in options.values() else f'curl -H @key "{url}" --json {shlex.quote(text)}',
+        "Shell": shlex.join(argv)
+        if headers_fit_flags and "".join(argv[5:]).isprintable()
+        else None,  # The flags start at 5.
+        "curl": None
+        if headers or None in options.values()
+        else f'curl -H @key "{url}" --json {shlex.quote(arguments_json)}',
         "Python": f"client.submit({queue!r}, {arguments!r}{keywords})",
     }

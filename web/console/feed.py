@@ -60,6 +60,7 @@ class Feed:
             body = await self._client._run(ask("watch", **args | {"patterns": patterns, "limit": ITEMS_MAX}))
 
         events = [*map(Event.from_body, body["events"])]
+        # The broker has discarded events since the last read, so show a line that marks the gap.
         if body["dropped"] and self._lines:
             events.insert(0, Event(DROPPED, events[0].at if events else time.time(), ""))
         self._cursor = body["next"]
@@ -73,6 +74,7 @@ def _is_hidden(event: Event) -> bool:
 
 
 def _format_event(event: Event, number: int) -> Line:
+    """Convert an event to a line, with a link to the object that it is about. `number` makes the line's key unique."""
     at_ms = round(event.at * 1000)
     if event.type == DROPPED:
         return Line(
@@ -84,10 +86,12 @@ def _format_event(event: Event, number: int) -> Line:
             "too many events arrived at once, or the broker restarted",
         )
 
+    # Work out the subject's name and the path of its page. The kind is "job" for the type "job.dead", for example.
     details = dict(event.more)
     kind = event.type.partition(".")[0]
     name = str(details.pop("schedule", None) or event.queue or "")
     link = f"/{'schedules' if kind == 'schedule' else 'topics' if kind in ('topic', 'group') else kind + 's'}/{name}"
+    # These events are about `event.count` offsets from `event.first`. With a group, they are in a topic.
     if kind in ("job", "message"):
         link = f"/topics/{name}?from={event.first}" if "group" in details else f"/queues/{name}"
         if event.count:
@@ -95,9 +99,11 @@ def _format_event(event: Event, number: int) -> Line:
             link = link if "group" in details else f"/jobs/{name}"
 
     details.pop("failures", None)  # The job's own page shows its failures.
+    # The text starts with the reason, followed by the remaining details that are not empty.
     texts = [str(details.pop("reason", "") or details.pop("text", ""))]
     texts += [_format_detail(key, value) for key, value in details.items() if value not in (None, "", [], {}, ())]
 
+    # Events about pools and the cluster have no queue. A line without a name gets no link.
     if kind == "pool":
         name = str(event.more.get("pool", ""))
         link = "/pools"

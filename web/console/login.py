@@ -41,6 +41,7 @@ async def log_in(
     try:
         if not secret:
             secret = await callers.log_in(user, password, host)
+        # Connecting to the broker checks that the secret is valid.
         async with callers.using(Credential(secret), host):
             pass
     except PenstockError as error:
@@ -77,6 +78,10 @@ def render_refusal(request: Request, problem: Problem) -> Response:
 
 
 def _render_form(request: Request, then: str, problem: Problem | None, user: str = "") -> Response:
+    """Render the login form, with the status and headers of `problem` if there is one.
+
+    `then` is the page to open after the login, and `user` is the name to fill in.
+    """
     callers: Callers = request.app.state.callers
     values = {"has_users": callers.has_users, "then": then, "problem": problem, "user": user}
     has_credential = (

@@ -32,7 +32,10 @@ class Field(NamedTuple):
 
 
 def fields_of(options: Mapping[str, Any], overrides: Collection[str] | None = None) -> list[Field]:
-    """Return the form fields for the options that `describe` returned for a queue, topic or table."""
+    """Return the form fields for the options that `describe` returned for a queue, topic or table.
+
+    `overrides` names the retry options that are set on a queue, and so override the options of tasks.
+    """
     fields = []
     for name, value in options.items():
         if (option := OPTIONS.get(name)) is not None:  # Skip unknown options, which a newer broker may have.
@@ -41,23 +44,27 @@ def fields_of(options: Mapping[str, Any], overrides: Collection[str] | None = No
             if choices and option.kind.fits(None):  # Otherwise the browser would select and submit the first choice.
                 choices = ("", *choices)
             label = option.user_name.replace("_", " ")
-            is_set = name in overrides if overrides is not None and option.on_messages else None
-            is_default = value == option.default and not is_set
+            # This is None unless the option is a retry option, which messages can have too.
+            is_override = name in overrides if overrides is not None and option.on_messages else None
+            is_default = value == option.default and not is_override
             fields.append(
-                Field(name, label, _format_value(kind, value), option.help, choices, option.fixed, is_default, is_set)
+                Field(
+                    name, label, _format_value(kind, value), option.help, choices, option.fixed, is_default, is_override
+                )
             )
     return fields
 
 
 def parse_changes(form: FormData, options: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the changed options as arguments for `configure`.
+    """Compare the form with the current `options`, and return the changes as arguments for `configure`.
 
-    Raise InvalidArgument if none changed or one is invalid.
+    Raise InvalidArgument if no option changed or one is invalid.
     """
     changes: dict[str, Any] = {}
     for field in fields_of(options):
         text = str(form.get(field.name, field.value)).strip()
         option = OPTIONS[field.name]
+        # The checkbox "unset" resets an option. The checkbox "set" sets an option even if its value is unchanged.
         if field.name in form.getlist("unset"):
             changes.setdefault("unset", []).append(option.user_name)
         if text != field.value or field.name in form.getlist("set"):
@@ -72,6 +79,7 @@ def _unwrap_nullable(kind: Kind) -> Kind:
 
 
 def _format_value(kind: Kind, value: Any) -> str:
+    """Format an option's value as a user would type it, such as "30s", "10/s" or "2GiB". None becomes ""."""
     if value is None:
         return ""
     match kind:
@@ -80,8 +88,10 @@ def _format_value(kind: Kind, value: Any) -> str:
         case Rate():
             number, period_ms = value
             period = duration_text(period_ms)
+            # Write "10/s" instead of "10/1s".
             return f"{number}/{period.removeprefix('1') if len(period) == 2 else period}"
         case Bytes():
+            # Use the largest unit that divides the size exactly.
             for unit in ("TiB", "GiB", "MiB", "KiB"):
                 if value and value % UNIT_BYTES[unit] == 0:
                     return f"{value // UNIT_BYTES[unit]}{unit}"

@@ -72,13 +72,15 @@ def page(path: str, template: str) -> Callable[[Page], Page]:
 
     def register(function: Page) -> Page:
         async def show(request: Request) -> Response:
+            """Respond with the whole page, or with a stream of its updates if the request asks for one."""
             view = await view_of(request)
 
             async def render(layout: str) -> str:
                 values = await function(view, **request.path_params)
+                # "works" are the user's bulk actions in the background, and "note" is the result of the last action.
                 common = {"view": view, "root": view.root, "layout": layout, "works": _prune_works(view)}
                 common["note"] = read_last_result(request)
-                await request.state.caller.turns.next()
+                await request.state.caller.turns.next()  # Let other users' requests run before rendering.
                 return templates.env.get_template(template).render(common | values)
 
             headers = {"Vary": "Accept"}
@@ -100,7 +102,11 @@ def page(path: str, template: str) -> Callable[[Page], Page]:
 
 
 async def _follow(request: Request, render: Callable[[str], Awaitable[str]]) -> AsyncIterator[str]:
-    """Yield server-sent events with the page's new content whenever it changes."""
+    """Render the page periodically, and yield a server-sent event each time.
+
+    The event is "message" with the new content, "same" if nothing has changed, "trouble" after a temporary error, or
+    "reload" after a permanent error, which ends the stream.
+    """
     last_content = ""
     while True:
         try:
@@ -131,6 +137,10 @@ def action(path: str) -> Callable[[Action], Action]:
 
     def register(function: Action) -> Action:
         async def act(request: Request) -> Response:
+            """Run the action, and redirect to the next page with the result or the error in a cookie.
+
+            A `Secret` is rendered directly instead, so that it is never stored.
+            """
             view = await view_of(request)
             next_path = _get_referer_path(request, view)
             try:
@@ -143,7 +153,7 @@ def action(path: str) -> Callable[[Action], Action]:
             except PenstockError as error:
                 message = {"error": str(error)}
 
-            view.sampler.forget()
+            view.sampler.forget()  # The action may have made the cached answers of the broker stale.
             response = RedirectResponse(f"{view.root}{next_path}", 303)
             texts = {name: cut(text, RESULT_TEXT_MAX) for name, text in message.items()}
             cookie = quote(json.dumps(texts))
@@ -157,7 +167,7 @@ def action(path: str) -> Callable[[Action], Action]:
 
 
 async def run_bulk_action(view: View, work: Work) -> Done:
-    """Return the result of a bulk action if it finishes quickly.
+    """Return the result of a bulk action if it finishes quickly, or raise PenstockError if it fails quickly.
 
     Otherwise leave it running in the background, where the user's pages show its progress.
     """
@@ -201,7 +211,7 @@ def _prune_works(view: View) -> Any:
 
 
 def _get_referer_path(request: Request, view: View) -> str:
-    """Return the path of the page from which a form was submitted.
+    """Return the path and query of the page from which a form was submitted, or "/" if it is unknown.
 
     The host in the Referer header is ignored, so the result never leads to another site.
     """

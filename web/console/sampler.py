@@ -59,10 +59,10 @@ class Sampler:
         self.samples: deque[Sample] = deque()
         self.works: list[Work] = []
         self.change_count = 0
-        self._state: dict[str, Any] = {}
-        self._overview: AsyncOverview | None = None
-        self._opened_at = self._refreshed_at = 0.0
-        self._queries: dict[Hashable, _Query] = {}
+        self._state: dict[str, Any] = {}  # The values that `get_or_create` stores.
+        self._overview: AsyncOverview | None = None  # The counts of all queues and topics, once a page has needed them.
+        self._opened_at = self._refreshed_at = 0.0  # When the overview was first fetched and last refreshed.
+        self._queries: dict[Hashable, _Query] = {}  # The cache of `fetch_cached`.
 
     async def fetch_cached(self, key: Hashable, fetch: Callable[[], Awaitable[T]]) -> T:
         """Return the cached answer for the key `key`, or call `fetch` if there is no fresh answer."""
@@ -101,6 +101,11 @@ class Sampler:
         return await self.fetch_cached("overview", self._refresh_overview)
 
     async def _refresh_overview(self) -> AsyncOverview:
+        """Refresh the counts of all queues and topics, record their rates as a sample, and return the counts.
+
+        Rates are computed between two readings. So the first call, and a call after a long pause, read the counts twice
+        with a short wait in between.
+        """
         if self._overview is None:
             overview = await self.client.overview()
             await asyncio.sleep(FIRST_SAMPLE_WAIT_S)
@@ -116,6 +121,7 @@ class Sampler:
         return self._overview
 
     def _add_sample(self, overview: AsyncOverview) -> None:
+        """Append the overview's current rates to `samples`, and drop the samples that are too old for the charts."""
         if self.samples and self.samples[0].at < self._opened_at + FRESH_S:
             self.samples.popleft()  # Drop the very first sample, whose rates cover too short a period.
 

@@ -57,6 +57,7 @@ def parse_order(view: View, default: str, columns: Iterable[str]) -> tuple[str, 
     column = text.removeprefix("-")
     if column not in columns:
         text = column = default
+    # `!=` on two booleans is an exclusive or: the "-" flips the default direction.
     return column, (column != "name") != text.startswith("-")
 
 

@@ -57,11 +57,16 @@ def draw_by_status(jobs: Iterable[Neighbours]) -> Squares:
 
 
 def draw_by_duration(jobs: Sequence[Neighbours]) -> Squares:
-    """Draw the jobs by run time, in levels relative to the median, so that unusually slow jobs stand out."""
+    """Draw the jobs by run time, in levels relative to the median, so that unusually slow jobs stand out.
+
+    Each item of `jobs` is a run of `count` consecutive jobs that took about `ms` milliseconds each.
+    """
+    # Find the median over all jobs: the duration of the run at which the running total reaches half of the jobs.
     durations = sorted((run.ms, run.count) for run in jobs if run.ms is not None)
     running_totals = [*accumulate(count for _, count in durations)]
     median_ms = durations[bisect_left(running_totals, running_totals[-1] / 2)][0] if durations else 0
 
+    # Each run gets the shape "level1" to "level5" from its duration, or "none" if its duration is unknown.
     bounds = [factor * median_ms for factor in LEVELS]
     runs = [("none" if run.ms is None else f"level{1 + bisect_left(bounds, run.ms)}", run.count) for run in jobs]
     labels = {f"level{level}": f"up to {age_text(bound / 1000)}" for level, bound in enumerate(bounds, 1)}
@@ -95,6 +100,7 @@ def _draw_squares(runs: Sequence[Run], labels: Mapping[str, str], counts: Mappin
     size = sum(count for _, count in runs)
     columns = next((columns for size_max, columns in COLUMNS if size <= size_max), COLUMNS_MAX)
 
+    # Draw each run as a horizontal SVG line through the middle of its row, and wrap it at the right edge.
     paths: dict[str, list[str]] = {shape: [] for shape in labels}
     index = 0
     for shape, count in runs:
@@ -106,4 +112,5 @@ def _draw_squares(runs: Sequence[Run], labels: Mapping[str, str], counts: Mappin
             index += length
 
     marks = [Marks(shape, label, counts[shape], Markup("".join(paths[shape]))) for shape, label in labels.items()]
-    return Squares(columns, -(-size // columns), [mark for mark in marks if mark.count])
+    row_count = -(-size // columns)  # Divide and round up.
+    return Squares(columns, row_count, [mark for mark in marks if mark.count])

@@ -1,4 +1,8 @@
-"""Reads and caches the statistics of studies, and finds the studies that were submitted recently."""
+"""Reads and caches the statistics of studies, and finds the studies that were submitted recently.
+
+Here, a study is a job array: a range of jobs that one client has submitted. A span is a range of job offsets, as
+(first, count).
+"""
 
 from __future__ import annotations
 
@@ -49,20 +53,24 @@ class _Cached:
 
 
 async def study_of(view: View, queue: str, spans: Sequence[Span], version: Any) -> Study | None:
-    """Return the statistics of a study, or None if they are still being read.
+    """Return the statistics of a study, or None if the first reading takes longer than `READ_TIMEOUT_S`.
 
-    They are read again at once when `version` changes.
+    The statistics are cached, and read again in the background once they are stale. They are read again at once when
+    `version` changes.
     """
     cache: dict[Any, _Cached] = view.sampler.get_or_create("studies", dict)
     key = queue, tuple(spans), version, view.root, view.sampler.change_count
+    # Move the entry to the end of the cache, and evict the least recently used entry if the cache is too large.
     cache[key] = cached = cache.pop(key, None) or _Cached()
     if len(cache) > STUDIES_MAX and (oldest := cache.pop(next(iter(cache)))).reading is not None:
         oldest.reading.cancel()
 
     if cached.reading is None and (cached.study is None or time.monotonic() >= cached.study.fresh_until):
         cached.reading = asyncio.ensure_future(_read_study(view, queue, spans))
+        # Retrieve the exception, to avoid an asyncio warning if no page waits for the reading any more.
         cached.reading.add_done_callback(lambda done: done.cancelled() or done.exception())
 
+    # Wait briefly for a reading in progress. If it does not finish, the previous statistics are returned.
     if (reading := cached.reading) is not None:
         await asyncio.wait([reading], timeout=READ_TIMEOUT_S)
         if reading.done() and not reading.cancelled():
@@ -83,6 +91,7 @@ async def _read_study(view: View, queue: str, spans: Sequence[Span]) -> Study:
 
 def latest_spans(summary: Summary, spans: Sequence[Span]) -> list[Span]:
     """Return the jobs in `spans` in the same order, with each retried job replaced by its latest retry."""
+    # `summary.retries` has (first retried offset, count, offset of the first retry) for each retried range.
     retry_by_offset = {
         first + index: retry + index for first, count, retry in summary.retries for index in range(count)
     }
@@ -92,8 +101,10 @@ def latest_spans(summary: Summary, spans: Sequence[Span]) -> list[Span]:
     for offset in (offset for first, count in spans for offset in range(first, first + count)):
         if offset in retries:
             continue
+        # A retry may have been retried too, so follow the chain to its end.
         while offset in retry_by_offset:
             offset = retry_by_offset[offset]
+        # Extend the last span by one if it ends right before this offset. Otherwise start a new span.
         latest.append((latest[-1][0], latest.pop()[1] + 1) if latest and sum(latest[-1]) == offset else (offset, 1))
     return latest
 
@@ -125,31 +136,38 @@ async def studies_in(view: View, queue: str, limit: int) -> list[Recent]:
 
 
 async def _with_failures(view: View, array: Recent) -> Recent:
-    """Count the dead and cancelled jobs of an array. This takes one request, so that a page cannot load the broker."""
+    """Return `array` with its numbers of dead and cancelled jobs in `failures`, or unchanged if they cannot be read.
+
+    This takes only one request, so that a page cannot overload the broker. The request may not cover all jobs.
+    """
     queue, ((first, count),) = parse_array_id(array.id)
     with suppress(NotFound, PermissionDenied):
         make_request = partial(ask, "job_ranges", queue=queue, offset=first, count=count)
         body = await view.sampler.fetch_cached(("failures", array.id), lambda: view.client._run(make_request()))
+        # Each range in the reply is [first, count, status, ...].
         counts = {
             status: sum(job_range[1] for job_range in body["ranges"] if job_range[2] == status)
             for status in ("dead", "cancelled")
         }
         text = ", ".join(f"{number:,} {status}" for status, number in counts.items() if number)
-        if (examined := body["next"] - first) < count:
+        examined = body["next"] - first  # `next` is the offset at which the broker stopped.
+        if examined < count:
             text = f"{text or 'none dead'} among the first {examined:,}"
         return array._replace(failures=text)
     return array
 
 
 async def _fetch_arrays(view: View, queue: str, limit: int) -> list[Recent]:
+    """Return the newest `limit` job arrays of a queue, or [] if they cannot be read."""
     # The queue may just have been deleted, and a broker older than 0.4.0 does not know the request.
     with suppress(NotFound, PermissionDenied, ProtocolError):
         if view.may("job_arrays", queue):
             make_request = partial(ask, "job_arrays", queue=queue, limit=limit)
             body = await view.sampler.fetch_cached(("studies", queue, limit), lambda: view.client._run(make_request()))
-            names = Recent._fields[1:-1]
+            # The reply has all fields of `Recent` under the same names, except for `id` (first) and `failures` (last).
+            field_names = Recent._fields[1:-1]
             return [
-                Recent(array_id(queue, [(array["first"], array["count"])]), *map(array.get, names))
+                Recent(array_id(queue, [(array["first"], array["count"])]), *map(array.get, field_names))
                 for array in body["arrays"]
             ]
     return []

@@ -39,8 +39,9 @@ def link_job_ids(text: str, root: str, queues: Collection[str] | None = None) ->
     """Return `text` as HTML with job ids turned into links. If `queues` is given, link only the ids in those queues."""
     parts = []
     position = 0
-    for match in JOB_IDS.finditer(text := visible(text)):
-        if queues is None or match[1] in queues:
+    text = visible(text)  # Escape control characters.
+    for match in JOB_IDS.finditer(text):
+        if queues is None or match[1] in queues:  # Group 1 is the queue's name.
             link = Markup('<a href="{}/jobs/{}">{}</a>').format(root, match[0], match[0])
             parts += [escape(text[position : match.start()]), link]
             position = match.end()
@@ -68,6 +69,7 @@ def query_text(args: Mapping[str, Any]) -> str:
 
 
 def _build_environment() -> Environment:
+    """Create the Jinja2 environment, with HTML escaping and the filters and globals that the templates use."""
     environment = Environment(
         loader=FileSystemLoader(Path(__file__).parent.parent / "templates"),
         autoescape=True,

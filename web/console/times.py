@@ -15,7 +15,10 @@ DISTANT_ZONES: Final = (timezone(timedelta(hours=-12)), timezone(timedelta(hours
 
 
 def parse_time_field(form: Mapping[str, Any], field: str) -> datetime:
-    """Parse a form field as a time in the zone given by the `zone` field. Raise InvalidArgument if that fails."""
+    """Parse a form field as a time in the zone given by the `zone` field. Raise InvalidArgument if that fails.
+
+    Without a zone, accept only a time that does not depend on one, such as a relative time.
+    """
     text = str(form.get(field, ""))
     name = str(form.get("zone", "")).strip()
     now = datetime.now(UTC)

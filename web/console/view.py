@@ -91,8 +91,11 @@ class View:
         """
         rule = OPERATIONS[operation].rule
         identity = self.identity
-        needed = rule.rights | ({rule.own} if rule.own else set())
-        if identity.user is None or not needed:
+        # Any one of these rights is enough. `rule.own` is the right that suffices for the user's own objects.
+        sufficient_rights = rule.rights | ({rule.own} if rule.own else set())
+        # A broker without users allows everything.
+        if identity.user is None or not sufficient_rights:
             return True
-        limits = [grants for grants in (identity.grants, identity.scope) if grants is not None]
-        return all(needed & rights_on(name, map(Grant.parse, grants)) for grants in limits)
+        # Both the user's grants and the token's scope, if it has one, must include one of the rights.
+        grant_lists = [grants for grants in (identity.grants, identity.scope) if grants is not None]
+        return all(sufficient_rights & rights_on(name, map(Grant.parse, grants)) for grants in grant_lists)

@@ -32,6 +32,10 @@ class Work:
         self._task = asyncio.create_task(self._run(batches))
 
     async def _run(self, batches: AsyncIterator[int]) -> None:
+        """Run the batches until they end, one fails or `stop` is called.
+
+        Record the progress, any error and the end time.
+        """
         try:
             async for number in batches:
                 self.done += number

@@ -18,6 +18,7 @@ from .overview import cluster_of
 
 @page("/cluster", "cluster.html")
 async def cluster(view: View) -> dict[str, Any]:
+    """Return the template values for the page of nodes. Raise PermissionDenied if the user may not see the nodes."""
     info = await cluster_of(view)
     if info is None:
         hint = view.identity._explain_denial(SEE, EVERYTHING, "ask an admin for the role monitor")
@@ -35,6 +36,7 @@ async def cluster(view: View) -> dict[str, Any]:
 
 def _assess_majority(info: ClusterInfo) -> tuple[str, str]:
     """Return a sentence on how many more nodes can fail, and its severity: "quiet", "good", "warn" or "bad"."""
+    # `spare` is how many more voters can fail before the majority is lost. It is negative if that has happened.
     voters, answering, spare = info.majority
     if voters == 1:
         return "Single node: while it is down, clients cannot publish or receive.", "quiet"

@@ -33,6 +33,7 @@ class Step(NamedTuple):
 
 @page("/jobs/{queue}/{offset:int}", "job.html")
 async def job(view: View, queue: str, offset: int) -> dict[str, Any]:
+    """Return the template values for a job's page: its arguments, history and result, and why it is waiting."""
     handle = view.client.job(f"{queue}/{offset}")
     details = await handle.describe()
     is_finished = details.status not in UNFINISHED
@@ -43,9 +44,11 @@ async def job(view: View, queue: str, offset: int) -> dict[str, Any]:
     )
     is_waiting = not is_finished and details.status != JobStatus.RUNNING
 
+    # A job that calls a pickled function shows the text of the call instead of its arguments.
     is_pickled = details.call and not str(details.task).startswith(FUNCTION)
+    # Hide the values of a command's environment variables. Arguments in which something was hidden cannot be edited.
     masked_arguments = mask_environment(details.task, details.arguments)
-    editable = (
+    editable_json = (
         None
         if masked_arguments is not details.arguments and masked_arguments != details.arguments
         else json_text(masked_arguments)
@@ -59,9 +62,9 @@ async def job(view: View, queue: str, offset: int) -> dict[str, Any]:
         "steps": [*_list_steps(details)],
         "arguments": details.call if is_pickled else "" if masked_arguments is None else value_text(masked_arguments),
         "debug": adapt_suggested_commands(f"penstock job debug {details.id}"),
-        "editable": editable,
+        "editable": editable_json,
         "copy": await view.fetch_once("copy", lambda: _describe_copy(view, queue, details))
-        if editable and masked_arguments is not None
+        if editable_json and masked_arguments is not None
         else None,
         "result": result,
         "first": await view.fetch_once("first", lambda: _find_first_error(handle))
@@ -73,13 +76,15 @@ async def job(view: View, queue: str, offset: int) -> dict[str, Any]:
 
 
 async def _format_result(handle: Any, details: JobDetails) -> str:
-    """Return the job's result as text. A result never changes, so the page reads it only once."""
+    """Return the job's result as text, or a message if the result is too large or has expired."""
     try:
-        await handle.wait(0)
+        await handle.wait(0)  # The job has finished, so this only fetches its outcome.
         size = len(handle.outcome.data or b"")
         if size > BYTES_MAX:
             return adapt_suggested_commands(f"{size:,} bytes: penstock job result {handle.id} prints them")
-        parts = flatten_result(details, result := handle.outcome.result())
+        result = handle.outcome.result()
+        # These are the items of a pickled result that can be read without unpickling. `...` means any other object.
+        parts = flatten_result(details, result)
         if any(value is not ... for value in parts.values()):
             return "\n".join(f"{key}: {'(an object)' if value is ... else repr(value)}" for key, value in parts.items())
         return value_text(result)
@@ -122,9 +127,11 @@ async def cancel(view: View, form: FormData, queue: str, offset: int) -> Done:
 
 @action("/jobs/{queue}/{offset:int}/retry")
 async def retry(view: View, form: FormData, queue: str, offset: int) -> Done:
+    """Submit a dead or cancelled job again. The form field `fresh` makes it start without its saved values."""
     job = view.client.job(f"{queue}/{offset}")
     fresh = bool(form.get("fresh"))
     details = await job.describe()
+    # A cancelled job is retried through a job array, whose `retry` can select jobs by status.
     if details.status == JobStatus.CANCELLED and not details.retried_as:
         (new_job,) = await view.client.job_array(job.id).retry(fresh=fresh, status=JobStatus.CANCELLED)
     else:

@@ -1,4 +1,8 @@
-"""The console page of a job array, which shows its statistics and timeline, and draws one square per job."""
+"""The console page of a job array, which shows its statistics and timeline, and draws one square per job.
+
+A span is a range of job offsets, as (first, count). A run (`Neighbours`) is a range of consecutive jobs with the same
+status. A block is an aligned range of BLOCK offsets. A study is a job array together with the statistics of its jobs.
+"""
 
 from __future__ import annotations
 
@@ -42,39 +46,51 @@ CSV_CHUNK_LINES: Final = 500  # The number of CSV lines to send in one chunk.
 
 @page("/jobs/{queue}/{parts}", "job_array.html")
 async def job_array(view: View, queue: str, parts: str) -> dict[str, Any]:
+    """Return the template values for the job array `queue`/`parts`, where `parts` lists offsets such as "0-9,20".
+
+    Raise NotFound if the array includes a job that does not exist yet.
+    """
     id = f"{queue}/{parts}"
     _, spans = parse_array_id(id)
     total = sum(count for _, count in spans)
-    last = max(map(sum, spans)) - 1
+    last = max(map(sum, spans)) - 1  # The highest offset in the array.
     info = await view.describe_as(queue, QUEUE)
     # The cached info may be stale, so ask the broker again before failing.
     if last >= info.next and last >= (info := await view.client.describe(queue)).next:
         raise NotFound(f"job {queue}/{last} does not exist", f"there are {queue}/0 to {info.next - 1}")
 
     has_durations = view.arg("by") == "duration" and total <= SQUARES_MAX
+    # In a large array, a square covers a whole number of blocks. `-(-a // b)` divides and rounds up.
     jobs_per_square = 1 if total <= SQUARES_MAX else -(-total // (SQUARES_MAX * BLOCK)) * BLOCK
-    failed: Sequence[Row] = ()
-    retried = (await view.sampler.fetch_cached(("statuses", queue), lambda: view.client.count_jobs(queue)))[RETRIED]
+    dead_rows: Sequence[Row] = ()
+    retried_count = (await view.sampler.fetch_cached(("statuses", queue), lambda: view.client.count_jobs(queue)))[
+        RETRIED
+    ]
 
+    # Get the statistics. They are None while they are still being read.
     try:
-        study = await study_of(view, queue, spans, retried)
+        study = await study_of(view, queue, spans, retried_count)
         is_reading = True
     except InvalidArgument:  # The broker is older than 0.4.0, and keeps no run records.
         study = None
         is_reading = False
+    # Each item is (first retried offset, count, offset of the first retry).
     retries = [] if study is None else study.summary.retries
 
     try:
+        # Draw the squares, and count the jobs by status.
         if jobs_per_square == 1:
+            # Each job gets a square, and a retried job is replaced by its latest retry.
             spans = latest_spans(study.summary, spans) if study is not None and retries else spans
             total = sum(count for _, count in spans)
             # Read the retried jobs too, since a few long ranges take fewer requests than many short ones.
             all_spans = merge_spans([*spans, *((first, count) for first, count, _ in retries)])
-            jobs = _order_by_spans(await _fetch_statuses(view, queue, all_spans, has_durations, retried), spans)
+            jobs = _order_by_spans(await _fetch_statuses(view, queue, all_spans, has_durations, retried_count), spans)
             squares = draw_by_duration(jobs) if has_durations else draw_by_status(jobs)
             counts = count_by_status(jobs)
-            failed = await _get_dead_rows(view, queue, jobs)
+            dead_rows = await _get_dead_rows(view, queue, jobs)
         else:
+            # Each square shows the worst status of many jobs. The retries are added to the array.
             spans = merge_spans([*spans, *((retry, count) for _, count, retry in retries)]) if retries else spans
             summaries = [
                 summary for span in spans for summary in await view.client._run(job_parts(queue, span, jobs_per_square))
@@ -85,6 +101,7 @@ async def job_array(view: View, queue: str, parts: str) -> dict[str, Any]:
         hint = f"upgrade it; `penstock job list {queue}` shows the jobs"
         raise InvalidArgument("this node is of an earlier release, which cannot show several jobs", hint) from error
 
+    # Count the jobs that have no result, by status.
     missing = {status: count for status, count in counts.items() if count and status not in (JobStatus.DONE, RETRIED)}
     has_retries = bool(retries or counts[RETRIED])
     command = f"penstock job result {shlex.quote(id)}{' --latest' if has_retries else ''} --csv study.csv"
@@ -106,7 +123,7 @@ async def job_array(view: View, queue: str, parts: str) -> dict[str, Any]:
         "statistics": "" if study is None else study.html,
         "is_reading": is_reading and study is None,
         "unfinished": sum(counts[status] for status in UNFINISHED),
-        "failed": failed,
+        "failed": dead_rows,
         "last": max(map(sum, spans)) - 1,
     }
 
@@ -115,6 +132,7 @@ def _order_by_spans(jobs: Sequence[Neighbours], spans: Sequence[Span]) -> list[N
     """Return the statuses of the jobs in `spans`, in that order. `jobs` has their statuses in offset order."""
     ordered = []
     for first, count in spans:
+        # Start with the run that contains `first`, and clip each run to the span.
         index = bisect_right(jobs, first, key=lambda run: run.first) - 1
         end = first + count
         while first < end:
@@ -158,7 +176,10 @@ def _split_into_blocks(spans: Sequence[Span]) -> Iterator[Span]:
 
 
 async def _get_dead_rows(view: View, queue: str, jobs: Sequence[Neighbours]) -> Sequence[Row]:
-    """Return the rows of the first dead jobs, with their errors."""
+    """Return the table rows of the first `ROWS` dead jobs, with their errors.
+
+    The rows are cached in the view, and fetched again only when those dead jobs change.
+    """
     dead = [
         offset for run in jobs if run.status == JobStatus.DEAD for offset in range(run.first, run.first + run.count)
     ]
@@ -170,7 +191,9 @@ async def _get_dead_rows(view: View, queue: str, jobs: Sequence[Neighbours]) -> 
 
 
 async def _fetch_dead_rows(view: View, queue: str, dead: Sequence[int]) -> Sequence[Row]:
+    """Fetch the table rows of the dead jobs whose sorted offsets are `dead`, and return them oldest first."""
     rows: list[JobRow] = []
+    # The search goes from newer to older jobs, and returns those with offsets below `after`.
     after = dead[-1] + 1 if dead else 0
     while dead and after > dead[0]:
         job_page = await view.client.search_jobs(queue, status=JobStatus.DEAD, limit=ROWS, after=after, arguments=True)
@@ -178,7 +201,7 @@ async def _fetch_dead_rows(view: View, queue: str, dead: Sequence[int]) -> Seque
         if job_page.next is None:
             break
         after = job_page.next
-    return [row_of(job, 0) for job in reversed(rows)]
+    return [row_of(job, 0) for job in reversed(rows)]  # Dead jobs have finished, so the current time is not needed.
 
 
 async def save(request: Request) -> Response:
@@ -189,9 +212,10 @@ async def save(request: Request) -> Response:
     table = (await jobs.latest() if view.arg("latest") else jobs)._table()
     with ExitStack() as stack:
         sheet = stack.enter_context(Spreadsheet())
-        while not table.over:
+        while not table.over:  # `over` is true once all rows have been read.
             rows = await view.client._run(table.more())
             await asyncio.to_thread(_add_rows, sheet, rows)
+        # Keep the spreadsheet open after this block. `stream_csv` closes it once it has been sent.
         resources = stack.pop_all()
 
     def stream_csv() -> Iterator[bytes]:
@@ -203,7 +227,8 @@ async def save(request: Request) -> Response:
     name = id.replace("/", "-")[:NAME_MAX]
     headers = {"Content-Disposition": f'attachment; filename="{name}.csv"'}
     if warning := "; ".join([*table.warnings, *table.notes, *sheet.warnings]):
-        headers["Penstock-Warning"] = warning.encode("unicode_escape").decode()  # It names the keys of results.
+        # Escape the warning, because it can name keys of results, which may contain any character.
+        headers["Penstock-Warning"] = warning.encode("unicode_escape").decode()
     return StreamingResponse(stream_csv(), media_type="text/csv", headers=headers)
 
 
@@ -217,8 +242,9 @@ router.add_route("/jobs/{queue}/{parts}/table.csv", save, methods=["GET"])
 
 @action("/jobs/{queue}/{parts}/retry")
 async def retry(view: View, form: FormData, queue: str, parts: str) -> Done:
+    """Retry the array's dead jobs. If that finishes quickly, the result links to the new jobs."""
     id = f"{queue}/{parts}"
-    links: list[str] = []
+    links: list[str] = []  # Receives the link to the new jobs once `work` has created them.
 
     async def work() -> AsyncIterator[int]:
         new_jobs = await view.client.job_array(id).retry()

@@ -69,11 +69,13 @@ class Row(NamedTuple):
 
 @page("/jobs", "jobs.html")
 async def jobs(view: View) -> dict[str, Any]:
+    """Return the template values for the search page: the matching jobs, or a list of queues if none is chosen."""
     counts = await view.sampler.overview()
     queue = view.arg("queue")
     common = {"queue": queue, "periods": PERIODS}
     if not queue:
         used_queues = [stats for stats in counts.queues.values() if stats.kind == QUEUE and stats.published]
+        # List the queues with the most dead jobs first, then by unfinished jobs and by finished jobs.
         used_queues.sort(
             key=lambda stats: (
                 -stats.dead,
@@ -95,9 +97,11 @@ async def jobs(view: View) -> dict[str, Any]:
         "actions": [verb for verb, allowed in ACTION_STATUSES.items() if view.arg("status") in ("", *allowed)],
         "found": job_page,
         "rows": [row_of(job, now) for job in job_page.jobs],
+        # The number of jobs that have been submitted since the page was opened.
         "newer": queue_counts.published - view.get_or_create("published", lambda: queue_counts.published)
         if queue_counts
         else 0,
+        # The task names of the listed jobs. For a call such as "f(1)", the name is "f".
         "tasks": sorted({job.call.partition("(")[0] if job.call else job.task for job in job_page.jobs if job.task}),
     }
 
@@ -107,6 +111,7 @@ async def _search_jobs(view: View, queue: str) -> JobPage:
     job_filter = view.get_or_create("wanted", lambda: parse_filter(view.args))
 
     async def search() -> JobPage:
+        # "place" is set by the first search. It makes each refresh start at the same job, even if newer jobs exist.
         after = view.state.get("place", view.number("after") or None)
         job_page = await view.client.search_jobs(queue, limit=ROWS, after=after, arguments=True, **job_filter)
         if job_page.jobs and job_filter.get("status") not in TRANSIENT_STATUSES:
@@ -121,11 +126,12 @@ async def _search_jobs(view: View, queue: str) -> JobPage:
 
 
 async def _count_matches(view: View, queue: str, statuses: Mapping[str, int]) -> Matches | None:
-    """Count the jobs that match the page's filters, continuing at each refresh.
+    """Count the jobs that match the page's filters, continuing the count at each refresh.
 
-    Return None if they cannot be counted.
+    `statuses` has the queue's number of jobs for each status. Return None if the broker is too old to count matches.
     """
-    job_filter: JobFilter = view.state["wanted"]
+    job_filter: JobFilter = view.state["wanted"]  # `_search_jobs` has stored the filter.
+    # If only the status is filtered, add up the known counts. Without any filter, add up all statuses.
     if not job_filter.keys() - {"status"}:
         return Matches(
             sum(statuses.get(status, 0) for status in SEARCHED.get(job_filter.get("status") or "", statuses))
@@ -133,7 +139,8 @@ async def _count_matches(view: View, queue: str, statuses: Mapping[str, int]) ->
 
     matches: Matches = view.state.get("matches", Matches())
     for _ in range(MATCH_REQUESTS):
-        if matches.request_count == MATCH_REQUESTS_MAX or (matches.request_count and matches.after is None):
+        is_finished = matches.request_count == MATCH_REQUESTS_MAX or (matches.request_count and matches.after is None)
+        if is_finished:
             break
         try:
             count, after = await view.client._run(count_matches(queue, job_filter, matches.after))
@@ -203,6 +210,7 @@ async def _act_on_matches(view: View, verb: str, queue: str, job_filter: JobFilt
 async def _fetch_pages(
     view: View, queue: str, job_filter: JobFilter, arguments: bool = False
 ) -> AsyncIterator[JobPage]:
+    """Yield the pages of the queue's jobs that match the filter, newest first. `arguments` includes their arguments."""
     after: int | None = None
     while True:
         job_page = await view.client.search_jobs(queue, limit=ITEMS_MAX, after=after, arguments=arguments, **job_filter)
@@ -220,14 +228,14 @@ async def download(request: Request) -> Response:
     first_page = await anext(pages)  # Fetch the first page now, so that an error is raised before the response starts.
 
     async def lines() -> AsyncIterator[str]:
+        """Yield the JSON lines of all pages, fetching the results of `RESULTS_PER_FETCH` jobs at a time."""
         job_page = first_page
         while True:
             for start in range(0, len(job_page.jobs), RESULTS_PER_FETCH):
                 chunk = job_page.jobs[start : start + RESULTS_PER_FETCH]
                 outcomes = await _fetch_outcomes(view, chunk)
-                yield await run_conversion(
-                    sum(len(outcome.data or b"") for outcome in outcomes), partial(_format_lines, chunk, outcomes)
-                )
+                result_bytes = sum(len(outcome.data or b"") for outcome in outcomes)
+                yield await run_conversion(result_bytes, partial(_format_lines, chunk, outcomes))
             if job_page.next is None:
                 return
             job_page = await anext(pages)

@@ -41,6 +41,7 @@ NOTABLE: Final = (
 
 @page("/", "overview.html")
 async def overview(view: View) -> dict[str, Any]:
+    """Return the template values for the home page: totals, alerts, the busiest queues, pools and recent events."""
     counts, cluster, pools, events = await asyncio.gather(
         view.sampler.overview(),
         cluster_of(view),
@@ -52,6 +53,7 @@ async def overview(view: View) -> dict[str, Any]:
         *find_pool_alerts(pools),
         *find_queue_alerts(counts.queues.values()),
     ]
+    # Choose the busiest queues once, so that the rows stay in place while the page is open.
     busiest = view.get_or_create(
         "busiest", lambda: [row.name for row in nlargest(QUEUES_MAX, counts.queues.values(), key=_activity)]
     )
@@ -62,7 +64,7 @@ async def overview(view: View) -> dict[str, Any]:
         "done": counts._done_counts(),
         "queues": sum(row.kind == QUEUE for row in counts.queues.values()),
         "topics": sum(row.kind == TOPIC for row in counts.queues.values()),
-        "room": min(free_bytes, default=None),
+        "room": min(free_bytes, default=None),  # The free disk space of the fullest node.
         "low_room": LOW_DISK_BYTES,
         "chart": chart_of(samples),
         "alerts": await asyncio.gather(*(_explain_alert(view, alert) for alert in alerts[:ALERTS_MAX])),
@@ -73,7 +75,7 @@ async def overview(view: View) -> dict[str, Any]:
         "may_wait": may_wait,
         "pools": pools,
         "lost": [period for period in await fetch_ended_pools(view) if period.how == "lost"][:ALERTS_MAX],
-        "studies": await recent_studies(view, [*counts.queues.values()], ALERTS_MAX),
+        "studies": await recent_studies(view, [*counts.queues.values()], ALERTS_MAX),  # The newest job arrays.
         "events": events[:EVENTS_MAX],
     }
 

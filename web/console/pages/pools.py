@@ -19,15 +19,23 @@ ENDED_MAX = 50  # The most pools that are listed after they have stopped or were
 
 @page("/pools", "pools.html")
 async def pools(view: View) -> dict[str, Any]:
+    """Return the template values for the running and recently stopped pools.
+
+    The query argument `match` filters them by pool name, host or queue.
+    """
     running = await view.sampler.fetch_cached("pools", view.client.pools)
-    fits = make_name_filter(view.arg("match"))
-    rows = [pool for pool in running if fits(pool.name) or fits(pool.host) or any(map(fits, pool.queues))]
+    matches_filter = make_name_filter(view.arg("match"))
+    rows = [
+        pool
+        for pool in running
+        if matches_filter(pool.name) or matches_filter(pool.host) or any(map(matches_filter, pool.queues))
+    ]
     rows.sort(key=lambda pool: (pool.name, pool.host, pool.pid))
     now_ms = time.time() * 1000
     ended = [
         pool
         for pool in await fetch_ended_pools(view)
-        if fits(pool.name) or fits(pool.host) or any(map(fits, pool.queues))
+        if matches_filter(pool.name) or matches_filter(pool.host) or any(map(matches_filter, pool.queues))
     ]
     return {
         "may_drain": lambda pool: all(view.may("pause", queue) for queue in pool.queues),

@@ -41,15 +41,18 @@ GROUPS_FROM: Final = 200  # With this many queues or more, the list is grouped b
 
 @page("/queues", "queues.html")
 async def queues(view: View) -> dict[str, Any]:
+    """Return the template values for one page of the list of queues, filtered, sorted and possibly grouped."""
     counts = await view.sampler.overview()
     order = parse_order(view, "oldest_s", SORTS)
     all_queues = [row for row in counts.queues.values() if row.kind == QUEUE]
+    # Unless the query says otherwise, group by name prefix if there are many queues and no name filter.
     is_grouped = view.arg("group", "1" if len(all_queues) >= GROUPS_FROM and not view.arg("match") else "") == "1"
+    # Choose the rows once, so that they stay in place while the page is open. Only their counts are refreshed.
     rows = view.get_or_create("rows", lambda: _select_rows(all_queues, view.args, order, is_grouped))
-    part = view.get_or_create("part", lambda: part_of([*rows], view.number("start")))
+    current_page = view.get_or_create("part", lambda: part_of([*rows], view.number("start")))
     return {
-        "rows": [_sum_counts(name, rows[name], counts) for name in part.rows],
-        "part": part,
+        "rows": [_sum_counts(name, rows[name], counts) for name in current_page.rows],
+        "part": current_page,
         "size": len(all_queues),
         "found": sum(map(len, rows.values())),
         "states": {key: label for key, (label, _) in STATES.items()},
@@ -68,6 +71,7 @@ def _select_rows(
     matches = _filter_rows(rows, args)
     if not is_grouped:
         return {stats.name: (stats.name,) for stats in sort_rows(matches, *order)}
+    # The groups are formed after the part of the name filter that precedes its first wildcard.
     prefix = args.get("match", "").partition("*")[0].partition("?")[0]
     groups = group_by_prefix(matches, prefix)
     totals = [total_of(name, group) for name, group in groups.items()]
@@ -127,6 +131,7 @@ async def _retry_all(view: View, name: str) -> AsyncIterator[int]:
 
 @page("/queues/{name}", "queue.html")
 async def queue(view: View, name: str) -> dict[str, Any]:
+    """Return the template values for a queue's page: its counts, charts, options, next messages and errors."""
     counts = await view.sampler.overview()
     info = await view.describe_as(name, QUEUE)
     pools = await view.sampler.fetch_cached("pools", view.client.pools)
@@ -135,7 +140,7 @@ async def queue(view: View, name: str) -> dict[str, Any]:
         "counts": counts.queues.get(name),
         "chart": chart_of(view.sampler.samples, name),
         "day": await day_chart(view, name),
-        "studies": await studies_in(view, name, 5),
+        "studies": await studies_in(view, name, 5),  # The queue's five newest job arrays.
         "fields": fields_of(info.options, info.overrides),
         "pools": [pool for pool in pools if name in pool.queues],
         "messages": await _peek_messages(view, name),

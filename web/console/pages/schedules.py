@@ -34,14 +34,15 @@ MISSED: Final = {"once": "create one job in total", "all": "create one job for e
 
 @page("/schedules", "schedules.html")
 async def schedules(view: View) -> dict[str, Any]:
+    """Return the template values for one page of the schedules whose name or queue contains the argument `match`."""
     infos = await view.sampler.fetch_cached("schedules", view.client.schedules.list)
     search = view.arg("match").lower()
-    part = part_of(
+    current_page = part_of(
         [info for info in infos if search in info.name.lower() or search in info.queue.lower()], view.number("start")
     )
     return {
-        "part": part,
-        "statuses": await _fetch_statuses(view, [info.last_job for info in part.rows if info.last_job]),
+        "part": current_page,
+        "statuses": await _fetch_statuses(view, [info.last_job for info in current_page.rows if info.last_job]),
         "size": len(infos),
         "when": _format_timing,
         "words": _explain_cron,
@@ -66,6 +67,7 @@ async def _fetch_status(view: View, job: str) -> str:
 
 @page("/schedules/{name}", "schedule.html")
 async def schedule(view: View, name: str) -> dict[str, Any]:
+    """Return the template values for a schedule's page: its timing, its next due times and its job's arguments."""
     info = await view.client.schedules.get(name)
     masked_body = _mask_body(info)
     return {
@@ -75,6 +77,7 @@ async def schedule(view: View, name: str) -> dict[str, Any]:
         "upcoming": _list_due_times(info),
         "body": body_text(masked_body or info.body or b"", 4000),
         "task": info.headers.get(TASK),
+        # Arguments with masked environment variables cannot be edited.
         "editable": None if masked_body else _format_editable(info),
         "missed": MISSED,
         "now_ms": time.time() * 1000,
@@ -148,10 +151,12 @@ async def change(view: View, form: FormData, name: str) -> Done:
     if bool(fields["cron"]) == bool(fields["every"]):
         raise InvalidArgument("a schedule has either a cron line or an interval", "fill in one of them")
 
+    # Start with the options of the schedule's jobs, and override them with the form. An empty field unsets an option.
     options = to_client_options(options_of(info.headers, info.properties)) | {
         name: value or None for name, value in fields.items()
     }
     options |= {"tz": fields["tz"] or "UTC", "missed": fields["missed"] or "once", "overlap": "overlap" in form}
+    # Use the form's arguments only if the user has edited them. Otherwise keep the stored body.
     if "arguments" in form and str(form["arguments"]).replace("\r\n", "\n").strip() != _format_editable(info):
         options["args"] = json_argument(form)
     else:
@@ -159,7 +164,8 @@ async def change(view: View, form: FormData, name: str) -> Done:
 
     await view.client.schedules.add(name, **options, replace=True)
     # Keep a manual pause. A schedule that paused itself resumes, since the change may have fixed the cause.
-    if is_paused := info.paused and not info.reason:
+    is_paused = info.paused and not info.reason
+    if is_paused:
         await view.client.schedules.pause(name)
     return Done(f"The schedule {name} was changed{', and is still paused' if is_paused else ''}.")
 

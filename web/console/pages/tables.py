@@ -33,9 +33,14 @@ async def tables(view: View) -> dict[str, Any]:
 
 @page("/tables/{name}", "table.html")
 async def table(view: View, name: str) -> dict[str, Any]:
+    """Return the template values for a table's page: its options and one page of rows.
+
+    The rows are None if the user may not read them.
+    """
     info: TableInfo = await view.describe_as(name, TABLE)
     rows: list[Row] | None = None
     if view.may("rows_scan", name):
+        # Fetch one extra row, to find out whether there is a next page.
         scan = view.client.table(name).scan(view.arg("prefix"), view.args.get("after", ""), limit=ROWS + 1)
         rows = [row async for row in scan]
     return {

@@ -31,19 +31,22 @@ ENDS: Final[Mapping[str, Start]] = {"earliest": "earliest", "latest": "latest"}
 
 @page("/topics", "topics.html")
 async def topics(view: View) -> dict[str, Any]:
+    """Return the template values for one page of the list of topics, filtered and sorted as the query says."""
     counts = await view.sampler.overview()
-    fits = make_name_filter(view.arg("match"))
+    matches_filter = make_name_filter(view.arg("match"))
     order = parse_order(view, "name", SORTS)
     all_topics = [row for row in counts.queues.values() if row.kind == TOPIC]
+    # Choose the rows once, so that they stay in place while the page is open.
     names = view.get_or_create(
-        "rows", lambda: [row.name for row in sort_rows(filter(lambda row: fits(row.name), all_topics), *order)]
+        "rows",
+        lambda: [row.name for row in sort_rows(filter(lambda row: matches_filter(row.name), all_topics), *order)],
     )
 
-    part = view.get_or_create("part", lambda: part_of(names, view.number("start")))
-    visible = [name for name in part.rows if name in counts.queues]
+    current_page = view.get_or_create("part", lambda: part_of(names, view.number("start")))
+    visible = [name for name in current_page.rows if name in counts.queues]
     infos = await asyncio.gather(*(_describe_topic(view, name) for name in visible))
     rows = [(counts.queues[name], info) for name, info in zip(visible, infos, strict=True) if info is not None]
-    return {"rows": rows, "part": part, "size": len(all_topics), "sorted": order}
+    return {"rows": rows, "part": current_page, "size": len(all_topics), "sorted": order}
 
 
 async def _describe_topic(view: View, name: str) -> TopicInfo | None:
@@ -56,8 +59,13 @@ async def _describe_topic(view: View, name: str) -> TopicInfo | None:
 
 @page("/topics/{name}", "topic.html")
 async def topic(view: View, name: str) -> dict[str, Any]:
+    """Return the template values for a topic's page: its counts, charts, options and one page of messages.
+
+    The messages are None if the user may not read them.
+    """
     counts = await view.sampler.overview()
     info: TopicInfo = await view.describe_as(name, TOPIC)
+    # By default, show the messages that were the newest when the page was opened.
     start = view.arg("from") or view.get_or_create("start", lambda: str(max(info.first, info.next - MESSAGES)))
     messages = (
         await _read_messages(view, name, _parse_start({**view.args, "from": start}, "from"))

@@ -21,16 +21,22 @@ AUDIT_RECORDS_MAX: Final = 200  # The number of audit records to show.
 
 @page("/users", "users.html")
 async def users(view: View) -> dict[str, Any]:
+    """Return the template values for the users, roles and connected clients. Only admins get any rows.
+
+    The query argument `match` filters the users and clients.
+    """
     is_admin = view.may("users")
     has_users = view.has_users
-    fits = make_name_filter(view.arg("match"))
+    matches_filter = make_name_filter(view.arg("match"))
     infos = await view.client.users.list() if is_admin and has_users else []
     clients = await view.client.users.clients() if is_admin else []
     clients = [
-        client for client in clients if fits(client.name) or fits(client.user or "") or fits(client.address or "")
+        client
+        for client in clients
+        if matches_filter(client.name) or matches_filter(client.user or "") or matches_filter(client.address or "")
     ]
     return {
-        "rows": [info for info in infos if fits(info.name)],
+        "rows": [info for info in infos if matches_filter(info.name)],
         "roles": await view.client.users.roles() if is_admin and has_users else [],
         "clients": part_of(clients, view.number("start")),
         "is_admin": is_admin,
@@ -40,10 +46,12 @@ async def users(view: View) -> dict[str, Any]:
 
 @page("/users/{name}", "user.html")
 async def user(view: View, name: str) -> dict[str, Any]:
+    """Return the template values for a user's page, with the roles and tokens. Only admins may see other users."""
     is_self = name == view.identity.user
     is_admin = view.may("users")
     if not is_self and not is_admin:
         raise NotFound(f"you may not see the user {name!r}", "ask an admin")
+    # Only admins may look up users, so other users get what the broker has reported about their own login.
     info = await view.client.users.get(name) if is_admin else UserInfo(name, view.identity.roles, False)
     return {
         "it": info,

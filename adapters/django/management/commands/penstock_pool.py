@@ -46,18 +46,22 @@ class Command(BaseCommand):
         super().run_from_argv(argv)
 
     def handle(self, *arguments: str, **options: Any) -> None:
+        """Check the project, and run a pool in the foreground, with a thread that submits the jobs left in the outbox.
+
+        `arguments` are the options that Django does not know, which go to `penstock pool start`.
+        """
         for word in arguments:
             if (name := word.partition("=")[0]) in ("--tasks", "--detach"):
                 raise CommandError(
                     f"penstock_pool has no option {name}: it runs the project's tasks in the foreground."
                 )
 
-        leave_process_one()
+        leave_process_one()  # As PID 1 of a container, continue in a child, so that the parent can reap orphans.
         _check_outbox()
         _load_tasks()
         endpoints = _share_connection(options["endpoint"])
         connections.close_all()
-        if own_main.is_trial:
+        if own_main.is_trial:  # A running pool only wants to know whether the new code can be loaded.
             return
 
         sweeper = Sweeper()
@@ -81,6 +85,10 @@ def _check_outbox() -> None:
 
 
 def _load_tasks() -> None:
+    """Import the project's tasks, and pass the settings module on to the worker processes.
+
+    Raise CommandError if that fails, or if the project has neither tasks nor handlers.
+    """
     if not settings.SETTINGS_MODULE:
         raise CommandError("Worker processes need DJANGO_SETTINGS_MODULE to set Django up.")
     os.environ["DJANGO_SETTINGS_MODULE"] = settings.SETTINGS_MODULE
@@ -96,7 +104,12 @@ def _load_tasks() -> None:
 
 
 def _share_connection(endpoints: list[str] | None) -> list[str]:
-    """Make the pool and the default client use the same broker. Return the `pool start` options that select it."""
+    """Make the pool and the default client use the same broker. Return the `pool start` options that select it.
+
+    `endpoints` come from the command line, and override the default client's. A token is passed to the pool in the
+    environment.
+    """
+    # `defaults.settings` is what the project has given to `set_default_client`: a client, or options for one.
     client_options = {} if isinstance(defaults.settings, Client) else dict(defaults.settings)
     if endpoints:
         client_options["endpoint"] = endpoints
