@@ -41,7 +41,9 @@ def drop_random_hash(code: CodeType) -> CodeType:
 def list_declarations(cls: Any, names: Set[str], had_copies: bool) -> list[object]:
     """Return what code with these variable and attribute names may see of a class, beyond its attributes.
 
-    `had_copies` says that 0.8.0 sent the class with copies of the markers of `dataclasses`, such as `MISSING`.
+    These are its annotations, docstring and pydantic decorators, and its enum members or the order of its attributes.
+    `had_copies` says that 0.8.0 sent the class with copies of the markers of `dataclasses`, such as `MISSING`. If that
+    matters to the code, the string "markers" is added, so that the results of that release are not reused.
     """
     declarations = [*_list_descriptions(cls, names), *_list_decorators(cls)]
     declarations += _list_members(cls, names) if issubclass(cls, Enum) else _list_order(cls, names)

@@ -3,6 +3,9 @@
 The parts are the function's bytecode and closure, the globals that it uses, and the syntax trees of the program's own
 modules that it can reach. The script counts only through the functions and globals that are used, so that an edit of
 the rest changes nothing. Installed libraries count only by name.
+
+`Doubt` is raised if the code may depend on something that cannot be found. A *label* is the name of a part or of a
+namespace, as users see it. A *query* is a string such as "x > @LIMIT", with which pandas reads a variable by name.
 """
 
 from __future__ import annotations
@@ -119,22 +122,31 @@ class Fingerprint:
     def __init__(
         self, function: Any, scope: Scope, label: str = "the function", callee: Set[str] | None = None
     ) -> None:
+        """Follow all references from `function`, and compute its parts and its digest."""
         walker = _CodeWalker(scope, callee)
         self.parts = walker.parts_of(function, label)
-        self._written = walker.written
+        self._written = walker.written  # the names that occur in the user's code
         self.digest = digest_of_parts(self.parts)
         self.function = function
+        # `_unread` has the globals that a query could read, but that are not among the parts.
         self._scope, self._sentinels, self._unread = scope, walker.sentinels, walker.unread_globals()
         self._argument_digests: dict[object, bytes] = {}  # the digests of the classes and functions in arguments
         self.argument_code: dict[object, bytes] = {}  # the same for the arguments of the latest call
 
     def of_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any], needs_unordered: bool = True) -> Digests:
-        """Return the digests of a call's arguments. Raises Doubt."""
+        """Return the digests of a call's arguments. Raises Doubt.
+
+        Without `needs_unordered`, the digest that ignores the order of dictionaries is just a copy of the ordered one.
+        """
         self.argument_code = {}
+        # The order of the keywords counts only if the function can see it, through `**kwargs`.
         names = [*kwargs] if len(kwargs) > 1 and self._sees_order_of_keywords else sorted(kwargs)
-        digest, is_plain, has_order = self._digest_flat((len(args), *args, *names, *map(kwargs.get, names)), False)
+        flat = (len(args), *args, *names, *map(kwargs.get, names))
+        digest, is_plain, has_order = self._digest_flat(flat, False)
         if not needs_unordered or not (has_order or (kwargs and names != sorted(names))):
             return Digests(digest, is_plain, digest)
+
+        # The order of a dictionary or of the keywords has affected the digest, so compute another that ignores it.
         names.sort()
         return Digests(
             digest, is_plain, self._digest_flat((len(args), *args, *names, *map(kwargs.get, names)), True)[0]
@@ -155,13 +167,21 @@ class Fingerprint:
             return True
 
     def _digest_flat(self, flat: tuple[Any, ...], ignores_order: bool) -> tuple[bytes, bool, bool]:
+        """Return the digest of some values, whether they are plain data, and whether they contain ordered items.
+
+        Raises Doubt if a value has no digest, or if it is a query that reads a global outside the fingerprint.
+        """
+        # Simple values such as numbers and strings have a faster digest. It does not look for queries.
         if not self._unread and (digest := digest_of_atoms(flat)) is not None:
             return digest, True, False
+
         walker = _ArgumentWalker(self._digest_code, self._sentinels, ignores_order)
         with doubt_on_error("an argument"):
             digest = walker.digest(flat)
+        # Release 0.8.0 sent a dataclass with a `default_factory` incorrectly, so its results must not match.
         if not self._scope.is_versioned and not self._scope.task_module and any(map(_is_class_with_factory, flat)):
             digest = combine_digests("markers", [digest])  # The code can call a class that it gets, without naming it.
+
         # Such a global is not sent with the call, so the worker has whatever value an earlier call has left there.
         if queried_names := self._unread.intersection(find_query_variables(walker.queries)):
             raise Doubt(f"a query in its arguments reads the global {min(queried_names)}")
@@ -201,12 +221,12 @@ class _CodeWalker(Digester):
         self._is_argument = callee is not None
         self._scope = scope
         self.sends_definitions = not scope.task_module
+        # The top-level package of the task counts as the user's code even if it is installed.
         self._package = _name_of(sys.modules.get(scope.task_module)).partition(".")[0] if scope.task_module else ""
         self._parts: Parts = {}
-        self._pending_globals: deque[tuple[dict[str, Any], str]] = (
-            deque()
-        )  # globals still to visit, as (namespace, name)
-        self._visited: set[tuple[int, str]] = set()
+        # the globals that are still to be digested, as (namespace, name)
+        self._pending_globals: deque[tuple[dict[str, Any], str]] = deque()
+        self._visited: set[tuple[int, str]] = set()  # the globals that were ever queued, as (id of namespace, name)
         self._labels: dict[int, str] = {}  # by the id of a namespace
         self._loaded: dict[str, str] = {}  # the labels of the user's modules that were reached, by their names
         self._modules: list[dict[str, Any]] = []  # the namespaces of the user's modules that are used as objects
@@ -216,13 +236,20 @@ class _CodeWalker(Digester):
         self._queried: list[dict[str, Any]] = []  # the namespaces of the functions that may run a query of pandas
 
     def parts_of(self, value: Any, label_of_value: str) -> Parts:
+        """Return the digests of a value, of the globals that it reaches and of the user's modules, by their labels.
+
+        If the scope is versioned, the value itself is the only part.
+        """
         if isinstance(value, ModuleType):  # The code that receives a module may use any of its attributes.
             self._names |= _ANY_ATTRIBUTE
         if type(value) is FunctionType and not self._is_argument:
             self._named.add(value.__name__)
+
         with doubt_on_error(label_of_value):
             self._parts[label_of_value] = self.digest(value)
+
         if not self._scope.is_versioned:
+            # Digesting a global may queue more globals. When the queue is empty, each `_add_...` method may refill it.
             while (
                 self._pending_globals
                 or self._add_attributes()
@@ -245,6 +272,10 @@ class _CodeWalker(Digester):
         )
 
     def of_code(self, value: FunctionType | type | ModuleType) -> bytes:
+        """Return the digest of a module, a class or a function. The code of libraries counts only by its name.
+
+        Raises Doubt for a function that imports modules by name.
+        """
         if isinstance(value, ModuleType):
             namespace = attributes_of(value)
             # A package without `__init__.py` has no code of its own, but the user's modules may be its attributes.
@@ -253,6 +284,7 @@ class _CodeWalker(Digester):
             self._modules.append(namespace)
             return combine_digests(f"module {self._label(namespace)}", ())
 
+        # A class that is written in C (static), or anything that can be imported from a library, counts by its name.
         home = attributes_of(sys.modules.get(value.__module__))
         is_static = isinstance(value, type) and not value.__flags__ & _HEAP_TYPE
         is_own = bool(home) and self._reach(home)
@@ -262,10 +294,12 @@ class _CodeWalker(Digester):
             self._packages.add(str(value.__module__).partition(".")[0])
             return combine_digests(name, ())
 
+        # Anything else counts by its contents.
         name = f"{self._label(home) if is_own else value.__module__}:{value.__qualname__}"
         if isinstance(value, type):
             return namesakes.record_class(value, self._digest_class(value, name))
-        if definitions.is_dispatcher(value):  # Its closure has a cache, and its module is part of `name`.
+        # A `singledispatch` function counts by its implementations. Its closure has a cache, and `name` has its module.
+        if definitions.is_dispatcher(value):
             implementations, attributes = definitions.dispatcher_state(value)
             return self.of_all(name, implementations, [item for item in attributes.items() if item[0] != "__module__"])
         return self._digest_function(value, name)
@@ -279,10 +313,16 @@ class _CodeWalker(Digester):
         return self.of_all(name, type(cls), cls.__bases__, attributes)
 
     def _digest_function(self, function: FunctionType, name: str) -> bytes:
+        """Return the digest of a function's closure, defaults, attributes and bytecode.
+
+        For the user's own function, also queue the globals that it uses. In a versioned scope, no globals are queued,
+        and only the bytecode of lambdas counts.
+        """
         code = function.__code__
         namespace = function.__globals__
         cells = [_read_cell(cell) for cell in function.__closure__ or ()]
         values = self.of_all(name, cells, function.__defaults__, function.__kwdefaults__, vars(function))
+
         if self._scope.is_versioned and code.co_name != "<lambda>":
             return values
         if not self._scope.is_versioned and self._reach(namespace):
@@ -293,8 +333,12 @@ class _CodeWalker(Digester):
         return combine_digests(name, [values, _digest_of_bytecode(drop_random_hash(code))])
 
     def _follow(self, code: CodeType, namespace: dict[str, Any]) -> None:
-        """Record the globals, attributes and imports that one of the user's functions uses."""
-        used, names = _names_in(code)
+        """Record the globals, attributes and imports that one of the user's functions uses, and queue these globals.
+
+        Raises Doubt if the function can reach code or variables without naming them.
+        """
+        used, names = _names_in(code)  # the globals that it loads, and all its global and attribute names
+        # A builtin such as `eval` does not count if a global of the same name hides it.
         opaque = _OPAQUE_BUILTINS.intersection(used).difference(namespace) | _OPAQUE_NAMES & names
         if opaque or {"sys", "modules"} <= names:
             name = min(opaque, default="sys.modules")
@@ -302,7 +346,7 @@ class _CodeWalker(Digester):
         if {"sys", "path"} <= names and (missing := [name for name in imports_of(code) if not _can_import(name)]):
             raise Doubt(f"{code.co_qualname} imports {min(missing)} from a directory that it adds to sys.path")
 
-        if LOOK_UPS & names:
+        if LOOK_UPS & names:  # The function may run a query.
             if _builds_reference(code):
                 raise Doubt(f"{code.co_qualname} builds a query that may read any variable")
             self._queried.append(namespace)
@@ -338,10 +382,16 @@ class _CodeWalker(Digester):
         return bool(self._pending_globals)
 
     def _add_declarations(self) -> bool:
-        """Add the declarations of the script's classes, and return whether they have led to further globals."""
+        """Add a part for the declarations of each of the script's classes, and return whether globals were queued.
+
+        Declarations are what a class has besides its attributes, such as annotations and a docstring. They count only
+        if the code can see them. An evaluator is a function such as `get_type_hints`, which reads the globals in
+        annotations.
+        """
         while self._classes:
             cls = self._classes.pop(0)
-            with doubt_on_error(label := f"the declaration of {cls.__qualname__}"):
+            label = f"the declaration of {cls.__qualname__}"
+            with doubt_on_error(label):
                 if hinted := self._scope.select_hinted(cls):
                     self.written.add("get_type_hints")  # The evaluator may be in code that this walk does not reach.
                     # The fields of a pydantic model already count with their evaluated annotations.
@@ -351,9 +401,13 @@ class _CodeWalker(Digester):
         return bool(self._pending_globals)
 
     def _add_signatures(self) -> bool:
-        """Add the annotations of the functions that an evaluator may get, and return whether they lead to globals."""
+        """Add a part for the annotations of the script's functions, and return whether globals were queued.
+
+        This happens only if the code uses an evaluator of annotations, such as `get_type_hints`.
+        """
         while self._functions and self.written & (EVALUATORS - {"TypeAdapter"}):
             name = (function := self._functions.pop(0)).__name__
+            # A function that is only ever called by its global name cannot be passed to an evaluator.
             is_only_called = name in self._named and not any(name in _find_passed_globals(code) for code in self._codes)
             if not is_only_called or function.__globals__.get(name) is not function:
                 with doubt_on_error(label := f"the declaration of {name}"):
@@ -372,23 +426,31 @@ class _CodeWalker(Digester):
                 self._visit(main, name)
 
     def _add_settings(self) -> bool:
-        """Visit the globals that the user's modules pass to calls when they are imported, as in `random.seed(SEED)`."""
+        """Queue the globals that the user's modules pass to calls on import, as in `random.seed(SEED)`.
+
+        Return whether any globals are queued.
+        """
         for name, source in sorted(read_loaded_sources(self._loaded.keys() - {self._scope.task_module}).items()):
             namespace = attributes_of(sys.modules[name])
             used = _names_in_calls(source.text)
-            self._names |= {"argv"}.intersection(used)
+            self._names |= {"argv"}.intersection(used)  # Reading `sys.argv` makes the command line count.
             for variable in used:
+                # Only simple values count. `self` is just a default that is not a simple value.
                 if type(namespace.get(variable, self)) in ATOMS:
                     self._visit(namespace, variable)
         return bool(self._pending_globals)
 
     def _reach(self, namespace: dict[str, Any]) -> bool:
-        """Record that code from this namespace is used, and return whether it is the user's own code."""
+        """Record that code from this namespace is used, and return whether it is the user's own code.
+
+        A compiled extension that the user has built counts as a library, but the digest of its file becomes a part.
+        """
         name = str(namespace.get("__name__"))
         path = namespace.get("__file__")
         if attributes_of(sys.modules.get(name)) is not namespace:  # The code was generated, or loaded from a path.
             return True
 
+        # The script counts only through its functions and globals, unless it is a task's module, which pools import.
         if name == "__main__" and self._scope.task_module != name:
             return True
         if name == "__main__" or (isinstance(path, str) and modules.is_own(name, path, self._package)):
@@ -406,15 +468,20 @@ class _CodeWalker(Digester):
         if id(namespace) not in self._labels:
             name = str(namespace.get("__name__"))
             if attributes_of(module := sys.modules.get(name)) is not namespace:
-                name = f"{name} ({len(self._labels)})"
+                name = f"{name} ({len(self._labels)})"  # The namespace is not a module's, so its name may be taken.
             elif name == self._scope.task_module:
                 name = _name_of(module)
             self._labels[id(namespace)] = "the script" if name == "__main__" else name
         return self._labels[id(namespace)]
 
     def _add_sources(self) -> None:
+        """Add a part for the source of each of the user's modules that the code can reach, and for the command line.
+
+        The command line counts only if the code may read it. Raises Doubt if a source cannot be read, or if a module
+        may run any code.
+        """
         sources = self._scope.read({*self._loaded, *self._imported} - {"__main__"})
-        roots: Sources = {}
+        roots: Sources = {}  # the modules whose code was reached
         for name, label in self._loaded.items():
             source = script() if name == "__main__" else sources.get(name)
             if source is None:
@@ -427,6 +494,7 @@ class _CodeWalker(Digester):
             if match := _OPAQUE_IMPORT.search(_normalize_source(source.text)):
                 raise Doubt(f"the module {name} uses {match[1].decode()}, so it may run any code")
 
+        # Add all that these modules import. A pickle may name any module, so all modules count if the code loads one.
         loads_pickles = _UNPICKLERS & (self._packages | self._imported) or "read_pickle" in self._names
         reached = (
             late_sources

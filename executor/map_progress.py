@@ -40,6 +40,10 @@ class CountedCalls(deque[JobFuture | StoredResult]):
             self.append(call)
 
     def _on_done(self, call: Any) -> None:
+        """Count a finished future as cancelled, failed or done.
+
+        A `BlockFuture` stands for a block, which is one job that runs several calls. Each of these calls is counted.
+        """
         count = call.count if isinstance(call, BlockFuture) else 1
         if call.cancelled() or Future.exception(call) is not None:
             self._count(JobStatus.CANCELLED if call.cancelled() else FAILED, count)
@@ -47,6 +51,7 @@ class CountedCalls(deque[JobFuture | StoredResult]):
             values, _, errors = call.result()
             self._count(FAILED, len(errors))
             self._count(JobStatus.DONE, len(values) - len(errors))
+            # The calls that the block did not run have become jobs of their own, and are counted when those finish.
             for single in call.single_futures:
                 Future.add_done_callback(single, self._on_done)
         else:

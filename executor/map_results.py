@@ -1,4 +1,8 @@
-"""The iterators that an executor's `map` returns. They keep no result that the program has read."""
+"""The iterators that an executor's `map` returns. They keep no result that the program has read.
+
+`begun` has the futures of the submitted calls whose results have not been read. A *block* is one job that runs several
+calls. The calls that a block does not run become *single* jobs, whose futures are in the block's `single_futures`.
+"""
 
 from __future__ import annotations
 
@@ -20,6 +24,7 @@ def yield_in_order(begun: Begun, calls: Iterator[object], deadline: Deadline) ->
     single_count = 0  # the number of single jobs at the start of `begun` that a block has left
 
     def take() -> Any:
+        """Wait for the first result, remove its future, and submit the next job unless a block has single jobs left."""
         nonlocal single_count
         result = begun[0].result(deadline.remaining_s)
         begun.popleft()
@@ -32,19 +37,22 @@ def yield_in_order(begun: Begun, calls: Iterator[object], deadline: Deadline) ->
             if type(begun[0]) is not BlockFuture:
                 yield take()  # Storing the result in a variable would keep it in memory until the next result is read.
                 continue
+
+            # Yield the block's own results, and put its single jobs in its place. The next job is submitted after them.
             yield from begun[0].results(deadline.remaining_s)
             begun.extendleft(reversed(singles := begun.popleft().single_futures))  # type: ignore[union-attr]
             if not (single_count := len(singles)):
                 next(calls, None)
-            del singles
+            del singles  # The variable would keep their results in memory.
 
 
 def yield_as_completed(begun: Begun, deadline: Deadline) -> Iterator[Any]:
     """Yield the results in the order in which their jobs finish."""
     done: SimpleQueue[JobFuture | StoredResult] = SimpleQueue()
-    unread: dict[JobFuture | StoredResult, None] = {}
+    unread: dict[JobFuture | StoredResult, None] = {}  # an ordered set of the calls whose results were not yielded
 
     def watch(call: JobFuture | StoredResult) -> None:
+        """Put a call into `done` once it has finished. A stored result is finished already."""
         unread[call] = None
         # The method of a subclass would take the callback for a reader of the result.
         if isinstance(call, JobFuture):
@@ -53,6 +61,7 @@ def yield_as_completed(begun: Begun, deadline: Deadline) -> Iterator[Any]:
             done.put(call)
 
     def take(calls: list[JobFuture | StoredResult]) -> Any:
+        """Return the result of the only call in `calls`. The list is emptied, so that no variable keeps the result."""
         del unread[calls[0]]
         return calls.pop().result()
 
@@ -67,6 +76,8 @@ def yield_as_completed(begun: Begun, deadline: Deadline) -> Iterator[Any]:
             if type(calls[0]) is not BlockFuture:
                 yield take(calls)
                 continue
+
+            # A block has finished. Watch all the single jobs that it has left, and yield the block's own results.
             deque(map(watch, calls[0].single_futures), maxlen=0)
             del unread[calls[0]]
             yield from calls[0].results(None)
@@ -93,12 +104,14 @@ def _withdraw(begun: Collection[JobFuture | StoredResult], running: bool = False
 
     All calls must belong to one queue. Errors from the broker are ignored.
     """
-    for call in begun:  # Nobody will read these results, so an equal call need not be another sample.
+    # Equal calls run separately only while an earlier result is unread. Nobody will read these results.
+    for call in begun:
         as_call(call).mark_read()
+
+    # Blocks may have left single jobs, which are cancelled too.
     singles = [future for call in begun if isinstance(call, BlockFuture) for future in call.single_futures]
-    if waiting := [
-        call_of(future) for future in (*begun, *singles) if isinstance(future, JobFuture) and not future.done()
-    ]:
+    waiting = [call_of(future) for future in (*begun, *singles) if isinstance(future, JobFuture) and not future.done()]
+    if waiting:
         with suppress(PenstockError):
             if running:
                 waiting[0].reader.let_calls_save(waiting)

@@ -1,4 +1,8 @@
-"""Stores each large value of an executor's calls once, and releases the values that no call needs any more."""
+"""Stores each large value of an executor's calls once, and releases the values that no call needs any more.
+
+A value is stored in the broker under its hash, or in a file if this process can use the broker's `Files`. Files are
+found by a *sample*, which is a cheap checksum of parts of the data. Different values may have the same sample.
+"""
 
 from __future__ import annotations
 
@@ -41,9 +45,9 @@ class SharedValues:
         self._connection = connection
         self._store = store
         self._delay_s = delay_s
-        self._files = files_of(connection)
-        self._may_wait = may_wait
-        self._stored: dict[str, _Stored] = {}
+        self._files = files_of(connection)  # None if the values have to be sent to the broker
+        self._may_wait = may_wait  # returns whether waiting for running calls can free disk space
+        self._stored: dict[str, _Stored] = {}  # by name
         self._idle: dict[str, int] = {}  # the sizes of the stored values without users, the oldest first
         self._used_bytes = 0  # the size of the stored values that have users
         # For each hash or sample that was seen lately, the names under which such values were stored.
@@ -65,27 +69,31 @@ class SharedValues:
         if at_once:
             inline_bytes = 0
         elif files:
-            inline_bytes = STUDY_BYTES * files.is_durable
+            inline_bytes = STUDY_BYTES * files.is_durable  # This is 0 unless the files belong to a study.
         else:
             inline_bytes = min(INLINE_BYTES, quarter_message)
 
         def pack_buffer(data: Buffer) -> bytes | str:
+            """Return the bytes of a buffer that is sent inside the job, or store the buffer and return its name."""
             nonlocal inline_bytes
             if len(data) < min(LARGE_BYTES, quarter_message):
                 return bytes(data)
 
+            # Make this the newest entry of `_seen`, and drop the oldest if it is full. `names` is None for a new value.
             content_key = sample_of(data) if files else digest_of(data)
             names = self._seen.pop(content_key, None)
             self._seen[content_key] = names or []
             if len(self._seen) > SEEN_MAX:
                 del self._seen[next(iter(self._seen))]
 
+            # A new value is sent inside the job while there is room.
             if names is None and content_key not in self._stored and len(data) <= inline_bytes:
                 inline_bytes -= len(data)
                 return bytes(data)
             if files:
                 return self._use_file(files, content_key, data, used_values, is_code)
 
+            # Store the value in the broker under its hash.
             self._use(content_key, len(data), names is not None, used_values)
             if is_code or not self._store.has(content_key, self._delay_s):
                 self._connection.run(self._store.add(content_key, data, self._delay_s, is_code))
@@ -97,7 +105,10 @@ class SharedValues:
         return pack_part(pickled)
 
     def _use_file(self, files: Files, sample: str, data: Buffer, used_values: list[str], is_code: bool) -> str:
-        """Return the name of a file with exactly these bytes, which is written unless there is one."""
+        """Return the name of a file with exactly these bytes, and add that name to `used_values`.
+
+        An existing file with the same sample is used if its contents match. Otherwise, a new file is written.
+        """
         names = self._seen[sample]
         for name in names[::-1]:
             # Count this call first, so that the file cannot be deleted after the comparison.
@@ -111,16 +122,22 @@ class SharedValues:
         name = checksum_of([data]) + sample if files.is_durable else files.new_name([data])
         is_repeated = bool(names) and (name in names or not files.is_durable)
 
+        # Store the file. If a file of that name has other contents, try again with a new name.
         while True:
             self._use(name, len(data), is_repeated, used_values)
             if self._connection.run(self._store.add(name, data, 0, is_code)):
+                # Remember the name as the newest candidate for this sample.
                 names[:] = [*(other_name for other_name in names if other_name != name), name][-CANDIDATES_MAX:]
                 return name
             self.release([used_values.pop()])
             name = files.new_name([data])
 
     def _wait_for_room(self, files: Files, size: int) -> None:
-        """Wait for earlier calls to finish while their arguments take more space than is left on the disk."""
+        """Wait for earlier calls to finish while their arguments take more space than is left on the disk.
+
+        `size` is the size of the next value. Unused values are deleted first. The wait ends early if `_may_wait` is
+        false.
+        """
         warn_s = time.monotonic() + WARN_AFTER_S
         while (missing_bytes := size + self._used_bytes - files.free_bytes()) > 0:
             self._drop_idle(0)
@@ -128,12 +145,16 @@ class SharedValues:
                 return
             if time.monotonic() > warn_s:
                 log.warning("waiting for running calls, because %s lacks %d MiB", files.directory, missing_bytes >> 20)
-                warn_s = float("inf")
+                warn_s = float("inf")  # Warn only once.
             self._connection.check()
             time.sleep(DISK_POLL_S)
 
     def _use(self, name: str, size: int | None, is_repeated: bool, used_values: list[str]) -> bool:
-        """Count one more user of a value, and add it to `used_values`. Without `size`, return False if not stored."""
+        """Count one more user of a value, add its name to `used_values`, and return True.
+
+        An unknown value is registered with its `size`. If `size` is None, return False for it instead. `is_repeated`
+        says that the value was used before, so it is kept for later calls when it has no users.
+        """
         with self._lock:
             if name not in self._stored:
                 if size is None:
@@ -154,7 +175,10 @@ class SharedValues:
                 stored.users += 1
 
     def release(self, names: Iterable[str]) -> None:
-        """Record that a call has finished using the stored values with these names."""
+        """Record that a call has finished using the stored values with these names.
+
+        A value without users is dropped, unless several calls have used it. Up to IDLE_BYTES of those values are kept.
+        """
         with self._lock:
             for name in names:
                 stored = self._stored[name]

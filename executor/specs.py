@@ -1,4 +1,8 @@
-"""Combines the options of an executor, of a stage and of a task into the spec of some jobs."""
+"""Combines the options of an executor, of a stage and of a task into the spec of some jobs.
+
+A *spec* has the queue, the options and the reuse settings of jobs. Its `source` is the task, or None for a plain
+function. A *stage* is the result of `Executor.options`. `broker` is the executor's private broker, if it has one.
+"""
 
 from __future__ import annotations
 
@@ -24,6 +28,10 @@ class StageSpec:
         self._latest: tuple[JobSpec, JobSpec] | None = None  # a spec of the executor, and that spec with the options
 
     def apply_to(self, base_spec: JobSpec, broker: LocalBroker | None) -> JobSpec:
+        """Return `base_spec` with the stage's options, fitted to the resources of the private `broker` if there is one.
+
+        The latest result is cached.
+        """
         if (latest := self._latest) is not None and latest[0] is base_spec:
             return latest[1]
 
@@ -31,11 +39,13 @@ class StageSpec:
         if options.get("ranks") and base_spec.source is not None:
             TaskAccess(base_spec).check_ranks(options["ranks"])
 
+        # `reuse` and `version` are not job options. They go into the spec's `Reuse`, which is None if nothing is
+        # reused.
         reuse_option = options.pop("reuse", None)
         version = options.pop("version", None)
         reuse = base_spec.reuse
         if (age_ms := reuse_ms_of(reuse_option)) is not None:
-            reuse = Reuse(age_ms, False, reuse and reuse.version)
+            reuse = Reuse(age_ms, False, reuse and reuse.version)  # False means that no rerun is forced.
         reuse = reuse and reuse._replace(version=version or reuse.version)
         spec = force_rerun(base_spec._replace(options=options, reuse=reuse), reuse_option is False)
 
@@ -72,18 +82,21 @@ class Specs:
         self._latest: tuple[object, JobSpec] = None, plain  # the latest task of a local executor, and its spec
 
     def resolve(self, function: Any) -> tuple[JobSpec, Any]:
-        """Return the spec and the function for some calls. A stage wraps its function."""
+        """Return the spec for the calls of `function`, and the function to call.
+
+        A stage passes its function inside a `WithOptions`, which is unwrapped here, and whose options are applied.
+        """
         if type(function) is WithOptions:
-            return with_context(
-                function.stage.apply_to(self._spec_of(function.function), self._broker)
-            ), function.function
+            stage_spec = function.stage.apply_to(self._spec_of(function.function), self._broker)
+            return with_context(stage_spec), function.function
+
         spec = self._spec_of(function)
         if spec is not self.plain and self._broker is not None:
             spec = self._broker.with_all_ranks(spec)
         return with_context(spec), function
 
     def _spec_of(self, function: Any) -> JobSpec:
-        """Describe the jobs for the calls of a function or a task."""
+        """Return the spec for the calls of a function or a task. Anything but a task gets the executor's plain spec."""
         if type(function) is FunctionType:
             return self.plain
 
@@ -92,9 +105,11 @@ class Specs:
         if not is_task(task):
             warn_of_partial(task)
             return default_spec
-        if (latest := self._latest)[0] is function:
+        latest = self._latest
+        if latest[0] is function:
             return latest[1]
 
+        # Combine the task's options with the executor's. The shorter of their age limits for reused results applies.
         age_ms, is_forced, version = default_spec.reuse or (None, self._is_forced, None)
         spec = spec_for(LOCAL if self._broker else EXECUTOR, task, None, self._options, age_ms)
         if spec.reuse and age_ms:
@@ -106,6 +121,8 @@ class Specs:
                 warn_once(f"the executor's version, bundle, initializer, env and files do not apply to the task {spec}")
             return spec
 
+        # With a private broker, the task runs as an ordinary call in the executor's queue. Its version for reuse joins
+        # the executor's version and the task's.
         spec, reuse = TaskAccess(spec).local_spec()._replace(queue=default_spec.queue, unpack=None), spec.reuse
         reuse = reuse and reuse._replace(version=" ".join(filter(None, (version, reuse.version))) or None)
         self._latest = function, (spec := self._broker.fit_needs(spec._replace(reuse=reuse)))

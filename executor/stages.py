@@ -25,9 +25,10 @@ T = TypeVar("T")
 def link_arguments(
     connection: BaseConnection, args: Any, kwargs: Any, is_pickled: bool
 ) -> tuple[Any, Any, Inputs | None]:
-    """Return the arguments of a call with references in place of its futures, and the call's parents.
+    """Return `args` and `kwargs` with references in place of their futures, and the call's parents.
 
-    A future whose result this broker does not have is replaced by that result. Raises InvalidArgument.
+    The parents are the jobs of these futures, or None if there are none. A future whose result this broker does not
+    have is replaced by that result. Raises InvalidArgument.
     """
 
     replacements: dict[JobFuture, Any] = {}  # A future that the arguments have twice stands for one object.
@@ -38,14 +39,17 @@ def link_arguments(
         )
 
     def replace_future(handle: JobFuture) -> Any:
+        """Return a reference to the job of a future, or the future's result if this broker lacks the job."""
         call = call_of(handle)
+        # A future is foreign if it belongs to another broker, or to another connection that is closed and has kept its
+        # values in files.
         is_foreign = not is_same_broker(connection, call_connection := call.reader.connection) or (
             call_connection is not connection
             and call_connection.dead is not None
             and call_connection.session.files is not None
         )
         if is_foreign and not handle.done():
-            check_broker(connection, [call.source()])
+            check_broker(connection, [call.source()])  # This raises an error if the job is in another broker.
         return call.get_original_result(handle) if is_foreign else call.as_argument(handle)
 
     value = replace_instances((args, kwargs), JobFuture, replace_once)

@@ -64,7 +64,8 @@ def has_earlier_results(study: Path) -> bool:
 def lock(study: Path) -> int:
     """Lock a study, and return the descriptor that holds the lock. Raises AlreadyExists if a program is using it.
 
-    The lock lasts until all processes that have inherited the descriptor exit.
+    The lock file gets the pid and the host of this process. The lock lasts until all processes that have inherited the
+    descriptor exit.
     """
     import fcntl  # Windows lacks this module.
 
@@ -78,6 +79,8 @@ def lock(study: Path) -> int:
             except BlockingIOError:
                 pid, _, host = (study / LOCK).read_text().partition(" ")
                 is_used = host and (host != socket.gethostname() or _is_running(pid))
+                # If the program in the lock file may be alive, wait only READER_S from the start, in case `user_of`
+                # holds the lock. Otherwise, wait until `end_s` for its broker to exit.
                 if time.monotonic() > (end_s - EXIT_TIMEOUT_S + READER_S if is_used else end_s):
                     hint = "wait until that program has shut down its executor, or use another directory"
                     raise AlreadyExists(
@@ -85,6 +88,7 @@ def lock(study: Path) -> int:
                         START_ONCE_HINT if count_script_copies() > 1 else hint,
                     ) from None
                 time.sleep(LOCK_POLL_S)
+
         size = os.write(descriptor, f"{os.getpid()} {socket.gethostname()}".encode())
         os.ftruncate(descriptor, size)  # A file that is emptied first might not get its space back on a full disk.
     except BaseException:

@@ -35,8 +35,10 @@ def serve_study_read_only(study: Path) -> Iterator[ServedBackup]:
     """
     with ExitStack() as stack:
         directory = Path(stack.enter_context(TemporaryDirectory(prefix="penstock-look-")))
-        # The broker of a program that was just killed still answers, but is about to exit.
-        if endpoint := (user_of(study) and _find_local_endpoint(study)) or _start_relay(study, directory, stack):
+        # Prefer the broker of the running program, on this host or through a relay to another host. `user_of` returns
+        # the pid and the host of that program. The broker of a killed program still answers, but is about to exit.
+        endpoint = (user_of(study) and _find_local_endpoint(study)) or _start_relay(study, directory, stack)
+        if endpoint:
             yield ServedBackup(endpoint, None)
             return
 
@@ -46,6 +48,8 @@ def serve_study_read_only(study: Path) -> Iterator[ServedBackup]:
                 f"run this command on {user[1]}; a study of Executor.cluster can be seen from any node",
             )
 
+        # No broker answers, so serve a copy of the data, or the original if there is no room. `shown` starts the
+        # server.
         if shutil.disk_usage(directory).free < 2 * sum(path.stat().st_size for path in (study / DATA).glob("data.*")):
             warn(f"{directory.parent} has no room for a copy, so no script can open the study in the meantime")
             yield stack.enter_context(shown(study / DATA))
@@ -65,17 +69,22 @@ def _find_local_endpoint(study: Path) -> str:
 
 
 def _start_relay(study: Path, directory: Path, stack: ExitStack) -> str:
-    """Return a local endpoint that leads to the broker of `Executor.cluster` on another host, or "" if none answers."""
+    """Return a local endpoint that leads to the broker of `Executor.cluster` on another host, or "" if none answers.
+
+    A thread forwards the messages until `stack` is closed. The endpoint's socket file is in `directory`.
+    """
     for path in study.glob(f"{RUN}/*/{READERS_KEY}"):
         with suppress(OSError, PenstockError):
             token = Token.parse(path.read_text())
+            # Skip the key if none of its nodes answers. Otherwise, connect once to learn which node to forward to.
             if not any(map(query_mechanism, token.address.nodes)):
                 continue
             with connect(f"{KEY_FILE}{path}", retry_for=CONNECT_TIMEOUT_S, name="penstock look") as client:
                 target = str(connection_of(client).session.endpoint)
 
             context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
-            (local_socket := context.socket(zmq.ROUTER)).set(zmq.SNDHWM, 0)
+            local_socket = context.socket(zmq.ROUTER)
+            local_socket.set(zmq.SNDHWM, 0)  # no limit on queued replies
             local_socket.bind(endpoint := f"ipc://{directory}/relay")
             threading.Thread(target=_relay, args=(local_socket, target, token), daemon=True).start()
             stack.callback(context.term)
@@ -84,18 +93,24 @@ def _start_relay(study: Path, directory: Path, stack: ExitStack) -> str:
 
 
 def _relay(local_socket: zmq.Socket[bytes], target: str, token: Token) -> None:
-    """Give each local client an encrypted connection of its own, until the context is terminated."""
+    """Forward messages between the clients of `local_socket` and the broker at `target`.
+
+    Each client gets an encrypted connection of its own. The function returns when the ZeroMQ context is terminated.
+    """
     keys = pair_of(token.secret)
     poller = zmq.Poller()
-    remote_sockets: dict[bytes, zmq.Socket[bytes]] = {}
+    remote_sockets: dict[bytes, zmq.Socket[bytes]] = {}  # by the routing id of the client
     poller.register(local_socket, zmq.POLLIN)
 
     try:
         while True:
             ready = dict(poller.poll())
+            # Forward the broker's replies.
             for route, peer_socket in remote_sockets.items():
                 if peer_socket in ready:
                     local_socket.send_multipart([route, *peer_socket.recv_multipart()])
+
+            # Forward a request. A client's first request opens its connection.
             if local_socket in ready:
                 route, *frames = local_socket.recv_multipart()
                 if route not in remote_sockets:

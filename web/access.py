@@ -62,6 +62,7 @@ class Access:
         self._proxies = Proxies(settings)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Check and authenticate a request, and pass it to the application, or send a refusal instead."""
         if scope["type"] == "lifespan":
             await self._app(scope, receive, send)
         if scope["type"] != "http":  # Other protocols, such as WebSocket, are not supported.
@@ -80,6 +81,7 @@ class Access:
         body = _Body(receive, path in OPEN_PATHS)
 
         async def send_with_headers(message: Message) -> None:
+            """Send a message, adding the default headers that the response does not set itself."""
             if message["type"] == "http.response.start":
                 app_headers = dict(message["headers"])
                 defaults = _STATIC_HEADERS if path.startswith(STATIC) else _DYNAMIC_HEADERS
@@ -89,6 +91,7 @@ class Access:
                 ]
             await send(message)
 
+        # `app` is whatever answers the request: the application, a redirect or a refusal. Responses are ASGI apps too.
         async with AsyncExitStack() as stack:
             app = self._app
             try:
@@ -98,6 +101,7 @@ class Access:
                     # The HTTP server has already checked that this header is a number.
                     body.check(int(request.headers.get("content-length", 0)))
                     body.unzip(request.headers.get("content-encoding", ""))
+                # A broker without users is opened with the key in a link. All protected paths need a credential.
                 if path == "/" and "key" in request.query_params and not self._callers.has_users:
                     app = await self._take_key(request)
                 elif path not in OPEN_PATHS and not path.startswith(STATIC):
@@ -158,7 +162,10 @@ class _Body:
         self._receive = wrap_decompression(self._receive, encoding)
 
     async def receive(self) -> Message:
-        """Return the next chunk of the body as an ASGI message."""
+        """Return the next chunk of the body as an ASGI message, and count its bytes against the caller's memory quota.
+
+        Raises HTTPException if the body is too large or too slow, or if the quota is used up.
+        """
         try:
             if self._deadline_s is None:  # Even a timeout that never expires costs CPU time.
                 message = await self._receive()
@@ -230,7 +237,7 @@ def _is_cross_site(request: Request) -> bool:
     site = request.headers.get("sec-fetch-site")
     if site is not None:
         is_link = request.method in READ_METHODS and request.headers.get("sec-fetch-mode", "navigate") == "navigate"
-        return site not in ("same-origin", "none") and not is_link
+        return site not in ("same-origin", "none") and not is_link  # "none" means that the user entered the URL.
     origin = request.headers.get("origin")  # Without TLS, browsers send only Origin and not Sec-Fetch-Site.
     return origin is not None and _netloc_of(origin) != request.headers.get("host")
 

@@ -36,11 +36,16 @@ def constants_of(function: object) -> list[object] | None:
     if not isinstance(function, FunctionType | BuiltinFunctionType):
         return None
     main = vars(sys.modules["__main__"])
+    # The first constant is whatever the script has under the function's name, so that rebinding the name is noticed.
     constants: list[object] = [main.get(function.__qualname__)]
     return constants if _collect_constants(function, main, constants, set()) else None
 
 
 def _collect_constants(value: Any, main: dict[str, Any], constants: list[object], visited: set[object]) -> bool:
+    """Add `value` and all that its pickle depends on to `constants`. Return whether all of that is immutable.
+
+    `main` has the globals of the script, and `visited` has the functions that were already followed.
+    """
     constants.append(value)
     cls = type(value)
     if cls in ATOMS or value is _MISSING:
@@ -48,6 +53,7 @@ def _collect_constants(value: Any, main: dict[str, Any], constants: list[object]
     if cls is tuple:
         return all(_collect_constants(item, main, constants, visited) for item in value)
 
+    # Only the script's own functions are followed. Any other value must be pickled by name.
     if cls is not FunctionType or value.__globals__ is not main:
         return _is_imported(value)
     if value in visited:
@@ -55,6 +61,7 @@ def _collect_constants(value: Any, main: dict[str, Any], constants: list[object]
 
     visited.add(value)
     names = _names_in(value.__code__)
+    # Give up if the function looks up names dynamically, or has a closure, keyword defaults or attributes.
     if names is None or value.__closure__ or value.__kwdefaults__ or vars(value):
         return False
 

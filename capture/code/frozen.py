@@ -25,17 +25,21 @@ class FrozenModules:
         self.sources = sources
         self._gives_way = gives_way
         self._imported = imported
+        # the packages above the stored modules, such as "a" and "a.b" for "a.b.c"
         self._parents = {name.rsplit(".", cut)[0] for name in sources for cut in range(1, name.count(".") + 1)}
 
     def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
+        """Return a spec that loads a module from its stored source, or None to leave the import to other finders."""
         source = self.sources.get(name)
         if source is None:
             if name not in self._parents or self.usual_spec(name, path) is not None:
                 return None
             return ModuleSpec(name, None, is_package=True)  # a namespace package whose directory is missing here
 
+        # `target` is set only by `importlib.reload`, and `path` is None for a top-level module.
         if self._gives_way and (target is not None or (path is None and self._is_elsewhere(name, source))):
             return None
+
         self._imported(name)
         search_locations = [os.path.dirname(source.path)] if source.is_package else None
         return spec_from_file_location(

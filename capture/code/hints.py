@@ -39,11 +39,14 @@ def find_hinted_globals(owner: type | FunctionType) -> set[str]:
     while pending:
         hint = pending.pop()
         if type(hint) is str:
-            names |= (new_names := {name for name in _parse_names(hint) if name in main} - names)
+            new_names = {name for name in _parse_names(hint) if name in main} - names
+            names |= new_names
             pending += [main[name] for name in new_names]  # An alias may contain strings too.
         elif type(hint) is typing.ForwardRef:
             pending.append(hint.__forward_arg__)
         elif (origin := typing.get_origin(hint)) is not typing.Literal:
+            # Follow the arguments of a generic type. The strings in `Literal` and the metadata of `Annotated` are not
+            # types.
             for argument in typing.get_args(hint)[: 1 if origin is typing.Annotated else None]:
                 pending += argument if type(argument) is list else [argument]  # `Callable` has a list of parameters.
     return names
@@ -58,12 +61,16 @@ def _parse_names(text: str) -> frozenset[str]:
 
 
 def _list_names(node: ast.AST, is_type: bool) -> Iterator[str]:
-    """Yield the names in an expression. A string is evaluated too if it stands in the place of a type."""
+    """Yield the names in an expression.
+
+    If `is_type` is true, the expression is a type, and its strings are parsed too.
+    """
     match node:
         case ast.Name(name):
             yield name
         case ast.Constant(str(text)) if is_type:
             yield from _parse_names(text)
+        # In `Annotated[T, ...]`, only T is a type. The strings in the metadata and in `Literal[...]` are plain values.
         case ast.Subscript(ast.Name("Annotated") | ast.Attribute(_, "Annotated"), ast.Tuple([first, *_])) if is_type:
             yield from _list_names(first, True)
             is_type = False

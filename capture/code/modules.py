@@ -116,16 +116,17 @@ def sources_of(modules: Mapping[str, ModuleType]) -> Sources:
     counts as a reload, and so does any other patch by IPython's autoreload.
     """
     sources = {}
-    times = autoreload.times_of(modules)
+    times = autoreload.times_of(modules)  # the file times that autoreload has for the modules that it watches
     for name, module in modules.items():
         cached = _source_cache.get(name)
         codes = [function.__code__ for function in _functions_of(module)]
         is_patched = cached is not None and name in times and cached.autoreloaded not in (None, times[name])
+        # Read the file if the module is new or was reloaded. `importlib.reload` replaces the module's spec.
         if cached is None or cached.spec is not module.__spec__ or cached.codes != codes or is_patched:
             source = read_source(name, str(module.__file__))
             if source is None:
                 continue
-            if cached is None and name not in frozen and _was_edited(module, source):
+            if cached is None and name not in frozen and _was_edited(module, source):  # only on the first reading
                 log.warning(
                     "%s was edited after this program imported it, and pools run the edited file: "
                     "restart the program, or reload the module",
@@ -174,6 +175,8 @@ def collect_reachable(
     not read again. The package named `also` is included even if it is installed.
     """
     reached = dict(sources)
+    # `seen` has the top-level names that need no search. The standard library counts as seen, unless the user has a
+    # module of the same name.
     seen = {*sys.stdlib_module_names} - {name.partition(".")[0] for name in sources}
     pending = [*names, *sources, *(name for source in sources.values() for name in imports_in(source.text))]
 
@@ -208,8 +211,13 @@ def own_path() -> list[str]:
 
 
 def files_of(top: str, also: str) -> Iterator[tuple[str, str]]:
-    """Yield the name and file of each user module in a top-level module or package, without importing it."""
+    """Yield the name and file of each user module in the top-level module or package `top`, without importing it.
+
+    The package named `also` counts as the user's even if it is installed.
+    """
+    # In a pool, the modules in the snapshot may have no files on disk.
     yield from ((name, source.path) for name, source in frozen.items() if name.partition(".")[0] == top)
+
     try:
         spec = None if top in _NEVER_OWN or not top.isidentifier() else find_spec(top)
     except (ImportError, ValueError, AttributeError):  # a module in `sys.modules` has no proper spec
@@ -219,7 +227,7 @@ def files_of(top: str, also: str) -> Iterator[tuple[str, str]]:
         return
     if spec.origin and is_own(top, spec.origin, also):
         yield top, spec.origin
-    for directory in spec.submodule_search_locations or ():
+    for directory in spec.submodule_search_locations or ():  # Only a package has these.
         if is_own(top, os.path.join(directory, PACKAGE_FILE), also):
             yield from files_below(directory, f"{top}.")
 
@@ -227,7 +235,10 @@ def files_of(top: str, also: str) -> Iterator[tuple[str, str]]:
 def files_below(
     directory: str, prefix: str = "", is_recursive: bool = True, depth: int = 0
 ) -> Iterator[tuple[str, str]]:
-    """Yield the name and file of each module below a directory. The search stops at subdirectories without modules."""
+    """Yield the name and file of each module below a directory. `prefix` is the directory's package, such as "a.b.".
+
+    The search does not go below a subdirectory without modules. `depth` is 0 for the directory where it starts.
+    """
     try:
         names = sorted(os.listdir(directory))
     except OSError:
@@ -235,8 +246,10 @@ def files_below(
 
     files = [name for name in names if name.endswith(".py") and re.fullmatch(r"\w+", name[:-3])]
     for name in files:
-        if name != PACKAGE_FILE or prefix:
-            yield prefix[:-1] if name == PACKAGE_FILE else prefix + name[:-3], os.path.join(directory, name)
+        if name != PACKAGE_FILE or prefix:  # `__init__.py` is the package itself, which needs a name.
+            module_name = prefix[:-1] if name == PACKAGE_FILE else prefix + name[:-3]
+            yield module_name, os.path.join(directory, name)
+
     if is_recursive and (files or not depth):
         for name in names:
             path = os.path.join(directory, name)
@@ -261,12 +274,15 @@ def is_own_extension(name: str, path: str) -> bool:
 
 
 def _is_outside_libraries(name: str, path: str, also: str) -> bool:
+    """Return whether a module's file is neither installed nor part of Python, or belongs to the package `also`."""
     top = name.partition(".")[0]
     if top in _NEVER_OWN:
         return False
     root = os.path.dirname(os.path.abspath(path))
     if top in sys.stdlib_module_names and _is_installed(root):  # The file of `collections.abc` is not in a package.
         return False
+
+    # Go up to the directory that contains the top-level package.
     for _ in range(name.count(".") + (os.path.basename(path) == PACKAGE_FILE)):
         root = os.path.dirname(root)
     return not _is_installed(root) or (top == also and top not in sys.stdlib_module_names)
@@ -299,8 +315,12 @@ def _functions_of(module: ModuleType) -> Iterator[FunctionType]:
 
 
 def _was_edited(module: ModuleType, source: Source) -> bool:
-    """Return whether a recent edit has made a file's functions or constants differ from its loaded module."""
+    """Return whether a recent edit has made a file's functions or constants differ from its loaded module.
+
+    A recently written file that cannot be compiled counts as edited.
+    """
     try:
+        # Only a recently written file that Python's usual loader has imported is compared.
         if (
             type(module.__loader__) is not SourceFileLoader
             or os.stat(source.path).st_mtime < IMPORTED_S - EDIT_WINDOW_S
@@ -311,10 +331,12 @@ def _was_edited(module: ModuleType, source: Source) -> bool:
     except (OSError, SyntaxError, ValueError):
         return True
 
+    # Each loaded function must have an equal counterpart in the compiled file.
     codes = (function.__code__ for function in _functions_of(module))
     if any(_behaviour_of(code) not in compiled for code in codes if code.co_filename == module.__file__):
         return True
 
+    # If the file was written after Penstock's import, also compare the constants that it assigns only once.
     assigned_names = [
         node.id for node in ast.walk(tree) if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)
     ]

@@ -2,6 +2,9 @@
 
 Workers do not run these statements. Comparing the state of every library instead would take too long, and would find
 many differences that do not matter.
+
+A *key* is the path from a module to a value, such as `("config", "RUN", "['solver']")`. The *home* of an object is the
+key from which the script has imported it. A *setter* is a function whose name suggests that it changes a setting.
 """
 
 from __future__ import annotations
@@ -63,7 +66,10 @@ def has_identity(value: object) -> bool:
 
 
 def value_at(key: Key, fills_caches: bool = False) -> Any:
-    """Return the value with this key, or MISSING. An attribute that a class inherits counts as missing."""
+    """Return the value with this key, or MISSING. An attribute that a class inherits counts as missing.
+
+    The step CALLED calls a cached function, but only if it has a cached result already or `fills_caches` is true.
+    """
     value = sys.modules.get(key[0], MISSING)
     for name in key[1:]:
         if issubclass(type(value), type | ModuleType):
@@ -74,15 +80,24 @@ def value_at(key: Key, fills_caches: bool = False) -> Any:
                     is_cached = type(value) is CACHE and (fills_caches or value.cache_info().currsize)
                     value = value() if is_cached else MISSING
                 else:
-                    value = value[ast.literal_eval(name)[0]] if name[0] == "[" else getattr(value, name)
+                    if name[0] == "[":  # The step is an item, written as a list with its index.
+                        value = value[ast.literal_eval(name)[0]]
+                    else:
+                        value = getattr(value, name)
             except Exception:  # A property can raise anything.
                 return MISSING
     return value
 
 
 def home_of(value: object, depth: int = 0) -> Key | None:
-    """Return the module and the name from which the script has imported an object, or None if it has not."""
+    """Return the key from which the script has imported an object, or None if it has not.
+
+    `depth` counts the aliases that were followed, which limits the recursion through `key_of`.
+    """
+    # Look among the globals of the imported modules. The two counts only make the caches expire.
     key = _index_homes(len(sys.modules), len(_get_cells())).get(id(value))
+
+    # Otherwise, the object may be an alias: a global of the script such as `solver = config.RUN["solver"]`.
     if key is None and _collect_aliases(len(_get_cells())):
         main = attributes_of(sys.modules["__main__"])
         matching_aliases = (
@@ -92,6 +107,8 @@ def home_of(value: object, depth: int = 0) -> Key | None:
             (key_of(names, depth + 1) for names in matching_aliases if main.get(names[0]) is not value and depth < 5),
             None,
         )
+
+    # The key counts only if it still leads to this object.
     return key if key is not None and key[0] != "__main__" and value_at(key) is value else None
 
 
@@ -139,20 +156,23 @@ def arguments_of(call: Call) -> tuple[list[Any], dict[str, Any], list[Any]] | No
     main = attributes_of(sys.modules["__main__"])
     node = call.node
     parts = [*node.args, *(keyword.value for keyword in node.keywords)]
+    # A decorator applies to the global with that name, which must still be the decorated definition.
     decorated = [main.get(call.decorated)] if call.decorated else []
+
     inner_calls = [
         child for child in top_level(ast.List(parts, ast.Load())) if isinstance(child, ast.Call | ast.NamedExpr)
     ]
-    has_calls = not all(
+    has_side_effects = not all(
         isinstance(child, ast.Call) and ".".join(split_dotted_name(child.func)) in _HARMLESS for child in inner_calls
     )
     if (
         not call.is_certain
-        or has_calls
+        or has_side_effects
         or any(getattr(definition, "__name__", "") != call.decorated for definition in decorated)
     ):
         return None
 
+    # Evaluate the call in the script's globals, with a lambda that returns its arguments in place of the function.
     gather = ast.Call(
         ast.parse("lambda *args, **keywords: ([*args], keywords)", mode="eval").body, node.args, node.keywords
     )
@@ -162,7 +182,11 @@ def arguments_of(call: Call) -> tuple[list[Any], dict[str, Any], list[Any]] | No
 
 
 def key_of(names: Key, depth: int = 0) -> Key | None:
-    """Return the key for a dotted name of the script, or None if the name does not start at something imported."""
+    """Return the key for a dotted name of the script, or None if the name does not start at something imported.
+
+    For example, `("np", "random", "seed")` becomes `("numpy.random", "seed")`. `depth` is passed to `home_of`.
+    """
+    # Find the key of the first name. Modules, classes and functions know where they are from.
     root = value_at(("__main__", names[0]))
     key: Key | None = None
     if issubclass(type(root), ModuleType):
@@ -172,11 +196,13 @@ def key_of(names: Key, depth: int = 0) -> Key | None:
     if key is None or value_at(key) is not root:
         key = home_of(root, depth)
 
+    # The result of a cached function is found through that function, even if the script defines it.
     if type(root) is CACHE and names[1:2] == (CALLED,):
         return str(root.__module__), root.__qualname__, *names[1:]
     if key is None or key[0] == "__main__":
         return None
 
+    # Add the names in the middle, starting again at each module, and then the last name if there are several.
     for name in names[1:-1]:
         inner = value_at((*key, name))
         key = (inner.__name__,) if type(inner) is ModuleType and inner.__name__ in sys.modules else (*key, name)
@@ -184,7 +210,10 @@ def key_of(names: Key, depth: int = 0) -> Key | None:
 
 
 def split_dotted_name(node: ast.AST) -> Key:
-    """Return the steps of an expression such as `a.b["c"].d()`, or nothing for another expression."""
+    """Return the steps of an expression such as `a.b["c"].d()`, or an empty tuple for another kind of expression.
+
+    The steps of this example are `("a", "b", "['c']", "d", "()")`.
+    """
     match node:
         case ast.Name(name):
             return (name,)
@@ -257,12 +286,14 @@ def _current_line() -> int:
 
 @lru_cache(maxsize=10_000)
 def _parse_facts(text: str | bytes) -> _Facts:
+    """Parse the script or one cell, and return its imports, assignments, calls, setter calls and aliases."""
     facts = _Facts([], [], [], [], [], {})
     try:
         tree = ast.parse(text)
     except (SyntaxError, ValueError):  # A cell with a mistake has not run.
         return facts
 
+    # A statement is certain to run if it is directly at the top level, or under `if __name__ == "__main__":`.
     guards = [
         statement
         for statement in tree.body
@@ -270,6 +301,8 @@ def _parse_facts(text: str | bytes) -> _Facts:
     ]
     certain_ids = {id(statement) for block in (tree.body, *(guard.body for guard in guards)) for statement in block}
     used_names = {child.id for child in ast.walk(tree) if isinstance(child, ast.Name)}
+
+    # Collect the imports, the setter calls and the aliases outside functions and classes.
     for node in top_level(tree):
         match node:
             case ast.Import(aliases):
@@ -277,7 +310,7 @@ def _parse_facts(text: str | bytes) -> _Facts:
                 facts.unused.extend(
                     alias.name for alias in aliases if not alias.asname and alias.name.split(".")[0] not in used_names
                 )
-            case ast.ImportFrom(str(module), aliases, 0):
+            case ast.ImportFrom(str(module), aliases, 0):  # Level 0 means an absolute import.
                 facts.imported.extend([module, *(f"{module}.{alias.name}" for alias in aliases)])
                 facts.unused.extend(
                     f"{module}.{alias.name}" for alias in aliases if (alias.asname or alias.name) not in used_names
@@ -294,6 +327,7 @@ def _parse_facts(text: str | bytes) -> _Facts:
                 )
                 facts.aliases.update((name, names) for name, names in assignments if len(names) > 1)
 
+    # Collect the decorators that are setter calls, such as `@registry.register("name")`.
     for node in (
         child
         for child in ast.walk(tree)
@@ -303,7 +337,8 @@ def _parse_facts(text: str | bytes) -> _Facts:
             if (names := split_dotted_name(call.func)) and SETTER.fullmatch(names[-1]):
                 facts.setters.append(Call(names, call, True, node.name))
 
-    for node in ast.walk(tree):  # The values are read later, so it does not matter whether a statement has run.
+    # Collect all calls and assignments. The values are read later, so it does not matter whether a statement has run.
+    for node in ast.walk(tree):
         if isinstance(node, ast.Call):
             facts.called.extend(filter(None, [split_dotted_name(node.func)]))
         elif isinstance(node, ast.Attribute | ast.Subscript) and not isinstance(node.ctx, ast.Load):

@@ -43,46 +43,53 @@ def find_command_inputs(event: str, event_args: tuple[Any, ...]) -> tuple[list[s
     The result has three lists: the paths that they name, the paths at which a new library would take effect, and
     their environment variables.
     """
+    # The event's arguments are (command,) for `os.system`, and otherwise start with the program and its argv. Split the
+    # words further, as a shell would, because a word may be a whole shell command.
     argv = [*map(os.fsdecode, event_args[:1] if event == "os.system" else event_args[1])]
     directory = os.fsdecode(event_args[2] or "") if event == "subprocess.Popen" else ""
     parts = [
         part.strip("'\"") for word in argv for part in re.findall(r"""'[^']*'|"[^"]*"|[^\s=<>|;&()'"]+""", word[:4096])
     ]
 
-    names = [os.path.join(directory, word) for word in dict.fromkeys([*argv, *parts]) if 0 < len(word) < 4096]
+    # Any word may be a path: in the working directory or after a `cd`, as a glob, or as a module after `-m`.
+    paths = [os.path.join(directory, word) for word in dict.fromkeys([*argv, *parts]) if 0 < len(word) < 4096]
     directories = [directory]
     for cd_target in [after for word, after in pairwise(parts) if word == "cd"][:SCRIPTS_MAX]:
         directories.append(os.path.join(directories[-1], cd_target))
-        names += filter(os.path.isfile, (os.path.join(directories[-1], part) for part in parts))
-    names += [match for pattern in names if "*" in pattern for match in glob.glob(pattern)]
+        paths += filter(os.path.isfile, (os.path.join(directories[-1], part) for part in parts))
+    paths += [match for pattern in paths if "*" in pattern for match in glob.glob(pattern)]
     modules = [after.replace(".", "/") for word, after in pairwise(parts) if word == "-m"]
-    names += [os.path.join(directory, module + ending) for module in modules for ending in (".py", "/__main__.py")]
+    paths += [os.path.join(directory, module + ending) for module in modules for ending in (".py", "/__main__.py")]
 
+    # Add the programs that are found through PATH.
     shell_commands = argv if event == "os.system" else [after for word, after in pairwise(argv) if word == "-c"]
     programs = _find_programs("\n".join([" ".join(parts), *shell_commands]))
-    names += programs.values()
+    paths += programs.values()
 
+    # Read the user's scripts among these paths, and add the files and programs that they name.
     texts = [*argv]
-    seen = {*names}
-    for name in names:  # The list grows while the scripts are read.
+    seen = {*paths}
+    for name in paths:  # The list grows while the scripts are read.
         if len(texts) - len(argv) < SCRIPTS_MAX and (text := _read_script(name)):
             texts.append(text)
             directories.append(os.path.dirname(name))
             programs |= _find_programs(text) if name.endswith("sh") or re.match(r"#!.*sh\b", text) else {}
             referenced = [*_find_files(text, [directory, os.path.dirname(name)]), *programs.values()]
-            names += (new_names := [path for path in referenced if path not in seen])
+            paths += (new_names := [path for path in referenced if path not in seen])
             seen.update(new_names)
 
+    # Collect the variables that the texts mention. The place of each program in PATH counts as a variable too.
     variables = {"".join(groups) for text in texts for groups in _VARIABLE.findall(text)}
     variables.update(IN_PATH + name for name in programs)
     if _UNSIZED_LAUNCHER.search("\n".join([" ".join(argv), *texts[len(argv) :]]).replace("\\\n", " ")):
         variables.add(JOB_SIZE)
 
+    # Scan the user's compiled programs for the files and shared libraries that they need.
     search_path = _library_directories(
         event_args[-1] if isinstance(event_args[-1], Mapping) else os.environ, texts, directories
     )
     tested_paths = []
-    for name in names:  # The list grows again, since libraries need further libraries.
+    for name in paths:  # The list grows again, since libraries need further libraries.
         libraries, embedded_path, strings = _scan_program(name)
         referenced = [*filter(os.path.isfile, _candidate_paths(strings, directories))]
         for library in libraries:
@@ -91,10 +98,10 @@ def find_command_inputs(event: str, event_args: tuple[Any, ...]) -> tuple[list[s
                 variables.add(IN_LIBRARY_PATH + library)
                 tested_paths += [os.path.join(library_dir, library) for library_dir in embedded_path]
                 referenced += user_copies
-        names += {*referenced} - seen
+        paths += {*referenced} - seen
         seen.update(referenced)
 
-    return [*names, *filter(None, [directory])], tested_paths, sorted(variables)
+    return [*paths, *filter(None, [directory])], tested_paths, sorted(variables)
 
 
 def _library_directories(environment: Mapping[Any, Any], texts: Sequence[str], directories: Sequence[str]) -> list[str]:
@@ -104,10 +111,14 @@ def _library_directories(environment: Mapping[Any, Any], texts: Sequence[str], d
     """
     inherited = next((environment[key] for key in environment if os.fsdecode(key) == "LD_LIBRARY_PATH"), "")
     entries = [*filter(None, os.fsdecode(inherited).split(":"))]
+
+    # Also take the words of each assignment in the texts, both with their variables expanded and without them.
     for value in re.findall(r"\bLD_LIBRARY_PATH=(.*)", "\n".join(texts)):
         without_variables = re.sub(r"\$\w+", " ", value)
         for word in [".", *re.findall(r"[\w.~/+-]+", f"{os.path.expandvars(value)} {without_variables}")]:
             entries += os.path.expanduser(word), f"./{word}"
+
+    # Resolve each entry in each directory, and keep the distinct results that exist.
     return [
         *filter(
             os.path.isdir,
@@ -125,21 +136,29 @@ def _scan_program(name: str) -> _ElfReferences:
 
 @lru_cache(maxsize=100)
 def _scan_elf(path: str, stamp: Stamp) -> _ElfReferences:
+    """Return the shared libraries, the search directories and the possible paths that an ELF file names.
+
+    The file is not parsed, but searched for strings between null bytes. Any other kind of file gives empty results.
+    `stamp` only makes the cache expire when the file changes.
+    """
     text = ""
     with suppress(OSError), open(path, "rb") as file:
         text = file.read(ELF_BYTES).decode("latin-1") if file.read(4) == b"\x7fELF" else ""
 
+    # Find the directories of search paths, in which $ORIGIN stands for the file's own directory.
     entries = ":".join(re.findall(r"\0((?:[/.]|\$\{?ORIGIN)[ -~]*)(?=\0)", text)).split(":")
     directories = [
         _ORIGIN.sub(lambda _: os.path.dirname(path), entry) for entry in dict.fromkeys(entries)
         if _ORIGIN.match(entry) or os.path.isdir(entry)
     ]  # fmt: skip
 
+    # Group the strings that may be paths by their first component.
     strings: dict[str, list[str]] = {}
     for string in {*re.findall(r"\0(?:\./)?([A-Za-z0-9./][\w./+-]{3,200})(?=\0)", text, re.ASCII)}:
         if not _NOT_READ.search(string):
             strings.setdefault(string.partition("/")[0], []).append(string)
-    return re.findall(r"\0(lib[\w.+-]+\.so[.\d]*)(?=\0)", text), directories, strings
+    libraries = re.findall(r"\0(lib[\w.+-]+\.so[.\d]*)(?=\0)", text)
+    return libraries, directories, strings
 
 
 def _candidate_paths(strings: Mapping[str, list[str]], directories: Sequence[str]) -> Iterator[str]:

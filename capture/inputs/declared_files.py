@@ -29,7 +29,10 @@ class FileDigests:
                 self._entries = json.loads(self._path.read_bytes())
 
     def parts(self, paths: Sequence[str], directory: str) -> dict[str, bytes]:
-        """Return the part of a fingerprint for each file. Raises Doubt."""
+        """Return the digest of each file, by a label with its path relative to `directory`. Raises Doubt.
+
+        A file is read only if its stamp (size, times and inode) has changed. New digests are saved for later runs.
+        """
         parts = {}
         new_entries = dict[str, list[Any]]()
         for path in paths:
@@ -38,6 +41,7 @@ class FileDigests:
                 status = os.stat(path)
                 digest, *stamp = self._entries.get(path, [""])
                 if stamp != [*stamp_in(status)]:
+                    # A file that was just written could change again without a new stamp, so its digest is not kept.
                     is_settled = not time_to_settle_s(status)
                     digest = digest_of_file(path).hex()
                     new_entries |= {path: [digest, *stamp_in(status)]} if is_settled else {}

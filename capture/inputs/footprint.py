@@ -1,4 +1,9 @@
-"""Collects the files and variables that one call uses."""
+"""Collects the files and variables that one call uses.
+
+An input has a kind, such as READ, a name, and a *state*: a pair of a stamp (size, times and inode) and a digest. In
+place of a digest, a state may have MISSING or DIRECTORY. The name of a listing is a directory, a null character and a
+glob pattern. A path is *named* if C code or a command may use it, where no hook can see what happens.
+"""
 
 from __future__ import annotations
 
@@ -40,9 +45,8 @@ class Footprint:
         self._hashes = hashes
         self.started_ns = time.time_ns()
         self.inputs: Inputs = {}  # each with its state when the call first used it
-        self.inheritable: set[tuple[int, str]] = (
-            set()
-        )  # the inputs of cached functions, late imports and the initializer
+        # the inputs of cached functions, late imports and the initializer
+        self.inheritable: set[tuple[int, str]] = set()
         self.named: set[str] = set()  # the paths that C code or a command may have read or written
         self.guessed: set[str] = set()  # the named paths that may be mere strings, such as the words of a command
         self.named_by_command: set[str] = set()  # the paths that a command has named before Python code opened them
@@ -60,7 +64,12 @@ class Footprint:
         self.user_state: int | None = None  # a hash of the user's objects from before the first input
 
     def add(self, kind: int, path: str, is_inheritable: bool = False) -> None:
-        """Record that the call is about to read, test or list a path."""
+        """Record that the call is about to read, test or list a path, with the state that the path has now.
+
+        The call's own outputs and the files of libraries are skipped. `is_inheritable` says that later calls of this
+        process may depend on the input without opening it.
+        """
+        # Replace a link that the call has made with its target, and note whether that target was given as absolute.
         if self.links:
             for link in self.links.keys() & {*_with_parents(path)}:  # The link may be temporary.
                 path = self.links[link] + path.removeprefix(link)
@@ -104,9 +113,10 @@ class Footprint:
         self.ignored.add(source)
 
     def add_directories(self, only_unused: bool = False) -> bool:
-        """Record the files in the named directories as inputs, and return whether all of them could be recorded.
+        """Record the files in the named directories as inputs, or as outputs if they were written during the call.
 
-        With `only_unused`, skip a directory if the call is known to use a certain file in it.
+        Return False if a directory has too many files to record. With `only_unused`, skip a directory if the call is
+        known to use a certain file in it.
         """
         for directory in [path for path in self.named if self.inputs.get((READ, path)) == (None, DIRECTORY)]:
             if f"{self.directory}/".startswith(os.path.realpath(directory).rstrip("/") + "/"):
@@ -116,12 +126,14 @@ class Footprint:
             ):
                 continue
 
+            # List the files below the directory, except those of a study.
             levels = (level for level in os.walk(directory) if not is_of_study(level[0]))
             all_paths = (os.path.join(parent, name) for parent, _, names in levels for name in names)
             if len(paths := [*islice(all_paths, TREE_MAX + 1)]) > TREE_MAX:
                 return False
 
             # If files have appeared during the call, the directory is for outputs, and other calls write there too.
+            # The start is moved back by 10 ms, because the times of files are coarse.
             new_paths = {
                 path for path in paths if (status := status_of(path)) and status.st_mtime_ns > self.started_ns - 10**7
             }
@@ -137,21 +149,26 @@ class Footprint:
         return True
 
     def collect_inputs(self, may_have_written: bool, is_final: bool = True) -> Inputs:
-        """Return the inputs and outputs. `may_have_written` says whether C code or a command may have written files."""
+        """Return the inputs and outputs, with their states. Inputs that turn out to be outputs are added to `written`.
+
+        `may_have_written` says whether C code or a command may have written files. Unless `is_final` is true, the call
+        is not over, and the states of its outputs are unknown.
+        """
         inputs: Inputs = {}
         for (kind, path), state in [*self.inputs.items()]:
             if kind in (VARIABLE, LISTED, LINK):
                 inputs[kind, path] = state
             elif path in self.written or (kind in (TESTED, MEASURED) and (READ, path) in self.inputs):
-                continue
+                continue  # The path is an output, or its READ entry says more.
             elif kind != READ or is_unchanged(kind, path, state):
+                # A string that only looked like a path is an input only if it has named a file.
                 is_guess = path in self.guessed and path not in self.opened and (TESTED, path) not in self.inputs
                 if not is_guess or state[1] not in (MISSING, DIRECTORY):
                     inputs[kind, path] = state
             elif path in self.updated | self.named_by_command or (
                 path in self.named and (state[1] == MISSING or (may_have_written and path not in self.opened))
             ):
-                self.written.add(path)
+                self.written.add(path)  # The file has changed, and the call itself may have written it.
             else:  # The file has changed during the call, so nobody knows which version the call has seen.
                 inputs[kind, path] = UNKNOWN
 

@@ -43,11 +43,17 @@ _REQUIREMENT: Final = re.compile(r"^Requires-Dist: *([\w.-]+)(.*)", re.MULTILINE
 
 @lru_cache(maxsize=1_000)
 def libraries_of(names: frozenset[str], module_count: int) -> Inputs:
-    """Return the distributions that these modules import, even indirectly. `module_count` is `len(sys.modules)`."""
+    """Return an input with the version of each distribution that these modules import, even indirectly.
+
+    `module_count` is `len(sys.modules)`, which makes the cache expire after an import. An input maps a kind and a name
+    to a state, which is a pair of a file stamp (None here) and a digest.
+    """
     packages = _third_party_packages(_resolve_packages(names))
     pending = [name for package in packages for name in _find_providers(package)]
     inputs = _find_unversioned_files(packages)
+
     while pending:
+        # Follow the dependencies of each distribution, except Penstock's own.
         if (LIBRARY, name := pending.pop()) not in inputs and not name.startswith(_PACKAGE):
             metadata = _get_distributions()[name]
             inputs[LIBRARY, name] = (None, read_version(metadata)) if _is_older_than_process(metadata) else UNKNOWN
@@ -65,10 +71,14 @@ def libraries_of(names: frozenset[str], module_count: int) -> Inputs:
 
 @lru_cache(maxsize=1_000)
 def find_unwatched_libraries(names: frozenset[str], module_count: int) -> tuple[str, ...]:
-    """Return the libraries behind these modules that can read files without Python's help."""
+    """Return the libraries behind these modules that can read files without Python's help, so that no hook sees it.
+
+    `module_count` is `len(sys.modules)`, which makes the cache expire after an import.
+    """
     packages = _resolve_packages(names)
     unwatched = {package.lstrip("_") for package in packages} & {"sqlite3", "dbm", "shelve", "ctypes"}
 
+    # Follow the dependencies of pure Python distributions, and collect the compiled ones that are not in _WATCHED.
     seen = {*_WATCHED}
     pending = [name for package in _third_party_packages(packages) for name in _find_providers(package)]
     while pending:
@@ -76,6 +86,7 @@ def find_unwatched_libraries(names: frozenset[str], module_count: int) -> tuple[
             seen.add(name)
             unwatched.add(name) if _is_compiled(name) else pending.extend(_find_dependencies(name, module_count))
 
+    # SciPy counts as watched, but `scipy.io` is added once it has been imported.
     return (*sorted(unwatched), *["scipy.io"] * ("scipy" in packages and "scipy.io" in sys.modules))
 
 
@@ -92,8 +103,10 @@ def _is_compiled(name: str) -> bool:
 
 
 def _resolve_packages(names: Iterable[str]) -> set[str]:
-    """Return the packages of these modules, with the user's own packages replaced by what they import."""
+    """Return the top-level packages of these modules, with the user's own packages replaced by what they import."""
     packages = {name.partition(".")[0] for name in names}
+    # The first pass ("") is for code that is not installed. Each later pass treats the installed package of one task as
+    # the user's code, but keeps that package in the result.
     for task_package in ["", *task_packages.intersection(_third_party_packages(packages))]:
         user_sources = modules.collect_reachable({}, _third_party_packages(packages), also=task_package)
         packages |= {
@@ -110,6 +123,7 @@ def find_compiled_files(directories: Collection[str], has_sources: bool) -> dict
     value for each path says whether the file has been replaced since this process loaded it. `has_sources` means that
     the program has sent its modules.
     """
+    # Find the user's loaded extension modules, and the source modules that are not in the program's snapshot.
     paths = ((name, attributes_of(module).get("__file__")) for name, module in sys.modules.copy().items())
     is_replaced_by_path = {
         path: False
@@ -118,6 +132,7 @@ def find_compiled_files(directories: Collection[str], has_sources: bool) -> dict
         if modules.is_own_extension(name, path) or (has_sources and modules.is_own(name, path, ""))
     }
 
+    # Add the shared libraries that this process has open. Linux appends " (deleted)" to a replaced file's path.
     prefixes = tuple(os.path.join(directory, "") for directory in directories if directory != "/")
     for open_path in system.open_paths(os.getpid()):
         path = open_path.removesuffix(" (deleted)")
@@ -127,13 +142,13 @@ def find_compiled_files(directories: Collection[str], has_sources: bool) -> dict
 
 
 def _find_unversioned_files(packages: set[str]) -> Inputs:
-    """Return the loaded files of those libraries that have no metadata, and therefore no version."""
+    """Return an input for each loaded file of those packages that have no metadata, and therefore no version."""
     packages = {package for package in packages if not _find_providers(package)}
     inputs = Inputs()
     if packages:
         for name, module in sys.modules.copy().items():
             path = attributes_of(module).get("__file__") if name.partition(".")[0] in packages else None
-            if isinstance(path, str) and "-packages/" in path and os.path.isfile(path):
+            if isinstance(path, str) and "-packages/" in path and os.path.isfile(path):  # site- or dist-packages
                 inputs[READ, path] = state_of(READ, path) if _is_older_than_process(path) else UNKNOWN
     return inputs
 
@@ -173,9 +188,13 @@ def _packages_of(name: str) -> frozenset[str]:
 
 @lru_cache(maxsize=1_000)
 def _find_dependencies(name: str, module_count: int) -> list[str]:
-    """Return the distributions that a distribution requires, its loaded extras, and those that its modules import."""
+    """Return the distributions that a distribution requires, its loaded extras, and those that its modules import.
+
+    `module_count` is `len(sys.modules)`, which makes the cache expire after an import.
+    """
     dependencies = []
     packages = _packages_of(name)
+    # Take the installed requirements from the metadata. An optional one (an extra) counts only if it is imported.
     for required, condition in _REQUIREMENT.findall(read_metadata_file(_get_distributions()[name], "METADATA")):
         dependency = canonicalize_name(required)
         if dependency in _get_distributions() and (
@@ -183,6 +202,7 @@ def _find_dependencies(name: str, module_count: int) -> list[str]:
         ):
             dependencies.append(dependency)
 
+    # Add the distributions of the modules that are globals in this distribution's loaded modules.
     namespaces = [
         attributes_of(module)
         for module_name, module in sys.modules.copy().items()

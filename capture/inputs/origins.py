@@ -63,7 +63,13 @@ def is_user_namespace(namespace: dict[str, Any]) -> bool:
 
 
 def origin_of(frame: FrameType | None) -> Origin:
-    """Return on whose behalf the code in this frame runs."""
+    """Return on whose behalf the code in this frame runs, judging by its callers.
+
+    The search goes outward, up to the module of Penstock that has called the user's function. The result is NOBODY if
+    the import system, Penstock or an ignored module is found before any of the user's code.
+    """
+    # `has_user` says that one of the frames so far is the user's code. `is_importing` says that the outermost of these
+    # frames was run by an import, and not by other code of the user.
     has_user = is_cached = is_importing = False
     while frame is not None:
         namespace = frame.f_globals
@@ -85,6 +91,7 @@ def origin_of(frame: FrameType | None) -> Origin:
         elif not has_user and (module in _IGNORED_MODULES or function in _IGNORED_FUNCTIONS):
             return Origin.NOBODY
 
+        # The function is cached if the global with its name is an `lru_cache` wrapper.
         is_cached |= type(namespace.get(function)).__name__ == "_lru_cache_wrapper" or module == "linecache"
         frame = frame.f_back
 

@@ -110,7 +110,11 @@ def time_to_settle_s(status: os.stat_result) -> float:
 
 
 def state_of(kind: int, name: str, hashes: bool = True) -> State:
-    """Return the present state of a file or a listing. Without `hashes`, no file is opened."""
+    """Return the present state of an input of this kind, as a stamp (or None) and a digest.
+
+    A constant such as MISSING or DIRECTORY may take the place of the digest. Only a regular file that is read or
+    written gets a stamp. Without `hashes`, its digest is left empty, unless the file is small and was just written.
+    """
     if kind == LISTED:
         directory, _, pattern = name.partition("\0")
         matches = glob.glob(pattern, root_dir=directory, recursive=True, include_hidden=True)
@@ -133,6 +137,7 @@ def state_of(kind: int, name: str, hashes: bool = True) -> State:
     if kind == MEASURED:
         return None, digest_of_text(f"{status.st_size} {status.st_mtime_ns}")
 
+    # A file that was just written could change again without a new stamp. `__wrapped__` bypasses the cache.
     if wait_s := time_to_settle_s(status):
         if status.st_size < SMALL_BYTES:  # Reading it again at each check is cheaper than waiting.
             return None, _digest_of_file.__wrapped__(name, stamp_in(status))
@@ -186,7 +191,10 @@ def digest_of_program(name: str, path: str | None) -> bytes:
 
 
 def find_library_file(name: str, entries: str | None = None) -> str:
-    """Return the file that a search path, by default the loader's, has for a shared library, or "" if it has none."""
+    """Return the first file of a shared library in the search path `entries`, or "" if there is none.
+
+    The default is the loader's search path. A name with a slash is not searched for, so it gives "".
+    """
     if entries is None:
         entries = os.environ.get(LIBRARY_PATH, "")
     paths = (
@@ -208,9 +216,9 @@ def find_distributions() -> dict[str, str]:
         with suppress(OSError, TypeError):
             for name in sorted(os.listdir(directory or ".")):
                 if name.endswith((".dist-info", ".egg-info")):
-                    directories.setdefault(
-                        canonicalize_name(name.rpartition(".")[0].split("-")[0]), os.path.join(directory, name)
-                    )
+                    # A name looks like "numpy-2.0.1.dist-info". The first directory in `sys.path` wins.
+                    distribution = canonicalize_name(name.rpartition(".")[0].split("-")[0])
+                    directories.setdefault(distribution, os.path.join(directory, name))
     return directories
 
 

@@ -2,6 +2,10 @@
 
 A call can use a file without opening it, if an earlier call has left the contents in a cache. So a call's inputs are
 inherited by all later calls of the process if the call has changed the user's objects.
+
+A *footprint* collects what one call uses, and its *record* is the packed list of these inputs. Each input has a key,
+which is its kind and its name, and a state, which is a file stamp and a digest. The name of a listing is a directory, a
+null character and a glob pattern. *Unwatched* code, such as a C library, can read files without any hook seeing it.
 """
 
 from __future__ import annotations
@@ -49,9 +53,8 @@ from .record import (
 BETWEEN_MAX: Final = 1_000  # the most inputs that are recorded between two recorded calls
 CACHED_MAX: Final = 1_000
 FILLS_MAX: Final = 200  # A worker is renewed after this many calls have added inherited inputs, to keep records small.
-LOOKUP_PAUSE_FACTOR: Final = (
-    100  # The constants of a function are looked up again after this many times as long as that took.
-)
+# The constants of a function are looked up again after this many times as long as that took.
+LOOKUP_PAUSE_FACTOR: Final = 100
 PATH_MAX: Final = 1024
 
 
@@ -88,16 +91,16 @@ class Recorder:
         self.project = ""
         self.is_portable = False
         self._private_prefix = private
-        self._recordings: list[Recording] = []
+        self._recordings: list[Recording] = []  # the calls that are running
         self._between: Footprint | None = None  # what start hooks and calls without reuse have used
         self._inherited: Inputs = {}
         self._argument_inputs: Inputs = {}  # the files that arguments have named, and that may have stayed in memory
         self._shared_outputs: list[str] = []  # the files that the initializer has opened for the calls to write to
-        self._absolute: set[str] = set()
-        self._fills = 0
-        self._is_spoiled = False
-        self._compiled: Inputs = {}
-        self._scanned_counts = 0, 0
+        self._absolute: set[str] = set()  # the inherited paths that were not given relative to the project
+        self._fills = 0  # how often the inherited inputs have changed
+        self._is_spoiled = False  # true once a file in `_argument_inputs` was seen in two different states
+        self._compiled: Inputs = {}  # the user's loaded code that no fingerprint covers, such as shared libraries
+        self._scanned_counts = 0, 0  # the numbers of modules and of loaded libraries at the last `_scan_compiled`
         self._functions: dict[str, tuple[frozenset[str], set[str], frozenset[str]]] = {}  # from `Findings`, by key
         self._cached_records: dict[object, bytes] = {}  # the records of calls that use nothing new
         self._constants: dict[str, tuple[float, list[str]]] = {}  # until when these strings name files, by key
@@ -120,6 +123,7 @@ class Recorder:
 
     def begin(self, recording: Recording, functions: Sequence[Any], arguments: Sequence[Any]) -> None:
         """Record the arguments of a call that is about to start, and its function together with the initializer."""
+        # What was used while the call was loaded belongs to the initializer, so all later calls inherit it.
         if recording.footprint is not None:
             outputs = (*recording.footprint.written, *recording.footprint.appended)
             self._shared_outputs += (
@@ -133,6 +137,7 @@ class Recorder:
             self._between = None
             self._inherit(between)
 
+        # Search the functions once per key for the modules, strings and memory-mapped files that they use.
         if (cached := self._functions.get(recording.key)) is None:
             if len(self._functions) >= CACHED_MAX:
                 self._functions = {}
@@ -145,6 +150,7 @@ class Recorder:
             )
         modules, recording.strings, recording.mapped = cached
 
+        # Unless all arguments are numbers, add their modules, and the files that their strings name.
         if not NUMBERS.issuperset(map(type, arguments)):
             argument_findings = Findings(arguments, follows_code=False)
             modules = modules.union(
@@ -154,6 +160,7 @@ class Recorder:
 
         recording.started_s = time.perf_counter()
         recording.modules = modules
+
         if recording.mapped:
             for path in recording.mapped - self._mapped.keys():
                 self._mapped[path] = state_of_mapped(path)
@@ -161,23 +168,27 @@ class Recorder:
             self._add_constant_files(recording)
 
     def record(self, recording: Recording, is_final: bool = True) -> bytes:
-        """Return the packed record of what a call has used so far, or b"" if that is nothing."""
+        """Return the packed record of what a call has used so far, or b"" if that is nothing.
+
+        `is_final` is false if the call is not over, so that its outputs may still change.
+        """
+        # Calls that run at the same time may have left their inputs in memory for this call.
         if len(self._recordings) > 1:
             for other_recording in [*self._recordings]:
                 if other_recording is not recording and other_recording.footprint is not None:
                     self._inherit(other_recording.footprint)
 
+        # Look for compiled code again if more modules or libraries have been loaded.
         if self._scanned_counts != (counts := (len(sys.modules), len(self._observer.compiled))):
             self._scanned_counts = counts
             self._scan_compiled()
 
         self._add_unseen_inputs(recording)
+
+        # A call that has used nothing of its own has the same record as the earlier calls of its kind.
         if recording.footprint is None and recording.earlier_inputs is None and not recording.is_incomplete:
-            if (
-                packed := self._cached_records.get(
-                    key := (recording.key, recording.modules, recording.unwatched_code, counts)
-                )
-            ) is None:
+            key = (recording.key, recording.modules, recording.unwatched_code, counts)
+            if (packed := self._cached_records.get(key)) is None:
                 with self._lock:
                     self._cached_records = self._cached_records if len(self._cached_records) < CACHED_MAX else {}
                     packed = self._cached_records[key] = self._pack_record(recording, {})
@@ -189,13 +200,14 @@ class Recorder:
             return self._pack_record(recording, call_inputs)
 
     def resume(self, recording: Recording, packed: bytes) -> None:
-        """Add a record of an earlier attempt, or of another rank of the same job."""
+        """Add the inputs and outputs in the packed record of an earlier attempt, or of another rank of the same job."""
         record = Record.unpack(packed)
         footprint = self._ensure_footprint(recording)
         earlier_inputs = recording.earlier_inputs or {}
 
         for kind, name, state in record.inputs:
             if kind not in (VARIABLE, LIBRARY):
+                # The name is a path. Note whether it was absolute, and resolve it in the project's directory.
                 footprint.absolute.update([name.partition("\0")[0]] if os.path.isabs(name) else [])
                 name = os.path.join(self.project, name).replace("/.\0", "\0")
             if kind == WRITTEN:
@@ -213,6 +225,7 @@ class Recorder:
         """
         if not (self._inherited or self._compiled or self._argument_inputs):
             return False
+        # These inputs may still be in memory. Of the files that arguments have named, only the newest are checked.
         retained = [
             *self._inherited.items(),
             *self._compiled.items(),
@@ -222,19 +235,26 @@ class Recorder:
         return self._is_spoiled or self._fills > FILLS_MAX or not all(is_unchanged(*file) for file in files)
 
     def _select_footprints(self, is_input: bool) -> list[Footprint]:
-        """Return the footprints that an event belongs to. A thread that a call has started does not know its call."""
+        """Return the footprints that an observed event belongs to. `is_input` is true if the event reads something.
+
+        That is the footprint of the current call. A thread that a call has started does not know its call, so its
+        events belong to all running calls.
+        """
         recording = _current.get()
         footprints = [
             self._ensure_footprint(candidate)
             for candidate in ([recording] if recording in self._recordings else [*self._recordings])
             if candidate
         ]
+
+        # If no call is running, the event belongs to the footprint between calls, until that is full.
         if not footprints and (is_input or self._between is not None):
             between = self._between = self._between or Footprint(os.getcwd(), hashes=False)
             footprints = (
                 [between] if len(between.inputs) + len(between.written) + len(between.ignored) < BETWEEN_MAX else []
             )
 
+        # Hash the user's objects before the first input, so that `_inherit` can tell whether they have changed since.
         if is_input:
             for footprint in footprints:
                 if footprint.user_state is None:
@@ -253,11 +273,12 @@ class Recorder:
         for string in strings:
             name = os.path.expanduser(string) if string.startswith("~") else string
             is_possible = 0 < len(name) < PATH_MAX and "\0" not in name and "\n" not in name
+            # The string counts if the file exists, or if it is an argument that looks like a path.
             if is_possible and ((are_arguments and ("." in name or "/" in name)) or os.path.exists(name)):
                 footprint = self._ensure_footprint(recording)
                 footprint.add_named(path := resolve_path(footprint, name))
                 footprint.guessed.add(path)
-                footprint.arguments.update([path] * are_arguments)
+                footprint.arguments.update([path] * are_arguments)  # This adds the path only for an argument.
 
     def _add_constant_files(self, recording: Recording) -> None:
         """Record the files that the function's constants and globals name, if its code may read them unseen."""
@@ -267,13 +288,14 @@ class Recorder:
         if not recording.strings or not (recording.unwatched_code or (self._compiled and self._has_compiled())):
             return
 
+        # Find the strings that name existing files. The result is cached for much longer than the search took.
         until_s, names = self._constants.get(recording.key, (0.0, []))
         if (now_s := time.perf_counter()) > until_s:
             names = [name for name in recording.strings if name.strip("./") and "\0" not in name]
             names = [name for name in names if len(name) < PATH_MAX and status_of(os.path.expanduser(name))]
             self._constants[recording.key] = now_s + LOOKUP_PAUSE_FACTOR * (time.perf_counter() - now_s), names
 
-        recording.strings = ()
+        recording.strings = ()  # This keeps them from being added twice.
         self._add_named_files(recording, names)
         if names and recording.footprint is not None and recording.footprint.user_state is None:
             recording.footprint.user_state = hash_user_state()
@@ -282,12 +304,18 @@ class Recorder:
         return any(kind == READ and not name.endswith(".py") for kind, name in [*self._compiled])
 
     def _add_unseen_inputs(self, recording: Recording) -> None:
-        """Record what a call may have used without a hook seeing it."""
+        """Record what a call may have used without a hook seeing it.
+
+        That is what child processes, SQLite and compiled code may have read, and the memory-mapped files that have
+        changed.
+        """
         footprint = recording.footprint
         if system.has_children() and not (footprint and (VARIABLE, IN_SUBPROCESS) in footprint.inputs):
             recording.unwatched_code = recording.unwatched_code or ("its child processes",)
         if footprint is not None and footprint.has_database:
             recording.unwatched_code = recording.unwatched_code or ("sqlite3",)
+        # The call may have read whole directories. If these are too large and it declares no files, the record has
+        # gaps.
         if footprint is not None and footprint.hides_reads:
             recording.is_incomplete |= not footprint.add_directories() and DECLARES_FILES not in recording.key
 
@@ -298,16 +326,21 @@ class Recorder:
 
         for path in recording.mapped:  # Nobody knows which part a call has written, so each call must run again.
             if self._mapped[path] is None or self._mapped[path] != state_of_mapped(path):
-                self._mapped[path] = None
+                self._mapped[path] = None  # None marks a file that has changed.
                 recording.earlier_inputs = {**(recording.earlier_inputs or {}), (MEASURED, path): UNKNOWN}
 
     def _inherit(self, footprint: Footprint) -> None:
-        """Let later calls inherit the inputs that a call may have left in memory."""
+        """Let later calls inherit the inputs that a call may have left in memory.
+
+        These are all its inputs if the call has changed the user's objects, and otherwise only the `inheritable` ones.
+        A file that the call has written is no longer inherited.
+        """
         has_changed = footprint.user_state is not None and footprint.user_state != hash_user_state()
         if not has_changed and not footprint.inheritable and not footprint.written:
             return
 
         with self._lock:
+            # Each key is a pair of a kind and a path.
             outputs = [key for key in self._inherited if key[1] in footprint.written]
             new_inputs = {
                 key: state
@@ -317,9 +350,8 @@ class Recorder:
                 if key[0] != WRITTEN and key not in self._inherited and not key[1].startswith(self._private_prefix)
                 if has_changed or key in footprint.inheritable
             }
-            for key in [
-                key for key in new_inputs if key[1] in footprint.arguments
-            ]:  # Other calls will name the file too.
+            # A file from the arguments is kept apart, because the other calls that use it will name it too.
+            for key in [key for key in new_inputs if key[1] in footprint.arguments]:
                 self._argument_inputs.setdefault(key, new_inputs.pop(key))
 
             if new_inputs or outputs:
@@ -331,11 +363,16 @@ class Recorder:
                 self._cached_records = {}
 
     def _scan_compiled(self) -> None:
+        """Add the user's loaded libraries and extension modules to `_compiled`, which clears the cached records.
+
+        A file that was replaced after it had been loaded gets an unknown state.
+        """
         directory = self.project or os.getcwd()
         is_replaced_by_path = dict.fromkeys(self._observer.compiled.copy(), False) | find_compiled_files(
             [directory, *own_path()], bool(self.project)
         )
 
+        # For a library that was loaded by its bare name, its place in the search path is an input too.
         for name in self._observer.searched.copy():
             if (path := find_library_file(name)) and is_data(path, directory):
                 is_replaced_by_path.setdefault(path, False)
@@ -350,6 +387,7 @@ class Recorder:
                     self._cached_records = {}
 
     def _pack_record(self, recording: Recording, call_inputs: Inputs) -> bytes:
+        """Return the packed record of a call's own inputs and those that it inherits, or b"" if there is nothing."""
         all_inputs = dict(call_inputs)
         absolute = self._absolute | (recording.footprint.absolute if recording.footprint else set())
         older_inputs = [
@@ -357,9 +395,10 @@ class Recorder:
             recording.earlier_inputs or {},
             {key: self._argument_inputs[key] for key in call_inputs if key in self._argument_inputs},
         ]
-        if VERSIONED not in recording.key:
+        if VERSIONED not in recording.key:  # With the option `version`, libraries and compiled code do not count.
             older_inputs += [libraries_of(recording.modules, len(sys.modules)), self._compiled]
 
+        # Add markers, in the form of variables, for what cannot be checked: appending to a file, and unwatched code.
         appended = [*self._shared_outputs, *(recording.footprint.appended if recording.footprint else ())]
         for path in sorted(filter(os.path.isfile, appended))[:1]:
             all_inputs[VARIABLE, APPENDED + os.path.basename(path)] = None, MISSING
@@ -368,6 +407,8 @@ class Recorder:
         if self._has_compiled():
             all_inputs[VARIABLE, IN_COMPILED] = None, MISSING
 
+        # Merge the older inputs, except the files that the call has written. An input that was seen in two states
+        # becomes unknown, unless the digests (`state[1]`) or the stamps (`state[0]`) are equal.
         for (kind, name), state in (pair for inputs in older_inputs for pair in inputs.items()):
             if (WRITTEN, name) not in all_inputs and (
                 other_state := all_inputs.setdefault((kind, name), state)
@@ -376,6 +417,7 @@ class Recorder:
                 all_inputs[kind, name] = other_state if is_same else UNKNOWN
                 self._is_spoiled |= not is_same and (kind, name) in self._argument_inputs
 
+        # Make the paths relative unless they were given as absolute, and leave out the pool's own files.
         inputs = [
             (kind, name if name.partition("\0")[0] in absolute else self._make_relative(name), state)
             for (kind, name), state in all_inputs.items()

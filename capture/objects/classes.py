@@ -15,6 +15,7 @@ from ..code.constants import ATOMS
 def complete_class(cls: type, body: dict[str, Any], attributes: dict[str, Any]) -> None:
     """Change the two dictionaries of a class's pickle. The class is created from `body`, and then gets `attributes`."""
     class_dict = vars(cls)
+    # An enum is created with all its members, including the aliases.
     if issubclass(cls, Enum):
         body.clear()
         for name, member in cls.__members__.items():
@@ -22,6 +23,7 @@ def complete_class(cls: type, body: dict[str, Any], attributes: dict[str, Any]) 
             attributes.pop(name, None)
         return
 
+    # Put the attributes into the order that they have in the class, by moving each one to the end.
     for name, value in class_dict.items():
         if name in attributes:
             attributes[name] = attributes.pop(name)
@@ -30,6 +32,7 @@ def complete_class(cls: type, body: dict[str, Any], attributes: dict[str, Any]) 
 
     if "__slots__" in class_dict and not issubclass(cls, tuple):  # `NamedTuple` refuses this name.
         body["__slots__"] = class_dict["__slots__"]
+        # A `__dictoffset__` of 0 means that the objects have no dictionary.
         if class_dict["__slots__"] and not cls.__dictoffset__ and not hasattr(cls, "__setstate__"):
             attributes["__setstate__"] = _FILL_SLOTS
 
@@ -44,6 +47,7 @@ def _fill_slots(self: Any, state: Any) -> None:
         if own is not None and getattr(own, "__name__", "") != "_fill_slots":
             own(self, state)
             return
+
     attributes, slots = state if type(state) is tuple else (state, None)
     if hasattr(self, "__dict__"):
         vars(self).update(attributes or {})

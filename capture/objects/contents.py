@@ -1,4 +1,8 @@
-"""Computes the digest of a module's value, in the same way in the program and in a worker."""
+"""Computes the digest of a module's value, in the same way in the program and in a worker.
+
+A *key* is the name of a module, followed by the attributes that lead to a value. The *home* of an object is the first
+key that leads to it.
+"""
 
 from __future__ import annotations
 
@@ -99,8 +103,9 @@ class Contents(Digester):
     """
 
     def __init__(self, key: Key, value: Any, homes: Mapping[int, Key], is_rough: bool = False) -> None:
+        """Compute the digest of `value` as `result`. `homes` has the home of each object by its `id`."""
         super().__init__(False)
-        self.references: dict[int, Key] = {}
+        self.references: dict[int, Key] = {}  # the homes of the objects that count only as references, by `id`
         self.process_objects: dict[int, object] = {}  # the objects that belong to their process
         self.code: list[Any] = []  # the functions, classes and modules
         self.containers: list[Any] = []  # the small dictionaries, lists, sets and arrays, which are cheap to watch
@@ -114,12 +119,14 @@ class Contents(Digester):
 
         try:
             self.result = ABSENT if value is MISSING else self.digest(value)[:16]
-        except RecursionError:
+        except RecursionError:  # A value that is nested too deeply counts only by its type.
             self.references.clear()
             self.result = self._digest_by_type(value)[:16]
 
     def _of_object(self, value: Any) -> bytes:
+        """Return the digest of an object, and note the references, containers and code that it has."""
         cls = type(value)
+        # A library's function, or any object whose home is at another key, counts only as a reference to its home.
         home = key_by_name(value) if cls is FunctionType or cls is CACHE else None
         if home is not None and not is_own_module(home[0]) and home != self.key:
             return combine_digests(f"library {home}", ())
@@ -141,8 +148,15 @@ class Contents(Digester):
         return self._of_instance(value)
 
     def _of_instance(self, value: Any) -> bytes:
+        """Return the digest of an instance, and note its arrays, containers and code.
+
+        An object that cannot be pickled, or belongs to its process, counts only by its type. Inside an object of a
+        library, it raises `_Opaque` instead, so that the whole enclosing object counts only by its type.
+        """
         cls = type(value)
         digest = None
+
+        # A memory-mapped array counts by its file and shape. A view of an array that has a home counts by its layout.
         if cls.__module__ == "numpy" and cls.__name__ in ("memmap", "ndarray"):
             if getattr(value, "filename", None) is not None or (self._is_rough and not value.dtype.hasobject):
                 return combine_digests(f"mapped {getattr(value, 'filename', '')} {value.dtype} {value.shape}", ())
@@ -156,6 +170,7 @@ class Contents(Digester):
         if cls is CACHE:
             self.code.append(value)
 
+        # Digest what pickle would save. If that fails, forget what was found inside the object.
         is_library = not holds_data(cls)
         saved_findings = (dict(self.references), dict(self.process_objects))
         self._library_depth += is_library
@@ -169,6 +184,7 @@ class Contents(Digester):
         finally:
             self._library_depth -= is_library
 
+        # Note the class of the user's own object, and the containers in which a change would show.
         if not is_library:
             self.code.append(cls)
             attributes = getattr(value, "__dict__", None)
@@ -186,6 +202,10 @@ class Contents(Digester):
         return combine_digests(f"kept {type(value).__qualname__}", ())
 
     def of_code(self, value: FunctionType | type | ModuleType) -> bytes:
+        """Return the digest of a module, a class or a function, and add it to `code`.
+
+        A module, or a class outside the script, counts only by its name.
+        """
         self.code.append(value)
         if isinstance(value, ModuleType):
             return combine_digests(f"module {get_stored_name(str(attributes_of(value).get('__name__')))}", ())
@@ -197,9 +217,11 @@ class Contents(Digester):
                 if value.__module__ == "__main__"
                 else combine_digests(name, ())
             )
+        # A `singledispatch` function counts by its implementations.
         if (table := dispatch_table(value)) is not None:
             return self.of_all("dispatch", *table.items())
 
+        # Any other function counts by its name, defaults, closure and attributes. In the script, its globals count too.
         code = drop_random_hash(value.__code__)
         namespace = value.__globals__
         module = namespace.get("__name__")

@@ -65,7 +65,11 @@ def lazy_value(owner: object, attribute: str, default: object = None) -> Any:
 
 
 def parameter_source(parameter: Any, values: list[Any]) -> str:
-    """Return the source of a type parameter, which reads its bound and its default from `values`. Append them there."""
+    """Return the source code of a type parameter, such as `T: __value__(1)`.
+
+    Its bound, constraints and default are appended to `values`. The source refers to them as `__value__(index)`, which
+    `run_statement` provides.
+    """
 
     def read(value: object) -> str:
         values.append(value)
@@ -74,6 +78,7 @@ def parameter_source(parameter: Any, values: list[Any]) -> str:
     source = _STARS[type(parameter).__name__] + str(parameter.__name__)
     if type(parameter) is typing.TypeVar:
         if constraints := lazy_value(parameter, "__constraints__"):
+            # Constraints that cannot be evaluated are repeated, because a `TypeVar` needs at least two.
             choices = [constraints] * 2 if isinstance(constraints, Unresolved) else constraints
             source += f": ({', '.join(map(read, choices))},)"
         elif (bound := lazy_value(parameter, "__bound__")) is not None:
@@ -100,7 +105,7 @@ def run_statement(source: str, module: str, values: list[Any]) -> Any:
 
     names: dict[str, Any] = {}
     exec(source, {"__name__": module, "__value__": read}, names)
-    return names.popitem()[1]
+    return names.popitem()[1]  # The alias is the only name that the statement defines.
 
 
 def run_parameter(source: str, module: str, values: list[Any]) -> Any:

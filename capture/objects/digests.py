@@ -80,10 +80,8 @@ class Digester(ABC):
 
         if (cached := self._seen.get(id(value))) is not None:
             return cached[1]
-        self._seen[id(value)] = (
-            value,
-            combine_digests(f"cycle {len(self._seen)}", ()),
-        )  # for values that contain themselves
+        # Store a placeholder first, which a value that contains itself gets for that reference.
+        self._seen[id(value)] = value, combine_digests(f"cycle {len(self._seen)}", ())
         digest = self._of_object(value)
         self._seen[id(value)] = value, digest
         return digest
@@ -93,6 +91,10 @@ class Digester(ABC):
         return combine_digests(tag, map(self.digest, values))
 
     def _of_object(self, value: Any) -> bytes:
+        """Return the digest of anything but a number, a string, bytes or None, according to its type.
+
+        Also update `queries`, `has_order` and `is_plain`.
+        """
         cls = type(value)
         if cls is list or cls is tuple:
             self.queries += [item for item in value if type(item) is str and "@" in item]
@@ -120,6 +122,7 @@ class Digester(ABC):
         return digest or self._of_reduced(value)
 
     def _of_descriptor(self, value: Any) -> bytes | None:
+        """Return the digest of a method or a property from the functions that it wraps, or None for any other value."""
         cls = type(value)
         if cls is staticmethod or cls is classmethod:
             return self.of_all(cls.__name__, value.__func__)
@@ -129,14 +132,17 @@ class Digester(ABC):
             return self.of_all("cached property", value.func)
         if cls is singledispatchmethod:
             return self.of_all("generic method", value.dispatcher)
-        if cls.__name__ == "_singledispatchmethod_get" and cls.__module__ == "functools":
+        if cls.__name__ == "_singledispatchmethod_get" and cls.__module__ == "functools":  # since Python 3.14
             return self.of_all("bound generic method", value._unbound, value._obj, value._cls)
         if cls.__name__ == "method" and cls.__module__ == "builtins":
             return self.of_all("method", value.__self__, value.__func__)
         return None
 
     def _of_typing_object(self, value: Any) -> bytes | None:
-        """Handle the definitions that travel by value, and the forward references that hold code or globals."""
+        """Return the digest of a forward reference, a `NewType` or a type alias, or None to use the value's pickle.
+
+        Only the forward references that hold code or globals, and the definitions that are sent by value, need this.
+        """
         cls = type(value)
         if cls is ForwardRef:
             if any(getattr(value, name, None) for name in ("__globals__", "__code__")) or sys.version_info < (3, 14):
@@ -148,12 +154,16 @@ class Digester(ABC):
         return None
 
     def _of_library_object(self, value: Any) -> bytes | None:
-        """Handle the types whose pickles differ for equal values. Their libraries are never imported here."""
+        """Return the digest of a library's object whose pickles differ for equal values, or None for any other value.
+
+        The types are recognized by their package and name, so that their libraries are never imported here.
+        """
         cls = type(value)
         match cls.__module__.partition(".")[0], cls.__name__:
             case "numpy", "ndarray" | "memmap":
                 if value.dtype.hasobject:
                     return self.of_all("array", repr(value.dtype), value.shape, value.tolist())
+                # Hash the raw bytes ("u1") in C order. `flags.fnc` is true for an array that is only in Fortran order.
                 data = sys.modules["numpy"].ascontiguousarray(value).reshape(-1).view("u1")
                 self.has_order |= value.flags.fnc  # A pickle keeps Fortran's order, and compiled code sees it.
                 order = " F" if value.flags.fnc and not self._ignores_order else ""
@@ -175,6 +185,7 @@ class Digester(ABC):
             case "torch", "Tensor" | "Parameter" if str(value.layout) == "torch.strided" and not (
                 value.is_quantized or value.is_meta or value.is_nested
             ):
+                # Hash the bytes of an ordinary dense tensor, from a contiguous copy on the CPU.
                 torch = sys.modules["torch"]
                 layout = (cls, value.dtype, value.shape, value.stride(), value.device)
                 flat = torch.empty(value.numel(), dtype=value.dtype, device="cpu").copy_(value.detach().reshape(-1))
@@ -210,6 +221,7 @@ class Digester(ABC):
             wrapped = getattr(value, "__wrapped__", None)
             return self.of_all("global", type(value), reduced, wrapped or module)
 
+        # `__reduce__` may leave out all but the first two of these items.
         constructor, arguments, state, items, pairs = (*reduced, None, None, None)[:5]
         if isinstance(value, set | frozenset):  # A subclass of set lists its items in any order.
             arguments = (frozenset(value),)

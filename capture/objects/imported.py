@@ -37,11 +37,15 @@ def own_or_copy(arguments: tuple[Any, Key, bytes | None, bytes]) -> Any:
     argument only changes the fingerprint of the global, so that the worker looks the object up again.
     """
     (copy, key, digest, _), namespace = arguments, current_namespace()
+
+    # Without a copy, the worker must have the object: in its module, or among the `orphans`, which are the program's
+    # imported objects that their modules do not hold here.
     if digest is None:
         if key not in namespace.orphans and (import_module(key[0]) and value_at(key, True)) is MISSING:
             raise LookupError(f"the call uses {'.'.join(key)}, which the worker lacks")
         return namespace.orphans[key] if key in namespace.orphans else value_at(key)
 
+    # Compare the worker's object with the digest only once.
     if (key, digest) not in namespace.is_equal:
         with suppress(Exception, SystemExit):  # The copy serves if this process cannot import the module.
             import_module(key[0])

@@ -54,6 +54,7 @@ def find(key: str, sent: Any) -> Any:
     Raises NotFound rather than guess between several classes.
     """
     classes = reached.get()
+    # A key consists of a random id, a digest and a name. The keys of earlier releases have no such spaces.
     if sent is not None and (classes is None or " " not in key):
         return sent
 
@@ -61,11 +62,14 @@ def find(key: str, sent: Any) -> Any:
     if " " not in key:
         raise NotFound("an earlier version of Penstock has stored this result without the names of its classes", hint)
 
+    # The candidates are the classes of that name which the reusing call has reached.
     _, digest, name = key.split(" ", 2)
     candidates = (classes or {}).get(name, {})
     if id(sent) in candidates:
         return sent
 
+    # Drop the classes that `dataclass(slots=True)` has replaced. Among several, the digest decides. Without candidates,
+    # look for the name among the globals.
     candidates = {
         key: entry
         for key, entry in candidates.items()
@@ -99,10 +103,11 @@ def _name_of(cls: Any) -> str:
 def _find_global_classes(name: str) -> list[Any]:
     """Return the classes of this name that are globals of their module, or are nested in a global class."""
     module, _, path = name.partition(":")
-    home = nested = sys.modules.get(module)
+    home = nested = sys.modules.get(module)  # `nested` then follows the qualified name, such as "Outer.Inner".
     for part in path.split("."):
         nested = getattr(nested, part, None)
 
+    # Also search the module's other globals, where a class may have another name, and drop duplicates.
     values = {id(value): value for value in (nested, *getattr(home, "__dict__", {}).values())}.values()
     definitions = (value for value in values if issubclass(type(value), type) or type(value).__name__ in _DEFINITIONS)
     return [definition for definition in definitions if _name_of(definition) == name]

@@ -1,6 +1,9 @@
 """A pickler for the definitions that cloudpickle cannot send, or sends incompletely.
 
 What cloudpickle could already send is rebuilt without `definitions`, because older pools lack that module.
+
+The methods return what `__reduce__` returns: a function, its arguments, and optionally a state, two iterators and a
+function that sets the state. NotImplemented leaves an object to the usual pickling.
 """
 
 from __future__ import annotations
@@ -53,10 +56,14 @@ class PortablePickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle
         return super().reducer_override(obj)
 
     def _dynamic_function_reduce(self, function: FunctionType) -> Any:
+        """Reduce a function by value, without its failed lazy imports and without submodules that older pools lack."""
+        # Complete the lazy imports that the function uses. LAZY is their placeholder type, which exists from Python
+        # 3.15.
         if LAZY:
             for name in [global_name for code in codes_in(function.__code__) for global_name in code.co_names]:
                 resolve_global(function.__globals__, name)
 
+        # In cloudpickle's result, `reduced[2][1]` has the function's special attributes, including its globals.
         reduced = super()._dynamic_function_reduce(function)
         if LAZY:  # An import that fails matters only if the call uses it.
             slots = reduced[2][1]
@@ -80,6 +87,7 @@ class Pickler(PortablePickler):
     _parameter_owners: dict[int, tuple[Any, int]] = {}  # noqa: RUF012  # the alias and position of type parameters, by `id`
 
     def reducer_override(self, obj: Any) -> Any:
+        """Return how to pickle an object that cloudpickle gets wrong, or NotImplemented for any other object."""
         kind = type(obj)
         if kind is FunctionType:
             return self._complete_function(obj)
@@ -97,6 +105,7 @@ class Pickler(PortablePickler):
             options = {"module": obj.__forward_module__, "owner": obj.__owner__, "is_class": obj.__forward_is_class__}
             state = None, {"__extra_names__": obj.__extra_names__}
             return functools.partial(kind, **options), (obj.__forward_arg__,), state
+        # A `NewType`, a type alias, a sentinel or a type parameter is sent by value unless workers can import it.
         if (kind is typing.NewType or kind is ALIAS or kind is _SENTINEL or kind in _PARAMETERS) and not is_importable(
             obj
         ):
@@ -104,6 +113,10 @@ class Pickler(PortablePickler):
         return super().reducer_override(obj) if kind is ModuleType else NotImplemented
 
     def _definition(self, obj: Any) -> Any:
+        """Return how to pickle a `NewType`, a sentinel, a type alias or a type parameter by value.
+
+        `definitions.define` creates each definition only once for its key, because they are compared by identity.
+        """
         if type(obj) is typing.NewType:
             arguments = definitions.key_of(obj), typing.NewType, obj.__name__, obj.__supertype__
             return definitions.define, arguments, vars(obj)
@@ -115,10 +128,13 @@ class Pickler(PortablePickler):
                 id(parameter): (obj, index) for index, parameter in enumerate(obj.__type_params__)
             }
             return _reduce_statement(obj, *definitions.alias_source(obj), definitions.run_statement)
+
+        # What remains is a type parameter. If an alias owns it, it is fetched from that alias.
         if id(obj) in self._parameter_owners:
             alias, position = self._parameter_owners[id(obj)]
             return operator.getitem, (Reduced(getattr, (alias, "__type_params__")), position)
 
+        # A bound that must stay lazy needs a `type` statement, so the parameter is taken from a dummy alias.
         values: list[Any] = []
         source = definitions.parameter_source(obj, values)
         if obj.__module__ == "typing" and any(map(_must_be_lazy, values)):
@@ -126,12 +142,13 @@ class Pickler(PortablePickler):
         return _reduce_parameter(obj)
 
     def _complete_class(self, cls: type) -> Any:
+        """Return cloudpickle's reduction of a class, with the slots, aliases and annotations that it loses."""
         reduced = super().reducer_override(cls)
-        if reduced is NotImplemented or len(reduced) < 6:
+        if reduced is NotImplemented or len(reduced) < 6:  # The class is not pickled by value.
             return reduced
 
-        body = reduced[1][3]
-        attributes = reduced[2][0]
+        body = reduced[1][3]  # the dictionary from which the class is created
+        attributes = reduced[2][0]  # the attributes that are set afterwards
         complete_class(cls, body, attributes)
         if annotations := _get_annotations(cls):  # cloudpickle sends lazy annotations only if they have been evaluated.
             for name in ("__annotate_func__", "__annotations_cache__", "__classdictcell__"):
@@ -140,6 +157,10 @@ class Pickler(PortablePickler):
         return reduced
 
     def _complete_function(self, function: Any) -> Any:
+        """Return how to pickle a function, including the implementations of `singledispatch` and type parameters.
+
+        Return NotImplemented if the function is pickled by name.
+        """
         try:
             reduced = super().reducer_override(function)
         except Exception:  # cloudpickle evaluates the annotations. Any other error is raised again for the copy.
@@ -153,7 +174,7 @@ class Pickler(PortablePickler):
             state = definitions.dispatcher_state(function)
             return functools.singledispatch, (function.__wrapped__,), state, None, None, definitions.set_dispatcher
         if parameters := getattr(function, "__type_params__", ()):
-            reduced[2][1]["__type_params__"] = parameters
+            reduced[2][1]["__type_params__"] = parameters  # cloudpickle sets these items as attributes.
         return reduced
 
 
@@ -172,6 +193,7 @@ def _reduce_parameter(parameter: Any) -> tuple[Any, ...]:
     if hasattr(parameter, "has_default") and parameter.has_default():
         options["default"] = parameter.__default__
 
+    # The stand-in creates a new parameter when it is unpickled. The registry returns an earlier one with the same id.
     arguments = parameter.__name__, *getattr(parameter, "__constraints__", ())
     stand_in = Reduced(functools.partial(parameter.__class__, **options), arguments)
     registry = cloudpickle.cloudpickle
@@ -182,11 +204,14 @@ def _reduce_parameter(parameter: Any) -> tuple[Any, ...]:
 def _must_be_lazy(value: Any) -> bool:
     """Return whether a bound is unresolved, or may need its own type parameter, as in `class Node[T: Node]`."""
     if isinstance(value, type):
+        # A class may need it if the class or one of its bases has type parameters with bounds or defaults.
         values: list[Any] = []
         if value.__module__ != "builtins":
             for parameter in vars(value).get("__type_params__", ()):
                 definitions.parameter_source(parameter, values)
         return bool(values) or any(map(_must_be_lazy, vars(value).get("__orig_bases__", value.__bases__)))
+
+    # For any other value, check the items of a list, or the origin and the arguments of a generic alias.
     inner = value if type(value) is list else filter(None, (typing.get_origin(value), *typing.get_args(value)))
     return isinstance(value, Unresolved) or any(map(_must_be_lazy, inner))
 

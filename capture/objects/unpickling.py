@@ -41,8 +41,8 @@ class Namespace:
         self.module = ModuleType("__main__")
         # With this spec name, `multiprocessing` does not rerun the program's script in the processes that it spawns.
         self.module.__spec__ = ModuleSpec("penstock.__main__", None)
-        self.fingerprints: dict[str, bytes] = {"__doc__": b""}
-        self.sentinels: dict[int, object] = {}
+        self.fingerprints: dict[str, bytes] = {"__doc__": b""}  # the hash of the program's value of each global
+        self.sentinels: dict[int, object] = {}  # the stand-ins for bare `object()` instances, by their original `id`
         self.is_equal: dict[tuple[Key, bytes], bool] = {}  # the results of the comparisons of `own_or_copy`
         self.initialized: set[str] = set()  # the globals that a private initializer has assigned, which stay
         self.orphans: dict[Key, Any] = {}  # the program's imported objects that their modules do not hold here
@@ -75,6 +75,7 @@ def load(packed: Sequence[Any], namespace: Namespace, fetch: Fetch, persistent_o
         data = fetch(data) if isinstance(data, str) else data
         if not parts and persistent_objects is None:
             return pickle.loads(data, buffers=views)
+        # `_Joiner` resolves each persistent id in the pickle to the part or the object with that index.
         return _Joiner(data, views, [load(part, namespace, fetch) for part in parts] or persistent_objects).load()
     finally:
         _current.reset(token)
@@ -122,7 +123,10 @@ def keep(name: str, fingerprint: bytes, value: Any) -> Any:
 
 
 def set_function(function: FunctionType, state: tuple[Any, Any, Mapping[str, Any], Mapping[str, bytes]]) -> None:
-    """Restore a pickled function's attributes, and add the globals that it uses to the worker's copy of `__main__`."""
+    """Restore a pickled function's attributes, and add the globals that it uses to the worker's copy of `__main__`.
+
+    `state` has cloudpickle's setter and its state, the program's values of these globals, and a hash of each value.
+    """
     set_state, function_state, used, fingerprints = state
     # Keep the worker's `__file__`, because the script may have another path here than in the submitting program.
     script = function.__globals__.get("__file__")
@@ -130,6 +134,7 @@ def set_function(function: FunctionType, state: tuple[Any, Any, Mapping[str, Any
     if script is not None:
         function.__globals__["__file__"] = script
 
+    # For each global, `keep` returns either the value that was just unpickled or the worker's earlier value.
     worker_values = {name: keep(name, fingerprints[name], value) for name, value in used.items()}
     if all(map(is_, worker_values.values(), used.values())):
         return
@@ -170,9 +175,10 @@ def _has_identity(value: object) -> bool:
 
 
 def replacements_for(pairs: Iterable[tuple[Any, Any]]) -> dict[int, Any]:
-    """Return the argument of `replace_inside` for pairs of old and new objects.
+    """Return a dictionary from the `id` of each old object to its new object, for `replace_inside`.
 
     Unrelated places share constants such as None, 5, a member of an enum or `numpy.sin`, so these are left out.
+    Functions that are wrapped in a cache (the type CACHE) are included.
     """
     return {
         id(old): new
@@ -185,7 +191,8 @@ def replacements_for(pairs: Iterable[tuple[Any, Any]]) -> dict[int, Any]:
 def replace_inside(values: list[Any], replacements: Mapping[int, Any]) -> None:
     """Search `values` recursively, and replace each object whose `id` is a key of `replacements`.
 
-    Objects are replaced in lists, in dictionaries and in attributes.
+    Objects are replaced in lists, in dictionaries and in attributes. `values` is used up as the stack of the search,
+    which stops after SEARCHED_MAX objects.
     """
     seen: set[int] = set()
     while values and len(seen) < SEARCHED_MAX:
@@ -214,7 +221,10 @@ def make_class(key: str, make: Callable[..., type], arguments: tuple[Any, ...]) 
 
 
 def set_class(cls: type, state: tuple[Any, Any, str, bytes]) -> None:
-    """Restore a pickled class's attributes, unless they are unchanged."""
+    """Restore a pickled class's attributes, unless this program has sent the same attributes before.
+
+    `state` has cloudpickle's setter and its state, the key that identifies the class, and a hash of its attributes.
+    """
     set_state, class_state, key, fingerprint = state
     namespace = _current.get()
     if _keys.get(cls) == key:  # this process sent the class itself, as under `penstock.testing`
@@ -286,8 +296,10 @@ def mapped(
     import numpy
 
     with suppress(FileNotFoundError, PermissionError), open(path, "r+b" if is_shared else "rb") as file:
+        # The inode shows whether this is the program's file. An array that is not shared prefers its `contents`.
         if os.fstat(file.fileno()).st_ino == inode and (is_shared or contents is None):
             memory = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_WRITE if is_shared else mmap.ACCESS_COPY)
+            # Build the `memmap` by hand, because its constructor takes no strides.
             array = numpy.ndarray.__new__(numpy.memmap, shape, dtype, memory, start, strides)
             vars(array).update(_mmap=memory, filename=path, offset=start, mode="r+" if is_shared else "c")
             return array

@@ -1,4 +1,8 @@
-"""Lists what the program has done to libraries: their settings, and the script's assignments and calls of setters."""
+"""Lists what the program has done to libraries: their settings, and the script's assignments and calls of setters.
+
+A *setter* is a function whose name suggests that it changes a setting. A *key* is the name of a module, followed by the
+attributes that lead to a value. In a key, CALLED stands for the result of a cached function.
+"""
 
 from __future__ import annotations
 
@@ -49,9 +53,10 @@ class Change(NamedTuple):
 
 
 def list_changes() -> Iterator[Change]:
-    """Yield the changes in the order in which a worker repeats them."""
+    """Yield the changes in the order in which a worker repeats them: setter calls, assignments, and settings."""
     for key, call in setter_calls():
         if _is_repeated(key) and "seed" not in key[-1]:
+            # A call in a branch or a loop is not certain to have run, and its description has no line number.
             line_number = call.node.lineno if call.is_certain else 0
             text = f"the call of {ast.unparse(call.node.func)}" + (f" in line {line_number}" if line_number else "")
             yield Change(CALL, text, key, arguments_of(call) or MISSING)
@@ -60,6 +65,7 @@ def list_changes() -> Iterator[Change]:
 
     for key in list_assigned_keys():
         name = ".".join(key).replace(".()", "()").replace(".[", "[").removeprefix("__main__.")
+        # A key starts in the script only if it leads through one of the script's cached functions.
         if key[0] == "__main__":
             warn_once(f"workers fill their own caches, so they do not see the change to {name}: use a global instead")
         elif _is_repeated(key) and (CALLED not in key or value_at(key) is not MISSING):
@@ -70,7 +76,8 @@ def list_changes() -> Iterator[Change]:
 
 
 def _find_library_setters(function: FunctionType) -> Iterator[Change]:
-    """Yield the setters of libraries that one of the user's own setters calls. Their arguments are unknown."""
+    """Yield a change for each setter of a library that one of the user's own setters calls, with unknown arguments."""
+    # Look for expressions such as `module.attribute.setter` in the function's code.
     for global_name, *attributes in sorted(uses_of(function.__code__).dotted):
         if (
             type(module := function.__globals__.get(global_name)) is ModuleType

@@ -18,13 +18,16 @@ Logger = tuple[str, str, int, bool, list[Any], list[Any]]  # the name, library, 
 Configuration = tuple[dict[str, int], list[Logger], bool, Any]
 
 _applied_digests: dict[str, bytes] = {}  # in a worker, the digest of the configuration last applied to each logger
-_rank_loggers: dict[
-    str, bool
-] = {}  # the loggers that an MPI rank has configured itself, and whether that needs a warning
+# the loggers that an MPI rank has configured itself, and whether that needs a warning
+_rank_loggers: dict[str, bool] = {}
 
 
 def configuration(module: object) -> Configuration:
-    """Describe the loggers that differ from a new logger. A library adds its own handlers when it is imported."""
+    """Return the `Configuration` of this process's logging, with the loggers that differ from a new logger.
+
+    Only the level of a library's logger counts, because the library adds its own handlers when it is imported. `module`
+    is unused; every reader in `settings.py` receives its module.
+    """
     loggers = []
     for name, logger in [("", logging.root), *logging.root.manager.loggerDict.copy().items()]:
         package = name.partition(".")[0]
@@ -37,7 +40,8 @@ def configuration(module: object) -> Configuration:
             ]
             handlers = [description for description in descriptions if description[0] is not None]
             filters = [*logger.filters] if is_users else []
-            if handlers or filters or logger.level != (0 if name else logging.WARNING):
+            if handlers or filters or logger.level != (0 if name else logging.WARNING):  # Only the root has no name.
+                # The second item is the module that a worker must have imported before it configures the logger.
                 loggers.append(
                     (name, "logging" if is_users else package, logger.level, logger.propagate, handlers, filters)
                 )
@@ -58,15 +62,20 @@ def keep_rank_loggers(warns: bool) -> None:
 
 
 def configure(module: object, found: Configuration) -> None:
+    """Apply the program's logging configuration, which `configuration` has described, in a worker.
+
+    `found` has the level names, the loggers, whether warnings are logged, and the record factory. `module` is unused.
+    """
     for name in found[0].keys() - logging.getLevelNamesMapping().keys():
         logging.addLevelName(found[0][name], name)
     logging.captureWarnings(found[2])
     logging.setLogRecordFactory(found[3] or logging.getLogRecordFactory())
 
-    for entry in found[1]:  # A library may have to create its logger itself, with a class of its own.
-        if _applied_digests.get(entry[0]) != (
-            digest := Contents((), entry, {}).result
-        ):  # Calls may have changed the others.
+    # Each entry is a `Logger` tuple, which starts with the logger's name and its library. The logger is configured
+    # once that library is imported, because the library may have to create it with a class of its own.
+    for entry in found[1]:
+        # Only the entries that have changed are applied, because calls may have changed the other loggers.
+        if _applied_digests.get(entry[0]) != (digest := Contents((), entry, {}).result):
             _applied_digests[entry[0]] = digest
             if entry[0] not in _rank_loggers:
                 when_imported(entry[1], partial(_configure_logger, entry[0], *entry[2:]))
@@ -76,15 +85,22 @@ def configure(module: object, found: Configuration) -> None:
 
 
 def _configure_logger(name: str, level: int, propagates: bool, handlers: list[Any], logger_filters: list[Any]) -> None:
+    """Give a logger the program's level, filters and handlers.
+
+    Each item of `handlers` has a target, a level, a formatter and filters. The target is the name of a standard stream,
+    or the path and the encoding of a file.
+    """
     logger = logging.getLogger(name)
     logger.filters = logger_filters or logger.filters
     logger.setLevel(level)
 
+    # Skip the files whose directory does not exist on this host.
     handlers = [
         description
         for description in handlers
         if type(description[0]) is str or os.path.isdir(os.path.dirname(description[0][0]))
     ]
+    # The new handlers replace those for files and standard streams. Other handlers stay.
     if handlers:
         logger.propagate, logger.handlers = (
             propagates,
@@ -104,7 +120,10 @@ def _configure_logger(name: str, level: int, propagates: bool, handlers: list[An
 
 
 def _get_target(handler: logging.Handler) -> str | tuple[str, str | None] | None:
-    """Return the name of a standard stream, or the path and the encoding of a file, or None for other handlers."""
+    """Return the name of a standard stream, or the path and the encoding of a file, or None for other handlers.
+
+    As a side effect, a handler's open file is switched to append mode.
+    """
     if isinstance(handler, logging.FileHandler) and type(handler).__module__ in ("logging", "logging.handlers"):
         # Workers append to the file, so this process must not write at its own position. Windows lacks `fcntl`.
         with suppress(ImportError, OSError, ValueError):

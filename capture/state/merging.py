@@ -40,6 +40,11 @@ class Filler:
         self._is_seeded = is_seeded
 
     def fill(self, local: Any, copy: Any) -> Any:
+        """Replace the gaps in `copy` with the objects at the same places in `local`, and return the filled copy.
+
+        Mutable objects are changed in place, and tuples are rebuilt. `local` is MISSING if the worker has no such
+        place.
+        """
         if type(copy) is Gap:
             return self._fill_gap(local, copy)
         if type(copy) is tuple:
@@ -50,7 +55,9 @@ class Filler:
             self._seen.add(id(copy))
             local_parts = _list_parts(local) if type(local).__qualname__ == type(copy).__qualname__ else {}
             for position, (value, replace) in _list_parts(copy).items():
-                if (filled := self.fill(local_parts.get(position, [MISSING])[0], value)) is not value:
+                local_value = local_parts.get(position, [MISSING])[0]
+                filled = self.fill(local_value, value)
+                if filled is not value:
                     replace(filled)
         return copy
 
@@ -65,7 +72,11 @@ class Filler:
 
 
 def _list_parts(value: Any) -> dict[object, tuple[Any, Callable[[Any], object]]]:
-    """Return the objects directly inside a value by their positions, each with a function that replaces it."""
+    """Return the objects directly inside a value by their positions, each with a function that replaces it.
+
+    A position is `(0, key)` for an item and `(1, name)` for an attribute. For a function, it may also be the name of
+    its defaults or the index of a closure cell.
+    """
     parts: dict[object, tuple[Any, Callable[[Any], object]]] = {}
     if isinstance(value, dict | list):
         for key, item in [*value.items()] if isinstance(value, dict) else enumerate(value):
@@ -118,6 +129,11 @@ def _has_only_attributes(cls: type) -> bool:
 
 
 def _update_function(local: FunctionType, copy: FunctionType) -> bool:
+    """Give the function `local` the defaults, attributes and closure of `copy`, and return whether that was possible.
+
+    Both must have the same code and globals. If both are `singledispatch` functions, the implementations of `copy` are
+    registered with `local` instead.
+    """
     if (table := dispatch_table(copy)) is not None:
         if dispatch_table(local) is not None:
             for cls, implementation in table.items():
@@ -131,5 +147,6 @@ def _update_function(local: FunctionType, copy: FunctionType) -> bool:
     local.__kwdefaults__ = copy.__kwdefaults__
     local.__dict__ = copy.__dict__
     for cell, copied_cell in zip(local.__closure__ or (), copy.__closure__ or (), strict=True):
+        # A function that refers to itself must refer to `local` afterwards.
         cell.cell_contents = local if copied_cell.cell_contents is copy else copied_cell.cell_contents
     return True

@@ -53,7 +53,12 @@ class _ValuePickler(_Pickler):
         self._contents = contents
 
     def reducer_override(self, obj: Any) -> Any:
-        is_whole = obj is self._contents.value  # The worker has another object under this name.
+        """Return how to pickle an object in the module's value. The value itself is never pickled by its own name.
+
+        A pickle by name would give the worker its own object, instead of the program's.
+        """
+        is_whole = obj is self._contents.value  # whether this is the value itself, and not one of its parts
+        # A function with an `lru_cache` (the type CACHE) is wrapped again in the worker.
         if type(obj) is CACHE and is_whole and (key_by_name(obj) is None or is_own_module(obj.__module__)):
             return unpickling.cached, (obj.__wrapped__, *obj.cache_parameters().values())
         if self._contents.arrays and (view := as_view(obj, self._contents.arrays)) is not obj:
@@ -61,15 +66,17 @@ class _ValuePickler(_Pickler):
         if type(obj) is not FunctionType:
             return super().reducer_override(obj)
 
+        # A function that can be found by its name is pickled as usual, unless that name is the one being sent.
         name = key_by_name(obj)
         module = str(obj.__globals__.get("__name__"))
         if name is not None and not (is_whole and name == self._contents.key):
             return super().reducer_override(obj)
-        if (table := dispatch_table(obj)) is not None and is_whole:
+        if (table := dispatch_table(obj)) is not None and is_whole:  # a `singledispatch` function
             return _dispatcher, (dict(table),)
 
         if module == "__main__":  # A function that `functools.wraps` has renamed would be pickled by that name.
             return self._of_script(obj, self._dynamic_function_reduce(obj))
+        # The function is pickled by value. If the worker can import its module, it uses that module's globals.
         is_of_module = attributes_of(sys.modules.get(module)) is obj.__globals__
         if is_of_module and (is_importable(module) or not is_own_module(module)):
             return with_own_globals(obj)
@@ -91,8 +98,12 @@ def _dispatcher(table: dict[type, Any]) -> Any:
 
 
 def _substitute(value: Any) -> bytes | None:
-    """Return the pickle of an object that can stand in for `value` in another process, or None."""
-    reduced: Any = None
+    """Return the pickle of an object that can stand in for `value` in another process, or None if there is none.
+
+    A lock becomes a new lock. A standard stream or a library's global random generator becomes that process's own. Any
+    other generator is copied, or created again if it has no seed or cannot be pickled.
+    """
+    reduced: Any = None  # the function that creates the substitute, and its arguments
     if type(value) in _LOCKS:
         reduced = _LOCKS[type(value)], ()
     elif name := global_generator(value) or next(

@@ -2,6 +2,10 @@
 
 The search goes by names: a function reaches the globals that it reads, and each attribute of a reached module whose
 name occurs anywhere in the reached code.
+
+A *key* is a tuple with the name of a module and the attributes that lead to a value. The *home* of an object is the
+first key that leads to it. CACHE is the type of functions with an `lru_cache`. A module is *importable* if it is the
+user's own, and workers may import it.
 """
 
 from __future__ import annotations
@@ -91,22 +95,23 @@ class Reach:
     """
 
     def __init__(self, roots: Iterable[Any], homes: Collection[str], is_rough: bool = False) -> None:
+        """Search from the roots. With `is_rough`, large data is skipped, so the digests are of no use."""
         self.values: dict[Key, Contents] = {}
-        self.names: set[str] = set()
-        self.written: set[str] = set()
-        self.script_globals: set[str] = (
-            set()
-        )  # the globals of the script that the reached code reads and does not assign
+        self.names: set[str] = set()  # all names and short strings in the reached code
+        self.written: set[str] = set()  # the globals and attributes that the reached code assigns to or changes
+        # the globals of the script that the reached code reads and does not assign
+        self.script_globals: set[str] = set()
         self.libraries: set[str] = set()  # the top-level packages that the reached code uses, apart from the user's
         self.stateful_functions: list[FunctionType] = []  # the functions that keep something from one call to the next
-        self.subclasses: list[type] = []
+        self.subclasses: list[type] = []  # the subclasses of the reached classes, if the code uses `__subclasses__`
         self._homes = homes_in(homes)
         self._is_rough = is_rough
         self._pending, self._seen = deque(roots), dict[object, object]()
         self._module_objects: set[str] = set()  # the modules whose attributes the code may read
-        self._whole_modules: set[str] = set()
-        self._classes: list[type] = []
+        self._whole_modules: set[str] = set()  # the modules of which the code may read any attribute
+        self._classes: list[type] = []  # the user's classes that were reached
 
+        # Visit each item once. Keys are compared by value, and all other items by identity.
         while self._pending or self._add_attributes():
             item = self._pending.popleft()
             if (identity := item if type(item) is tuple else id(item)) not in self._seen:
@@ -120,6 +125,7 @@ class Reach:
         return [name for name in [*sys.modules] if name in reached]
 
     def _visit(self, item: Any) -> None:
+        """Record a key, a module, a class or a function as reached, and queue what it refers to."""
         if type(item) is tuple:
             contents = self.values[item] = Contents(item, value_at(item), self._homes, self._is_rough)
             self._pending += [*contents.code, *contents.references.values()]
@@ -134,6 +140,7 @@ class Reach:
         elif type(item) is FunctionType:
             self._visit_function(item)
 
+        # A function of an importable module is also a value of that module, which the program may have replaced.
         if (type(item) is CACHE or type(item) is FunctionType) and (key := key_by_name(item)) and is_importable(key[0]):
             self._pending.append(key)
 
@@ -146,6 +153,10 @@ class Reach:
             self.libraries.add(name.partition(".")[0])
 
     def _visit_class(self, cls: type) -> None:
+        """Queue the metaclass, the bases, the settings and the methods of one of the user's classes.
+
+        A setting is a class attribute that the user has defined. For a library's class, only note the library.
+        """
         if cls.__module__ != "__main__" and not is_own_module(cls.__module__):
             self.libraries.add(str(cls.__module__).partition(".")[0])
             return
@@ -160,6 +171,10 @@ class Reach:
                 self._pending += Contents((), value, {}, is_rough=True).code
 
     def _visit_function(self, function: FunctionType) -> None:
+        """Record the names that a function uses, and queue the functions, globals and modules that it can reach.
+
+        For a library's function, only note the library, and queue the functions that it wraps.
+        """
         namespace = function.__globals__
         module = str(function.__globals__.get("__name__"))
         inner = (*map(cell_value, function.__closure__ or ()), vars(function).get("__wrapped__"))
@@ -173,6 +188,7 @@ class Reach:
         self.written |= uses.written
         self.stateful_functions += [function] if uses.written else []
 
+        # The globals of an importable module are queued as keys. With `globals` or `eval`, the code may read them all.
         if is_importable(module) and attributes_of(sys.modules[module]) is namespace:
             names = namespace.keys() if _ANY_GLOBAL & uses.names else uses.globals
             defined = namespace.keys() | assignments_in(module).names
@@ -180,7 +196,7 @@ class Reach:
         else:  # The function travels with its globals, so only the code among them has to be followed.
             self.script_globals |= uses.globals - uses.rebound if module == "__main__" else set()
             values = [resolve_global(namespace, name) for name in sorted(uses.globals)]
-            values += [value.py_func for value in values if type(value).__name__ == "CPUDispatcher"]
+            values += [value.py_func for value in values if type(value).__name__ == "CPUDispatcher"]  # from Numba
             self._pending += [
                 value for value in values if issubclass(type(value), (type, ModuleType, FunctionType, CACHE))
             ]
@@ -188,6 +204,7 @@ class Reach:
         # Code that receives a whole module, such as `str.format`, may read any of its attributes.
         whole_values = (resolve_global(namespace, names[0]) for names in uses.dotted if len(names) == 1)
         self._whole_modules.update(value.__name__ for value in whole_values if type(value) is ModuleType)
+        # If the code loads a pickle, it may reach any of the user's classes.
         if "read_pickle" in uses.names or (uses.names & _UNPICKLERS and uses.names & {"load", "loads"}):
             # The pickle may also name a module that the program lacks, and that reads any of the program's modules.
             self._whole_modules.update(imported_by_script := [*filter(is_importable, list_imported_modules()[0])])
@@ -198,22 +215,32 @@ class Reach:
             self._add_imports(imported, {part for name in uses.names for part in name.split(".")})
 
     def _add_imports(self, imported: Collection[str], identifiers: set[str]) -> None:
-        """Reach the modules that a function imports when it runs. The program may not have imported them."""
+        """Reach the modules that a function imports when it runs. `identifiers` has the names in that function.
+
+        A module that the program has not imported has no values, so only the words in its source are added to `names`.
+        Each loaded module of the user is queued if its name is among all these words.
+        """
         self.libraries.update(name.partition(".")[0] for name in imported)
         loaded = find_user_modules()
         for name, source in collect_reachable({}, imported).items():
             if name not in loaded:
                 self.libraries |= imports_in(source.text)
-                identifiers |= (source_identifiers := {*re.findall(r"\w+", source.text.decode(errors="replace"))})
+                source_identifiers = {*re.findall(r"\w+", source.text.decode(errors="replace"))}
+                identifiers |= source_identifiers
                 self.names |= source_identifiers
         loaded_matches = [module for name, module in loaded.items() if name.rpartition(".")[2] in identifiers]
         self._pending += loaded_matches
 
     def _add_attributes(self) -> bool:
-        """Reach what the names so far may refer to, and return whether any of it is new."""
+        """Queue the module attributes and the subclasses that the names so far may refer to.
+
+        Return whether any are new.
+        """
+        # Code that imports modules by name, or uses `sys.modules`, may reach any of the user's modules.
         if self.names & _ANY_MODULE or {"sys", "modules"} <= self.names:
             self._module_objects.update(filter(is_importable, find_user_modules()))
 
+        # Take the attributes that the code names, or all of them if it may read any, as with `getattr`.
         keys: list[Any] = []
         for module in sorted(self._module_objects):
             names = attributes_of(sys.modules.get(module)).keys() | assignments_in(module).names
@@ -257,18 +284,20 @@ def _is_setting(cls: type, name: str, value: Any) -> bool:
 
 @lru_cache(maxsize=10_000)
 def uses_of(code: CodeType) -> _Uses:
+    """Return the globals and the names that some code and its nested functions read and write, from the bytecode."""
     used = set[str]()
     names = set[str]()
     written = set[str]()
     rebound = set[str]()
-    chains: list[list[str]] = []
+    chains: list[list[str]] = []  # each use of a global, with the attributes that follow it, as in `a.b.c`
 
     for inner_code in codes_in(code):
         names.update(
             inner_code.co_names,
             (constant for constant in inner_code.co_consts if type(constant) is str and constant.isidentifier()),
         )
-        starts: dict[object, list[str]] = {}  # the dotted names that start with a global, by their place in the source
+        # All instructions of an expression such as `a.b.c` start at the same place in the source, which links them.
+        starts: dict[object, list[str]] = {}  # the chains, by that place
         for instruction in dis.get_instructions(inner_code):
             start = instruction.positions and (instruction.positions.lineno, instruction.positions.col_offset)
             if instruction.opname in ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS", "STORE_GLOBAL"):
@@ -279,6 +308,7 @@ def uses_of(code: CodeType) -> _Uses:
             elif instruction.opname in ("LOAD_ATTR", "LOAD_METHOD", "STORE_ATTR") and start in starts:
                 starts[start].append(instruction.argval)
 
+            # An assignment, or a method such as `append`, counts as writing to all names in its chain.
             is_mutator = instruction.opname in ("LOAD_ATTR", "LOAD_METHOD") and instruction.argval in _MUTATORS
             if is_mutator or instruction.opname in ("STORE_GLOBAL", "STORE_SUBSCR", "STORE_ATTR"):
                 written.update(starts.get(start, ()))
@@ -296,6 +326,10 @@ def assignments_in(module: str) -> Assignments:
 
 @lru_cache(maxsize=10_000)
 def _read_assignments(module: str, *identity: int) -> Assignments:
+    """Parse one of the user's modules, and return the globals that its top-level statements assign.
+
+    `identity` only makes the cache expire when the module is replaced or reloaded.
+    """
     names = set[str]()
     of_process = set[str]()
     of_moment = set[str]()
@@ -306,9 +340,11 @@ def _read_assignments(module: str, *identity: int) -> Assignments:
             if isinstance(node, ast.Assign | ast.AnnAssign) and node.value is not None:
                 targets = node.targets if isinstance(node, ast.Assign) else [node.target]
                 for target, value in (pair for full_target in targets for pair in pairs_in(full_target, node.value)):
+                    # Find the names that are assigned. An assignment to an attribute or an item defines none.
                     stored = {name_node.id for name_node in ast.walk(target) if isinstance(name_node, ast.Name)}
                     stored = set() if isinstance(target, ast.Attribute | ast.Subscript) else stored
                     names |= stored
+                    # A name is derived from the process or the time if its value uses such a function, or such a name.
                     for derived_names, pattern in ((of_process, _PROCESS_FUNCTIONS), (of_moment, _MOMENT_FUNCTIONS)):
                         derived_names.update(stored if _depends_on(value, derived_names, pattern) else ())
 

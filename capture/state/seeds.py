@@ -43,13 +43,17 @@ def repetition_warning(generator: str) -> str:
 
 
 def seeds_of_program() -> dict[str, int]:
-    """Return when this program may have seeded each global generator, by package. Unseeded ones are left out."""
+    """Return when this program may have seeded each global generator, by package. Unseeded ones are left out.
+
+    The time is ON_IMPORT or LATER, and is found by searching the sources for calls that set a seed.
+    """
     seed_times = {
         name: _find_call_time(_SEEDING) or LATER
         for name, generator in _list_generators()
         if name != "random" and _is_seeded(name, generator)
     }
     # Python's generator does not show whether it has had a seed.
+    # The pattern leaves out `numpy.random.seed` and `torch.manual_seed`.
     return seed_times | (
         {"random": when} if (when := _find_call_time(rb"(?<!\.random\.)(?<!manual_)" + _SEEDING)) else {}
     )
@@ -79,7 +83,9 @@ class Draws:
         vars(random)["_inst"].__class__ = type("Random", (random.Random, _SeedTracker), members)
 
     def begin(self) -> None:
+        """Save the state of each global generator before a call, and reset its seed marker so that a new seed shows."""
         for name, generator in _list_generators():
+            # A seed from before the first call was set outside the calls.
             self._has_prior_seed[name] = self._has_prior_seed.get(name, False) or (
                 self._is_new and _is_seeded(name, generator)
             )
@@ -87,6 +93,7 @@ class Draws:
             if name == "random":
                 generator.is_seeded = False
             elif name == "numpy" and _is_seeded(name, generator):
+                # `seed` removes the seed sequence, so put one back without changing the state.
                 with suppress(TypeError, ValueError):  # Before NumPy 2, the seed of an earlier call counts too.
                     bit_generator = generator._bit_generator
                     bit_generator.__setstate__((bit_generator.state, sys.modules["numpy.random"].SeedSequence(0)))
@@ -145,7 +152,10 @@ def _find_call_time(pattern: bytes) -> int:
 
 @lru_cache(maxsize=10)
 def _search_sources(pattern: bytes, module_count: int, cell_count: int) -> int:
-    """Return the latest time at which the user's sources may make a matching call. The counts only renew the cache."""
+    """Return the latest time (NEVER, ON_IMPORT or LATER) at which the user's sources may make a matching call.
+
+    The two counts only make the cache expire.
+    """
     sources = sources_of(
         {name: module for name, module in find_user_modules().items() if name != "__main__" and is_own_module(name)}
     )
@@ -156,6 +166,8 @@ def _search_sources(pattern: bytes, module_count: int, cell_count: int) -> int:
         *((source.text, False) for source in sources.values()),
     ]:
         for match in re.finditer(pattern, text):
-            if b"#" not in (line_start := text[text.rfind(b"\n", 0, match.start()) + 1 : match.start()]):
+            # Skip comments. A call in the script or in an indented line runs later, and any other call on import.
+            line_start = text[text.rfind(b"\n", 0, match.start()) + 1 : match.start()]
+            if b"#" not in line_start:
                 latest = max(latest, LATER if is_script or re.match(rb"\s|def ", line_start) else ON_IMPORT)
     return latest

@@ -1,4 +1,10 @@
-"""Keeps the description of a program's state up to date, and stores each version where the workers find it."""
+"""Keeps the description of a program's state up to date, and stores each version where the workers find it.
+
+The *state* consists of the values in the user's modules, and of the *changes* that the script has made to libraries:
+settings, assignments and calls of setters. A *key* is a tuple with the name of a module and the attributes that lead to
+a value. The *roots* are the functions, classes, modules and keys that the calls use directly. A *search* finds their
+`Reach`, which has the `Contents` of each value that they can reach. `contents.result` is the digest of such a value.
+"""
 
 from __future__ import annotations
 
@@ -50,9 +56,8 @@ from .seeds import digest_of_generators, may_seed_own_generators, seeds_of_progr
 from .settings import NOT_REPEATED, SETTINGS, current_settings
 from .unrepeated import warn_of_statements
 
-SHORT_DIGEST_BYTES: Final = (
-    3  # A shared pool gets only this many bytes of each digest, because a value may be a password.
-)
+# A shared pool gets only this many bytes of each digest, because a value may be a password.
+SHORT_DIGEST_BYTES: Final = 3
 # A full search is repeated for this many calls after each new function and after each change that only such a search
 # has found. Later it is repeated only after `SEARCH_PAUSE_FACTOR` times its own duration.
 EAGER_SEARCHES = 8
@@ -85,30 +90,31 @@ class StateSender:
         self._store = store
         self._is_sent = is_sent
         self._inherited = inherited
-        self._roots: dict[object, Any] = {}
-        self._description: dict[str, Any] = {}
-        self._changes: dict[str, tuple[Change, Contents]] = {}
+        self._roots: dict[object, Any] = {}  # the roots of all calls so far
+        self._description: dict[str, Any] = {}  # the latest description
+        self._changes: dict[str, tuple[Change, Contents]] = {}  # by the name of the change
         self._pickles: dict[tuple[object, bytes], Any] = {}  # where each version of a value is stored, or an error
         self._process_objects: dict[Key, tuple[dict[int, object], int]] = {}  # for `_update_version`
-        self._unstored: list[Any] = []
-        self._watched: list[Any] = []
+        self._unstored: list[Any] = []  # the new pickles, each with the list that will get its location
+        self._watched: list[Any] = []  # small containers in the state, which are compared with `_copies`
         self._copies: list[Any] = []
-        self._arrays: list[tuple[Any, bytes]] = []
-        self._eager_searches = 0
-        self._next_search_s = 0.0
+        self._arrays: list[tuple[Any, bytes]] = []  # small arrays in the state, each with a copy of its bytes
+        self._eager_searches = 0  # the number of further calls that each get a full search
+        self._next_search_s = 0.0  # when the next full search is due, or 0 before the first search
+        # the latest result of `parts_of`, after the fingerprint and the state's digest for which it is valid
         self._parts: tuple[tuple[object, str], dict[str, bytes], frozenset[str]] = (None, ""), {}, frozenset()
+        # A module that is still being imported is creating this executor, so workers must not import it.
         drivers.update(
             name for name, module in find_user_modules().items() if getattr(module.__spec__, "_initializing", False)
         )
 
     def update(self, roots: Mapping[object, Any], is_forced: bool = False) -> None:
-        """Add the roots of a call, and describe the state again if it may have changed."""
+        """Add the roots of a call, and search the state again if it may have changed, or if `is_forced` is true."""
         if not roots.keys() <= self._roots.keys():
             self._roots.update({identity: root for identity, root in roots.items() if identity not in self._roots})
             self._eager_searches = EAGER_SEARCHES
-        elif (
-            not is_forced and self._next_search_s and self._looks_unchanged()
-        ):  # `_next_search_s` is 0 before the first search.
+        elif not is_forced and self._next_search_s and self._looks_unchanged():
+            # The quick comparison can miss a change, so search now and then anyway, and more often after a miss.
             if not self._eager_searches and time.monotonic() < self._next_search_s:
                 return
             old_digest = self.digest
@@ -132,13 +138,14 @@ class StateSender:
         self._search()
 
     def parts_of(self, functions: list[Any], fingerprint: object) -> tuple[dict[str, bytes], frozenset[str]]:
-        """Return the digests of the state that these functions can reach, and some names.
+        """Return the digests of the state that these functions can reach, by their labels, and a set of names.
 
-        `fingerprint` identifies the functions. The names are those that are read by the functions that keep something
-        from one call to the next.
+        These digests become parts of the fingerprint of a call. The names are those used by the functions that keep
+        something from one call to the next. `fingerprint` identifies the functions, so that the result can be cached.
         """
         roots = [code for function in functions for code in _code_in(function)]
 
+        # Find out whether the changes to libraries differ from last time, and bring the description up to date.
         old_digests = [contents.result for _, contents in self._changes.values()]
         if not self._has_same_settings() or any(change.kind != SETTING for change, _ in self._changes.values()):
             self._find_changes()
@@ -148,6 +155,7 @@ class StateSender:
             is_changed or self._parts[0][0] != fingerprint,
         )
 
+        # Compute the parts again, unless the cached ones are for the same functions and the same state.
         if is_changed or self._parts[0] != (fingerprint, self.digest):
             reach = reach_of(roots, [])
             libraries = _list_libraries(reach)
@@ -183,9 +191,11 @@ class StateSender:
             return False
 
     def _search(self) -> None:
+        """Search the whole state, store its description if that has changed, and set the time of the next search."""
         start_s = time.monotonic()
         assigned = _find_assigned_keys()
-        for _ in range(2):  # The arguments of setters refer to the objects of the reached modules.
+        # The arguments of setters refer to the objects of the reached modules, so repeat once if these modules change.
+        for _ in range(2):
             self._find_changes()
             old_modules = self.modules
             self.modules = (reach := self._compute_reach(assigned)).modules
@@ -195,6 +205,8 @@ class StateSender:
         description = (
             self._describe_values(reach, assigned) if self._is_sent else self._describe_digests(reach, assigned)
         )
+
+        # Store the new pickles together. Each location in the description becomes [hash, index].
         if self._unstored:
             digest = self._store(msgpack.packb([packed for _, packed in self._unstored]))
             for index, (location, _) in enumerate(self._unstored):
@@ -212,11 +224,17 @@ class StateSender:
         self._next_search_s = (now_s := time.monotonic()) + SEARCH_PAUSE_FACTOR * (now_s - start_s)
 
     def _compute_reach(self, assigned: set[Key]) -> Reach:
+        """Return what the roots of all calls, and the code in the changes, can reach.
+
+        `assigned` has the keys that the script assigns to.
+        """
+        # Shorten each key to its module and global. Drop the keys of libraries that the settings already cover.
         roots = [root[:2] if type(root) is tuple else root for root in self._roots.values()]
         roots = [root for root in roots if type(root) is not tuple or not is_covered(root)]
         roots += [code for _, contents in self._changes.values() for code in contents.code] if self._is_sent else []
         reach = reach_of(roots, self.modules)
 
+        # Also reach the simple globals that the script assigns in a module which the reached modules import.
         if self._is_sent and assigned - reach.values.keys():  # A module may need these values while it is imported.
             sources = sources_of({name: sys.modules[name] for name in reach.modules if is_own_module(name)})
             imported = {name for source in sources.values() for name in imports_in(source.text)}
@@ -230,6 +248,10 @@ class StateSender:
         return reach
 
     def _find_changes(self) -> None:
+        """List the script's changes to libraries again, and store each with its `Contents` in `_changes`.
+
+        A setting whose value is unchanged keeps its earlier `Contents`.
+        """
         old_changes = self._changes
         self._changes = {}
         for change in list_changes():
@@ -241,7 +263,9 @@ class StateSender:
             self._changes[change.name] = change, contents or Contents(change.key, change.value, homes)
 
     def _watch(self, reach: Reach) -> None:
-        """Copy the small containers, so that one comparison finds most changes."""
+        """Copy the small containers in the state, so that one comparison in `_looks_unchanged` finds most changes."""
+        # The candidates are the command line, the warning filters, the environment, the namespaces of the reached
+        # modules and classes, and then the containers in the values, from small to large.
         owners = [value_at(key) for key in {key[:-1] for key in reach.values}]
         containers = [sys.argv, warnings.filters, vars(os.environ)["_data"]] if self._is_sent else []
         containers += [vars(owner) for owner in owners if issubclass(type(owner), type | ModuleType)]
@@ -249,6 +273,7 @@ class StateSender:
             (container for contents in reach.values.values() for container in contents.containers), key=_size
         )
 
+        # Take candidates until their items add up to the budget.
         self._watched = []
         self._arrays = []
         budget = 2 * WATCHED_MAX
@@ -270,16 +295,22 @@ class StateSender:
         ]
 
     def _describe_digests(self, reach: Reach, assigned: set[Key]) -> dict[str, Any]:
+        """Return a description with only short digests of the state, or an empty dictionary if there are none.
+
+        This is for a shared pool, which compares the digests with its own values. Warn about the state that it lacks.
+        """
         if len(sys.argv) > 1 and (reach.names & _COMMAND_LINE or ("sys", "argv") in self._roots):
             warn_once(
                 "calls on a shared pool see no command-line arguments in sys.argv: pass the values as arguments, "
                 "or write Executor(state=True) if the pool's users may see them"
             )
 
+        # Compare the user's values that the calls do not write, and that do not vary between processes or runs.
         keys = [key for key in reach.values if is_own_module(key[0]) and key[-1] not in reach.written]
         keys = [key for key in keys if key in assigned or not _varies(key)]
         values = [[key, reach.values[key].result[:SHORT_DIGEST_BYTES]] for key in keys]
 
+        # Compare the assignments to libraries, and the settings that affect numbers or that the script may have set.
         libraries = _list_libraries(reach)
         configured = {key[0].partition(".")[0] for key in (*list_assigned_keys(), *(key for key, _ in setter_calls()))}
         for change, contents in self._changes.values():
@@ -297,6 +328,10 @@ class StateSender:
         return description if values else {}
 
     def _describe_values(self, reach: Reach, assigned: set[Key]) -> dict[str, Any]:
+        """Return a description with the pickled values and changes, from which a worker restores the program's state.
+
+        `assigned` has the keys that the script assigns to.
+        """
         seeded = set() if self.reuses else seeds_at_top_level()
         values = []
         for key, contents in reach.values.items():
@@ -306,6 +341,7 @@ class StateSender:
                     "return the values and write them in the script"
                 )
 
+            # A value that its module derives from the process, such as a pid, is sent only if the script assigns to it.
             is_assigned = any(assigned_key[: len(key)] == key for assigned_key in assigned)
             if is_assigned or key[1] not in assignments_in(key[0]).of_process:
                 is_seeded = key[0].partition(".")[0] in seeded and any(
@@ -327,6 +363,7 @@ class StateSender:
             "reuses": self.reuses,
         }
 
+        # Calls that may be reused, and MPI ranks, do not get the script's seeds, so workers need to know about these.
         if self.reuses or self._has_mpi_calls:
             description["seeded"] = seeds_of_program()
             states = (
@@ -338,6 +375,7 @@ class StateSender:
             description["of_script"] = find_script_changes(reach.values)
             description["around_ranks"] = surroundings_of_ranks()
 
+        # A private pool also gets the changed environment variables, and the states of the seeded global generators.
         if self._inherited is not None:
             environment = dict(os.environ)
             inherited = self._inherited
@@ -368,7 +406,10 @@ class StateSender:
                 warn_once(f"the workers do not repeat {name}: if the calls need it, move it into an initializer")
 
     def _pickle(self, name: object, contents: Contents) -> Any:
-        """Return the list that will hold the location of a value's pickle, or a string that says why there is none."""
+        """Pickle a value unless that was done before, and return its location, or the name of the error if it fails.
+
+        The location is a list, which `_search` fills when it stores the pickle. It stays empty for an absent value.
+        """
         if (name, contents.result) not in self._pickles:
             from ..objects.pickling import Findings  # imported here because cloudpickle is slow to import
             from .packing import pickled
@@ -430,7 +471,10 @@ def _list_libraries(reach: Reach) -> set[str]:
 
 
 def _find_plugins() -> list[str]:
-    """Return the modules that the script imports for what they register or patch."""
+    """Return the modules that the script imports for what they register or patch.
+
+    These are the modules whose names it never uses, and the user's modules whose source matches _PLUGIN.
+    """
     imported, unused = list_imported_modules()
     sources = sources_of({name: sys.modules[name] for name in imported if is_importable(name)})
     return [

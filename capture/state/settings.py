@@ -48,7 +48,13 @@ def _filters(module: Any) -> list[tuple[Any, ...]]:
 
 
 def _restore_filters(module: Any, filters: list[tuple[Any, ...]]) -> None:
+    """Apply the program's warning filters, as `_filters` has described them, to the `warnings` module of a worker.
+
+    Item 2 of a filter is its category. It is either a class or a key, which is a tuple of a module and a name.
+    """
+
     def add(entry: tuple[Any, ...]) -> None:
+        """Insert a filter at the front, unless its category cannot be found."""
         category = value_at(entry[2]) if type(entry[2]) is tuple else entry[2]
         module.filters[:0] = [(*entry[:2], category, *entry[3:])] if isinstance(category, type) else []
 
@@ -64,6 +70,7 @@ def _restore_filters(module: Any, filters: list[tuple[Any, ...]]) -> None:
 
     warnings.resetwarnings()  # This also makes Python forget its earlier decisions.
     module.filters[:] = retained
+    # Add the new filters, and the first one again if it has changed. Each waits for the import of its category.
     for entry in reversed(
         [entry for entry in filters if entry not in old_filters or entry is filters[0] != old_filters[0]]
     ):
@@ -75,7 +82,7 @@ def _pandas_options(pandas: Any) -> dict[str, Any]:
     config = sys.modules["pandas._config.config"]
     options = {}
     for name, option in config._registered_options.items():
-        value = config._global_config
+        value = config._global_config  # The values are in nested dictionaries, with a level for each dot.
         for part in name.split("."):
             value = value[part]
         if value is not option.defval and value != option.defval:

@@ -1,6 +1,7 @@
 """Warns of the script's statements that may configure a library, and that workers do not repeat.
 
-The search covers the functions that the script is running now. It never affects a fingerprint.
+The search covers the functions that the script is running now. It never affects a fingerprint. A *key* is the name of a
+module, followed by the attributes that lead to a function. A *setter* is a function whose name matches SETTER.
 """
 
 from __future__ import annotations
@@ -34,11 +35,16 @@ _warned: Final[set[str]] = set()
 
 
 def warn_of_statements(repeated: Collection[str]) -> None:
-    """Warn once for each library. `repeated` has the names that the calls and their initializer use."""
+    """Warn about the script's calls that may configure a library, once for each library.
+
+    `repeated` has the names that the calls and their initializer use. A function with such a name causes no warning.
+    """
     texts = script_texts()
     main = attributes_of(sys.modules.get("__main__"))
+    # A position is a source text, a function and the line up to which it has run. Earlier cells have run to their end.
     positions = [(text, "<module>", sys.maxsize) for text in texts[:-1]]
 
+    # Add the current position of each of the script's functions on the main thread's stack.
     frame = sys._current_frames().get(threading.main_thread().ident or 0)
     while frame is not None:
         if frame.f_globals is main:
@@ -56,6 +62,10 @@ def warn_of_statements(repeated: Collection[str]) -> None:
 
 @lru_cache(maxsize=10_000)
 def _find_configuring_calls(text: str | bytes, function: str, line: int) -> list[tuple[Key, ast.Call]]:
+    """Return the key and the node of each call before `line` in `function` that may configure a library.
+
+    `function` is "<module>" for the top level of `text`.
+    """
     try:
         scope: ast.AST = ast.parse(text)
     except (SyntaxError, ValueError):  # A cell with a mistake has not run.
@@ -65,7 +75,7 @@ def _find_configuring_calls(text: str | bytes, function: str, line: int) -> list
         functions = (node for node in ast.walk(scope) if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef))
         scope = next(
             (node for node in functions if node.name == function and node.lineno <= line <= _last_line(node)),
-            ast.Pass(),
+            ast.Pass(),  # an empty scope, in case the function is not found
         )
     return [(key, call) for call in _find_dropped_calls(scope, line) if (key := _find_configured_key(call))]
 
@@ -75,7 +85,10 @@ def _last_line(node: ast.stmt) -> int:
 
 
 def _find_dropped_calls(scope: ast.AST, line: int) -> Iterator[ast.Call]:
-    """Yield the calls before a line whose values are dropped, apart from the setters that `changes` handles."""
+    """Yield the calls before a line whose values are dropped, apart from top-level setters, which workers repeat.
+
+    The context managers of an active `with` statement without `as` count too.
+    """
     for node in top_level(scope):
         if isinstance(node, ast.Expr) and isinstance(node.value, ast.Call) and _last_line(node) < line:
             if not (
@@ -88,8 +101,9 @@ def _find_dropped_calls(scope: ast.AST, line: int) -> Iterator[ast.Call]:
 
 
 def _find_configured_key(call: ast.Call) -> Key | None:
-    """Return the key of a library's function if this call may configure that library."""
+    """Return the key of a library's function if this call may configure that library, and otherwise None."""
     names = split_dotted_name(call.func)
+    # The call must start at an imported module, class or function, and nothing else may take care of it.
     key = key_of(names) if names and issubclass(type(value_at(("__main__", names[0]))), _IMPORTED) else None
     if key is None or is_own_module(key[0]) or is_covered(key) or "seed" in key[-1]:
         return None
@@ -105,4 +119,5 @@ def _find_configured_key(call: ast.Call) -> Key | None:
     has_simple_arguments = all(
         issubclass(type(value_at(("__main__", name))), (*ATOMS, *_IMPORTED, os.PathLike)) for name in argument_names
     )
+    # A library that has an entry in SETTINGS is left out, because workers get its settings.
     return key if has_simple_arguments and all(setting.module != package for setting in SETTINGS.values()) else None

@@ -12,7 +12,11 @@ from typing import Any
 
 
 def load_result(source: Any) -> Any:
-    """Unpickle a result from bytes or from a file."""
+    """Unpickle a result from bytes or from a file.
+
+    If the result sets the `__dict__` of an object that has only slots, it is loaded again without that dictionary. A
+    file must be seekable for this second attempt.
+    """
     is_file = hasattr(source, "read")
     start = source.tell() if is_file and source.seekable() else None
     try:

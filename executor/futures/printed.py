@@ -36,7 +36,10 @@ class LogPrinter:
             yield from self.show([offset for offset in running if offset in offsets], has_ended=False)
 
     def show(self, offsets: Sequence[int], has_ended: bool = True) -> Steps[None]:
-        """Print the log lines of these jobs that have not been printed yet."""
+        """Print the log lines of these jobs that have not been printed yet.
+
+        Unless `has_ended` is true, remember how far each log was printed, so that the next call continues there.
+        """
         for start in range(0, len(offsets), CONCURRENT_REQUESTS):
             chunk = offsets[start : start + CONCURRENT_REQUESTS]
             requests = [Request("job_info", {"queue": self._queue, "offset": offset}) for offset in chunk]
@@ -44,7 +47,7 @@ class LogPrinter:
 
             for offset, request in zip(chunk, requests, strict=True):
                 lines = request.body["lines"]
-                dropped = request.body["dropped"]
+                dropped = request.body["dropped"]  # the number of earlier lines that the broker has not kept
                 printed_count = self._printed.pop(offset, 0)
                 if dropped > printed_count:
                     self._print_line(
@@ -56,6 +59,7 @@ class LogPrinter:
                     self._printed[offset] = dropped + len(lines)
 
     def _print_line(self, line: str) -> None:
+        """Issue a pool's warning (a line with the prefix NOTE) once, or print any other line if `prints` is true."""
         if line.startswith(NOTE):
             if line not in self._notes:
                 self._notes.add(line)

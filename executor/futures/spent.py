@@ -62,12 +62,17 @@ class SpentResults:
             self._add(outcome.offset, inline_size(outcome.data), has_saved)
 
     def _add(self, offset: int, size: int, has_saved: bool) -> None:
+        """Note a result as spent. Once the spent results are large enough, ask the broker to delete them all.
+
+        `has_saved` is true if the result's job has also saved values, which take space too.
+        """
         self._offsets.append(offset)
         self._bytes += size + has_saved * SAVED_BYTES
         if self._bytes >= (PRIVATE_BYTES if self.takes_all else SHARED_BYTES):
             offsets = sorted(self._offsets)
             self._offsets = []
             self._bytes = 0
+            # Each request deletes one span of consecutive offsets.
             for start in range(0, len(offsets), CANCEL_MAX):
                 for first, count in spans_of(offsets[start : start + CANCEL_MAX]):
                     args = {"queue": self._queue.name, "offset": first, "count": count, **self._queue.args}

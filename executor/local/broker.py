@@ -57,6 +57,7 @@ class LocalBroker:
         commands: str = "",
         meanwhile: Callable[[], object] = object,
     ) -> None:
+        """Start the child process, and wait until it reports that the broker is running."""
         if os.name == "nt":
             raise InvalidArgument(
                 "Executor.local() needs Linux or macOS",
@@ -69,9 +70,11 @@ class LocalBroker:
         self.jobs_per_process = jobs_per_process
         self._pid = os.getpid()
         self._is_closing = self._is_watched = False
+        # an idle process that Ctrl-C kills, which reveals a Ctrl-C that the program has caught
         self._witness: subprocess.Popen[bytes] | None = None
-        self._next_poll_s = 0.0
+        self._next_poll_s = 0.0  # when `forget_ctrl_c` next checks the witness
 
+        # The child process inherits the study's lock. It reads its settings from stdin, and replies through a pipe.
         locks = [] if study is None else [lock(study)]
         self.has_earlier_results = study is not None and has_earlier_results(study)
         reply_reader, reply_writer = os.pipe()
@@ -108,28 +111,34 @@ class LocalBroker:
                 self.close()
                 raise
             settings_file.close()
-            stack.pop_all()
+            stack.pop_all()  # The pipe stays open, because `watch` reads events from it.
 
         self.endpoint: str = reply["endpoint"]
         self.ranks: int = reply["ranks"]
         self.secrets: str = reply["directory"]
-        self._room: list[int] = reply["room"]
+        self._room: list[int] = reply["room"]  # the resources of this machine, as the fields of a `Room`
         self.nodes: Nodes | None = None
-        self._initial_nodes: Nodes | None = (
-            None  # the nodes of this batch job or of one allocation, as known at the start
-        )
+        # the nodes of this batch job or of one allocation, as known at the start
+        self._initial_nodes: Nodes | None = None
         self.setup = ""  # the digest of the commands that prepare the nodes
         if cluster is not None and settings["cluster"] is not None:
             self._use_nodes(cluster, reply["nodes"])
 
     def _use_nodes(self, cluster: Mapping[str, Any], node_fields: Sequence[Any] | None) -> None:
+        """Record the cluster nodes that the child process has found, and warn about settings that may surprise.
+
+        `node_fields` has the fields of `Nodes`. It is None if this machine has no batch manager.
+        """
         if node_fields is None:
             warn(f"Executor.cluster runs {self.ranks} workers on this machine, since it has no Slurm or PBS")
             return
+
+        # Outside a batch job, the executor submits allocations. `_initial_nodes` then describes one of them.
         self.prints, nodes = False, self._update_nodes(node_fields)
         self._initial_nodes = nodes if nodes.is_in_job else nodes._replace(most=cluster.get("nodes", 1))
         if nodes.is_in_job and (text := describe_current_job(nodes, cluster)):
             warn(text)
+
         if cluster["setup"]:
             from ..cluster.node_setup import digest_of_setup, warn_of_early_reads
 
@@ -154,6 +163,7 @@ class LocalBroker:
                 raise error
             return spec
 
+        # Compare the ranks, cores, GPUs and memory that a job needs with what this machine has.
         for name, need, available in zip(NEED_OPTIONS, pack_needs(spec.options) or (), self._room, strict=False):
             if name == "ranks" and need > max(RANKS_MAX, available):
                 hint = f"give at most {max(RANKS_MAX, available)} here, or use Executor.cluster with Slurm or PBS"
@@ -183,8 +193,12 @@ class LocalBroker:
             hint = "give Executor.cluster cpus and nodes, or write executor.options(ranks=8)"
             raise InvalidArgument(f'{spec} has ranks="all", but the size of the nodes is not known in advance', hint)
 
+        # A share is one worker's part of a node. An MPI rank that needs more cores, GPUs or memory takes several.
         shares_per_rank = ranks_for(needs_in(spec.header())[0], ranks, nodes.room)
-        count = nodes.ranks if nodes.ranks and shares_per_rank == 1 else max(1, ranks // shares_per_rank) * nodes.most
+        if nodes.ranks and shares_per_rank == 1:
+            count = nodes.ranks
+        else:
+            count = max(1, ranks // shares_per_rank) * nodes.most
         if not nodes.is_in_job:
             warn_once(f'ranks="all" means the {count} ranks of one allocation: for more, raise nodes or cpus')
         return spec._replace(options={**spec.options, "ranks": count})
@@ -197,6 +211,7 @@ class LocalBroker:
         """
 
         def follow() -> None:
+            # Only for a cluster does the child process send events, one JSON object per line, until it exits.
             for line in () if self.nodes is None else self._pipe:
                 if (error_of := self._handle_event(json.loads(line))) is not None:
                     with suppress(PenstockError):  # The program may end as soon as it has seen the error.
@@ -210,10 +225,16 @@ class LocalBroker:
         threading.Thread(target=follow, name="penstock local broker", daemon=True).start()
 
     def _handle_event(self, event: Mapping[str, Any]) -> ErrorOf | None:
-        """Handle news about the nodes of a cluster. An error applies to the calls that need at least `width` nodes."""
+        """Handle an event about the nodes of a cluster, which is either a warning (`note`) or an update of the nodes.
+
+        Return None for a warning. For an update, return a function that takes a job's headers, and returns the error
+        that the job should fail with, or None. An `error` in the event applies to the jobs that need at least `width`
+        nodes.
+        """
         if "note" in event:
             warn(event["note"])
             return None
+
         nodes = self._update_nodes(event["nodes"])
         if "error" not in event:
             return lambda header: nodes.find_misfit(*needs_in(header))
@@ -270,12 +291,13 @@ class LocalBroker:
 
     def close(self) -> None:
         """Stop the private broker and its pool, and wait until their processes and files are gone."""
+        # After a fork, only the process that has started the broker may stop it.
         if os.getpid() == self._pid:
             self._is_closing = True
             self._process.terminate()
             self._end_witness()
             self._process.wait()
-            if not self._is_watched:
+            if not self._is_watched:  # Otherwise, the thread of `watch` closes the pipe.
                 self._pipe.close()
             atexit.unregister(self.close)
 

@@ -63,12 +63,15 @@ def watch(executor: Owner, parts: Parts) -> None:
 
 
 def take_over(study: Path) -> None:
-    """Shut down an earlier executor of this process that has the study. Raises AlreadyExists."""
+    """Shut down an earlier executor of this process that uses the same study directory, after its calls have finished.
+
+    Raises AlreadyExists if that executor is still inside its `with` block.
+    """
     for path, reference, parts in [*_studies.values()]:
         if path != study.resolve():
             continue
 
-        old_executor = reference()
+        old_executor = reference()  # This is None if the executor has been garbage collected.
         if old_executor is not None and old_executor.is_entered and not old_executor.is_closed:
             raise AlreadyExists(
                 f"the study in {study.parent} is in use by an executor of this program, inside its `with` block",

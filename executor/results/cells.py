@@ -37,6 +37,10 @@ def split_value(name: str, value: Any) -> Cells:
 
 
 def _iterate_cells(name: str, value: Any, level: int) -> Iterator[tuple[str, Any]]:
+    """Yield the column name and the cell for each item of a value, recursively. `level` is the depth of the value.
+
+    An item's column is called "name.key". A value that has no items, or is too large or too deep, is one cell.
+    """
     items = _get_items(value) if level < LEVELS_MAX else None
     if not items or len(items) > ITEMS_MAX:
         yield name, _simplify(value)
@@ -106,6 +110,8 @@ def list_parameters(described: Mapping[str, Any], list_parameters_of_parent: Cal
     cells: Cells = {}
     for name, argument in described.items():
         if type(argument) is not list:
+            # A simple value is stored as it is. Any other argument is a list: its description, and then the cells of
+            # its parts.
             cells[name] = argument
             continue
 
@@ -117,6 +123,7 @@ def list_parameters(described: Mapping[str, Any], list_parameters_of_parent: Cal
             parts = _list_parts(name, *argument[1:])
             is_complete = bool(parts) and not _PART_WITHOUT_CELL.search(description)
 
+        # The description gets a cell too, unless the parts show the whole argument.
         if not is_complete:
             cells[name] = description
         cells |= parts

@@ -45,7 +45,7 @@ class ChangedFiles:
         return f"{names_text} changed after this run had started, so the rows may be out of date: run the study again"
 
     def _check_inputs(self, packed: bytes) -> None:
-        """Check the packed record of the inputs of a call."""
+        """Check each file in the packed record of a call's inputs, and collect the paths of the changed files."""
         record = Record.unpack(packed)
         is_other_host = record.host != socket.gethostname()
         for kind, name, state in record.inputs:
@@ -53,6 +53,8 @@ class ChangedFiles:
             if kind not in _KINDS_OF_FILES or (kind, state) == (inputs.MEASURED, inputs.UNKNOWN):
                 continue
             path = os.path.join(record.directory, name)
+            # A directory that only the other host can see does not count as changed. In the name of a listing, a NUL
+            # character separates the path from a pattern.
             is_out_of_sight = is_other_host and not os.path.isdir(os.path.dirname(path.partition("\0")[0]))
             if not is_out_of_sight:
                 self._check_once(kind, path, state)
@@ -71,7 +73,11 @@ class ChangedFiles:
         return next(filter(os.path.lexists, (beside_study, recorded_path)), None)
 
     def _is_unchanged(self, kind: int, name: str, state: State) -> bool:
-        stamp, _ = state
+        """Return whether an input still matches its recorded `state`.
+
+        A large file is judged by its size and times alone.
+        """
+        stamp, _ = state  # A stamp has a file's size, modification time, change time and inode.
         if stamp is None or stamp[0] < inputs.SMALL_BYTES:
             return inputs.is_unchanged(kind, name, state)
 

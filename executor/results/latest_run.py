@@ -1,4 +1,7 @@
-"""Reads the record of a study's runs, and finds the calls that are current."""
+"""Reads the record of a study's runs, and finds the calls that are current.
+
+A *run* is one execution of a study's script, or one executor in a notebook. A *point* is a function with its arguments.
+"""
 
 from __future__ import annotations
 
@@ -73,17 +76,22 @@ def _is_replaced(earlier: RecordedCall, later: RecordedCall, run: Run, succeeded
 
 def _drop_redefined(current: list[RecordedCall], all_calls: list[RecordedCall]) -> list[RecordedCall]:
     """Leave out the calls whose code a notebook has since defined again, and the descendants of old calls."""
+    # A variant is a digest of a function's code and globals. `argument_code` has the digests of the classes and
+    # functions among a call's arguments. For each name, the last call decides which digest is the newest.
     newest_variants = {call.version.function: call.version.variant for call in all_calls}
     newest_code: dict[str, str] = {}
     for call in all_calls:
         newest_code |= call.argument_code or {}
 
     def has_newest_code(call: RecordedCall) -> bool:
+        """Return whether a call has used the newest definition of its function, and of the code in its arguments."""
         if call.version.is_redefinable and call.version.variant != newest_variants[call.version.function]:
             return False
         return (call.argument_code or {}).items() <= newest_code.items()
 
     current = [*filter(has_newest_code, current)]
+
+    # A call that has used the result of an outdated call is outdated too. `parents` has the spans of their offsets.
     outdated = {call.offset for call in all_calls} - {call.offset for call in current}
     if not outdated:
         return current

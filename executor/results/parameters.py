@@ -1,6 +1,8 @@
 """Chooses the parameter columns for the recorded calls of a study.
 
-`executor/reuse/parameters.py` has made the cells, and explains the implied ones.
+A *cell* is the value of one column in a row. *Implied* cells are not arguments: they are attributes, closure variables
+and defaults. The first value of an implied column is its *baseline*. The record has AT_BASELINE in place of it, and a
+call *reveals* the baseline only if the column varies. See `executor/reuse/parameters.py` and `baselines.py` there.
 """
 
 from __future__ import annotations
@@ -28,6 +30,8 @@ class RecordedParameters:
         self, calls: Sequence[RecordedCall], all_calls: Sequence[RecordedCall], list_unrecorded: Callable[[int], Cells]
     ) -> None:
         self._list_unrecorded = list_unrecorded
+        # A parent is a call whose future is an argument of another call. `call.parents` has (first offset, count)
+        # spans.
         parent_offsets = {first for call in calls for first, _ in call.parents}
         self._parents = {call.offset: call for call in calls if call.offset in parent_offsets}
         self._baselines: dict[str, Cells] = defaultdict(dict)  # Only the columns with a revealed baseline are shown.
@@ -36,11 +40,15 @@ class RecordedParameters:
                 self._baselines[call.version.function] |= call.revealed
 
     def list_cells(self, call: RecordedCall, generation: int = 0) -> Cells:
-        """Return the cells of a call. A future is represented by the parameters of its own call."""
+        """Return the cells of a call, including the implied cells that vary.
+
+        A future is represented by the parameters of its own call. `generation` counts how many futures were followed.
+        """
         baselines = self._baselines[call.version.function]
         if not baselines and not call.parents:
             return call.cells
 
+        # Replace each placeholder with its baseline, and leave out the columns whose baseline was never revealed.
         implied: Cells = {}
         for column, cell in (call.implied or {}).items():
             if cell != AT_BASELINE:
@@ -50,7 +58,7 @@ class RecordedParameters:
 
         cells: Cells = {}
         for column, cell in (call.cells | implied).items():
-            if type(cell) is list:
+            if type(cell) is list:  # The argument was a future, and the list has the offset of its job.
                 cells |= self._list_cells_of_parent(column, cell[0], generation + 1)
             else:
                 cells[column] = cell

@@ -42,16 +42,19 @@ def read_schedule(client: Client, name: str) -> ResultTable:
     if extra_times_ms := list_extra_rows(schedule, jobs.latest):
         warnings.append(describe_extra_rows(schedule, extra_times_ms))
 
+    # If the results come from several versions of the code, the table gets a column for the version.
     versions = {job["code"] for job in jobs.latest.values() if job["status"] == JobStatus.DONE and "code" in job}
     is_mixed = len(versions) > 1
     if is_mixed:
         warnings.append(f"{len(versions):,} versions of the code have computed these rows: see the column code")
 
+    # A `Point` describes one row: its first columns, its parameters, the columns behind the result, and its job.
     points = []
     for due_ms, job in jobs.latest.items():
         labels = {"due": datetime_of(due_ms).astimezone(zone)}
         remarks = {"code": job.get("code")} if is_mixed else {}
         points.append(Point(labels, list_arguments(job), remarks, job["offset"], job))
+
     table = ResultTable(connection, schedule.queue, points, warnings)
     table.empty_columns.insert(0, "due")
     return table

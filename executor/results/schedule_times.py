@@ -18,7 +18,10 @@ CLOCK_CHANGE_MS: Final = 3 * 3_600_000  # Daylight saving time moves the clocks 
 
 
 def make_timing(schedule: ScheduleInfo, row_times_ms: Collection[int]) -> Timing:
-    """Return the timing of a schedule. An interval is extended into the past from the next due time."""
+    """Return the `Timing` of a schedule, which has a cron expression, a time zone, an interval and a first due time.
+
+    An interval is extended into the past from the next due time. `row_times_ms` has the times of the table's rows.
+    """
     every_ms = schedule.every_ms
     if every_ms is None:
         return Timing(schedule.cron, schedule.tz, 0, 0)
@@ -26,6 +29,7 @@ def make_timing(schedule: ScheduleInfo, row_times_ms: Collection[int]) -> Timing
         return Timing(None, schedule.tz, every_ms, schedule.next_ms % every_ms)
 
     # A paused schedule reports no next due time, so the majority of its rows decides.
+    # A row's phase is its position within the interval. The most common phase becomes the first due time.
     phases = Counter(row_ms % every_ms for row_ms in row_times_ms)
     return Timing(None, schedule.tz, every_ms, max(phases, key=phases.__getitem__, default=0))
 

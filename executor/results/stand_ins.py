@@ -2,6 +2,9 @@
 
 Importing the script would run it, and its classes may have been edited since. So an object of the program's own classes
 becomes a dictionary of its fields, or the list, number or string that it is made of.
+
+While a result is unpickled, a *stand-in* class takes the place of each of these classes, and its instances collect the
+data. Afterwards, they are replaced with built-in values. `unresolved` lists the stand-ins that still await this.
 """
 
 from __future__ import annotations
@@ -39,9 +42,14 @@ class _StandIn(metaclass=_StandInClass):
     items: list[Any]
 
     def __new__(cls, /, *args: Any, **kwargs: Any) -> Any:
+        """Return a stand-in that keeps the arguments from the pickle.
+
+        If the class is an enum, return the name of the member instead.
+        """
         if not cls.owner.is_loading:  # An object of a library, such as a model, is calling the program's function.
             raise NotFound(f"a table of results does not import {cls.__name__}", RUN_AGAIN)
         cls.owner.unresolved.pop(id(cls), None)
+        # Only the `names` of an enum are a mapping, from the values of its members to their names.
         if isinstance(cls.names, Mapping) and len(args) == 1:  # The name of a member also fits into an array.
             return cls.names.get(ascii(args[0]), args[0])
 
@@ -53,10 +61,11 @@ class _StandIn(metaclass=_StandInClass):
         return stand_in
 
     def __setstate__(self, state: Any) -> None:
+        """Store the state from the pickle: named attributes in `fields`, and values without names in `arguments`."""
         match state:
             case {"__dict__": dict(fields)} | (None, dict(fields)) | dict(fields):  # pydantic, slots or a plain object
                 self.fields |= fields
-            case (dict(fields), dict(slots)) if type(state) is tuple:
+            case (dict(fields), dict(slots)) if type(state) is tuple:  # an object with both a dictionary and slots
                 self.fields |= fields | slots
             case [*values]:  # A frozen dataclass with slots stores only its values.
                 self.arguments = tuple(values)
@@ -74,15 +83,19 @@ class _StandIn(metaclass=_StandInClass):
 
     def to_builtin(self) -> Any:
         """Return the contents as a built-in value, which may still contain stand-ins."""
+        # A named tuple or a dataclass may be pickled as its bare values, which get their field names back here.
         if self.names and len(self.names) == len(self.arguments):
             return dict(zip(self.names, self.arguments, strict=True)) | self.fields
 
+        # What has no name are the items of a list subclass, or the arguments of the constructor.
         contents = self.items or self.arguments
         if len(self.arguments) == 1:
             contents = self.arguments[0]
         if not self.fields:
             return contents
-        return {"value": contents} | self.fields if self.items or self.arguments else self.fields
+        if self.items or self.arguments:
+            return {"value": contents} | self.fields
+        return self.fields
 
 
 @dataclass
@@ -116,7 +129,10 @@ class ResultUnpickler:
         self._stand_ins: dict[str, type] = {}
 
     def load(self, file: IO[bytes]) -> Any:
-        """Unpickle one result, which can raise anything."""
+        """Unpickle one result, and replace its stand-ins with built-in values. Unpickling can raise any exception.
+
+        The names of the stand-ins that cannot be replaced are added to the shortcomings.
+        """
         unpickler = _Unpickler(file)
         unpickler.owner = self
         self.unresolved = {}
@@ -171,14 +187,17 @@ def _replace_stand_ins(value: Any, copies: dict[int, tuple[Any, Any]]) -> Any:
     """
     if id(value) in copies:
         return copies[id(value)][1]
-    if isinstance(value, _StandInClass):
+
+    if isinstance(value, _StandInClass):  # The result contains a class or a function itself, which becomes its name.
         value.owner.unresolved.pop(id(value), None)
         return value.__name__
+
     contents = value
     if isinstance(value, _StandIn):
         type(value).owner.unresolved.pop(id(value), None)
         contents = value.to_builtin()
 
+    # A mutable container is registered in `copies` before it is filled, so that its items can refer to it.
     if isinstance(contents, dict):
         mapping: dict[Any, Any] = {}
         copies[id(value)] = value, mapping
@@ -194,8 +213,9 @@ def _replace_stand_ins(value: Any, copies: dict[int, tuple[Any, Any]]) -> Any:
         return {_replace_in_key(item, copies) for item in contents}
     if type(contents) is tuple:
         return tuple(_replace_stand_ins(item, copies) for item in contents)
-    if isinstance(contents, tuple) and hasattr(contents, "_make"):
+    if isinstance(contents, tuple) and hasattr(contents, "_make"):  # a named tuple
         return contents._make(_replace_stand_ins(item, copies) for item in contents)
+    # Any other object stays as it is. The contents of a stand-in may be another stand-in.
     return contents if contents is value else _replace_stand_ins(contents, copies)
 
 

@@ -1,4 +1,9 @@
-"""Chooses the rows of a study's table: one for each call of its latest run."""
+"""Chooses the rows of a study's table: one for each call of its latest run.
+
+A *run* is one execution of the study's program, and its *record* lists the calls that it has made. A `Point` describes
+one row: its *labels* (the first columns), its parameters, its *remarks* (the columns behind the result) and its job. A
+*variant* is a digest of a function's code and of the globals that it uses.
+"""
 
 from __future__ import annotations
 
@@ -58,8 +63,10 @@ def read_study(directory: str | os.PathLike[str], selection: Selection, use_tabl
 
     def read(retry_for: float) -> T:
         with serve_study_read_only(study) as broker, connect(broker.endpoint, retry_for=retry_for) as client:
+            # Only a copy of a study has a `moment`. The broker of a running program has none.
             return use_table(_choose_table(client, study, broker.moment is None, selection))
 
+    # If a program holds the study's lock, try its broker first, with a short timeout.
     if user_of(study) is not None:
         with suppress(Timeout, SessionExpired):  # The second attempt reads what the program has left.
             return read(RUNNING_RETRY_S)
@@ -68,6 +75,7 @@ def read_study(directory: str | os.PathLike[str], selection: Selection, use_tabl
 
 def _choose_table(client: Client, study: Path, is_running: bool, selection: Selection) -> ResultTable:
     """Return the table of a study's calls or of its commands. A directory rarely has both."""
+    # `queue.next` is the next offset, so it is 0 if the queue has never had a job.
     queues = {queue.name for queue in client.list_queues() if queue.next} & {FUNCTIONS_QUEUE, COMMANDS_QUEUE}
     is_for_commands = COMMANDS_QUEUE in queues and (len(queues) == 1 or selection.function == COMMANDS_QUEUE)
     queue = COMMANDS_QUEUE if is_for_commands else FUNCTIONS_QUEUE
@@ -95,6 +103,7 @@ class _TableMaker:
         self._warnings = self._table.warnings
 
     def make_table(self) -> ResultTable:
+        """Return the table. Its rows come from the record of the latest run, or from the jobs if there is none."""
         runs = read_runs(connection_of(self._client), self._queue)
         if runs and self._is_latest(runs[-1]):
             points = self._list_recorded_points(runs)
@@ -128,12 +137,17 @@ class _TableMaker:
     # -- a study with a record ---------------------------------------------------------------------------------------
 
     def _list_recorded_points(self, runs: list[RecordedRun]) -> list[Point]:
+        """Return a point for each selected call of the chosen run that no later call has replaced.
+
+        Also add warnings to the table, and add the results of earlier runs if the user has asked for them.
+        """
         recorded = self._choose_run(runs)
         self._jobs.fetch_states(call.offset for call in recorded.calls)
         calls = select_current_calls(recorded, self._jobs.list_succeeded())
         parameters = RecordedParameters(calls, recorded.calls, self._jobs.list_parameters)
         calls = [call for call in calls if self._is_selected(call.version.function)]
 
+        # Collect the source files that have changed since the run. A context lists the files of some calls.
         self._table.changed_files = ChangedFiles(recorded.run, self._study)
         for number in {call.version.context for call in calls} & recorded.contexts.keys():
             self._table.changed_files.check_sources(recorded.contexts[number].files)
@@ -146,13 +160,17 @@ class _TableMaker:
             self._warnings.append(
                 f"some rows look alike although their arguments differ, such as {self._queue}/{lookalike}: {advice}"
             )
+
         if self._selection.has_earlier_results:
             return self._add_earlier_results(points, calls)
         self._warn_of_earlier_results(runs, recorded, points)
         return points
 
     def _choose_run(self, runs: list[RecordedRun]) -> RecordedRun:
-        """Return the latest run that has called the selected function. Raises NotFound."""
+        """Return the latest run that has called the selected function. Raises NotFound.
+
+        Add a warning if there is a later run, or if the run was killed before it could close its record.
+        """
         matches = [recorded for recorded in runs if any(map(self._is_selected, recorded.functions))]
         if not matches:
             raise self._make_unknown_function_error(function for recorded in runs for function in recorded.functions)
@@ -172,6 +190,7 @@ class _TableMaker:
     def _make_points(
         self, calls: list[RecordedCall], parameters: RecordedParameters, recorded: RecordedRun
     ) -> list[Point]:
+        """Return a point for each call, with its function's name, its parameters and a loader for its result."""
         labels = self._make_labels(call.version.function for call in calls)
         remarks = self._number_variants(calls)
         points = []
@@ -191,15 +210,22 @@ class _TableMaker:
         return {function: {"function": name} if has_column else {} for function, name in names.items()}
 
     def _number_variants(self, calls: list[RecordedCall]) -> dict[tuple[str, str], Cells]:
-        """Return the remarks for each function and variant. They are empty unless some function has changed."""
-        numbers: dict[str, dict[str, int]] = defaultdict(dict)
-        first_variants: dict[tuple[str, int], str] = {}
+        """Return the remarks for each function and variant, and add a warning if a function has changed during the run.
+
+        If so, the remarks have the column `variant`, which numbers the variants of each function from 1. Otherwise,
+        they are empty.
+        """
+        numbers: dict[str, dict[str, int]] = defaultdict(dict)  # function -> variant -> number
+        first_variants: dict[tuple[str, int], str] = {}  # by function and settings
         changed_functions = set()
-        for version in {id(call.version): call.version for call in calls}.values():
+        distinct_versions = {id(call.version): call.version for call in calls}
+        for version in distinct_versions.values():
             variants = numbers[version.function]
             variants.setdefault(version.variant, len(variants) + 1)
-            # Closures and objects that differ in their implied cells are parameters of the study, and not edits.
-            if first_variants.setdefault((version.function, version.settings), version.variant) != version.variant:
+            # `settings` is a hash of the function's closure, attributes and defaults. These are parameters of the
+            # study, so only another variant with the same settings counts as an edit.
+            first_variant = first_variants.setdefault((version.function, version.settings), version.variant)
+            if first_variant != version.variant:
                 changed_functions.add(version.function)
 
         changed = _shorten_names(sorted(changed_functions))
@@ -213,9 +239,11 @@ class _TableMaker:
         }
 
     def _warn_of_earlier_results(self, runs: list[RecordedRun], recorded: RecordedRun, points: list[Point]) -> None:
+        """Add a warning if the study has results of the selected function that are not among the table's `points`."""
         task = None
         if self._selection.function is not None and self._queue == FUNCTIONS_QUEUE:
             task = _get_last_name(self._selection.function)
+
         # The newest calls of a running program may not be in its record yet, so the search leaves out its jobs.
         until = recorded.run.started_s if self._is_running else None
         stored_offsets = {*offsets_of(self._client.jobs(self._queue, status="done", task=task, until=until))}
@@ -232,6 +260,10 @@ class _TableMaker:
         self._warnings.append(f"{warning}: --all or all=True adds them")
 
     def _add_earlier_results(self, points: list[Point], calls: list[RecordedCall]) -> list[Point]:
+        """Return `points`, followed by a point for each other stored result of the selected function.
+
+        All points get the columns `current`, which is true for the original points, and `code`.
+        """
         current_offsets = {call.offset for call in calls}
         self._jobs.fetch_all()
         points = [self._mark_point(point, is_current=True) for point in points]
@@ -254,7 +286,10 @@ class _TableMaker:
         return self._selection.function is None or function == _get_last_name(self._selection.function)
 
     def _list_unrecorded_points(self) -> list[Point]:
-        """Return a point for each result, and for each failure that no later job has repeated."""
+        """Return a point for each result, and for each failure that no later job has repeated.
+
+        This is for a run without a record, so the points come from all jobs in the queue, and the table gets a warning.
+        """
         self._jobs.fetch_all()
         offsets = (offset for offset in self._jobs.list_offsets() if not self._is_blank(offset))
         functions = {offset: self._jobs.get_function(offset) for offset in offsets}
@@ -265,12 +300,13 @@ class _TableMaker:
         if functions and not selected:
             raise self._make_unknown_function_error(functions.values())
 
+        # Go from the newest job to the oldest, so that `later_calls` shows whether a job was repeated.
         labels = self._make_labels(selected.values())
         points = []
         later_calls = set()
         for offset, function in reversed(selected.items()):
             point = self._make_unrecorded_point(offset, labels[function])
-            call = function, repr(point.parameters or offset)
+            call = function, repr(point.parameters or offset)  # A job without parameters equals no other job.
             if point.job["status"] == JobStatus.DONE or call not in later_calls:
                 points.append(self._mark_point(point, is_current=None))
             later_calls.add(call)

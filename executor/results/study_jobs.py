@@ -72,7 +72,11 @@ class StudyJobs:
         return not self._jobs[offset].has_all_arguments
 
     def list_parameters(self, offset: int, generation: int = 0) -> Cells:
-        """Return the parameters that are stored in a job. A future is represented by its own job's parameters."""
+        """Return the parameters that are stored in a job, fetching the job if necessary.
+
+        A future is represented by its own job's parameters, and `generation` counts how many futures were followed. The
+        result is empty if there were too many, or if the job no longer exists.
+        """
         if generation > ANCESTORS_MAX:
             return {}
         if offset not in self._jobs:
@@ -80,6 +84,7 @@ class StudyJobs:
                 self._add(fields)
         if offset not in self._jobs:
             return {}
+
         arguments = self._jobs[offset].arguments
         if SCALARS.issuperset(map(type, arguments.values())):
             return dict(arguments)
@@ -90,6 +95,7 @@ class StudyJobs:
         self._jobs[fields["offset"]] = self._summarize(fields)
 
     def _summarize(self, fields: JobFields) -> _Job:
+        """Return what a table needs of a job: its function, its arguments, and whether its result is pickled."""
         task = fields.get("task") or ""
         if task == COMMAND:
             return _Job(COMMANDS_QUEUE, list_arguments(fields), True, False, None)
@@ -97,6 +103,7 @@ class StudyJobs:
         function = ""
         arguments: Cells = {}
         has_all_arguments = False
+        # The field `called` describes an executor's call. Jobs from early releases lack it.
         if fields.get("called"):
             function, arguments, has_all_arguments = unpack_called(*fields["called"])
             function = self._names.setdefault(function, function)

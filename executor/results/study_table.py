@@ -36,7 +36,11 @@ class StudyTable(ResultTable):
         self._points = points
 
     def choose_loader(self, is_pickled: bool, context: Context | None) -> Loader:
-        """Return the function that loads some results. Only the calls of a recorded run have a `context`."""
+        """Return the function that loads the results of the calls with this `context`, creating it on first use.
+
+        A context describes the program's modules and classes. Only the calls of a recorded run have one, and only their
+        loaders also check whether the inputs of a call have changed.
+        """
         key = is_pickled, context and context.number
         if key not in self._loaders:
             is_current = context is not None

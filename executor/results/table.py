@@ -59,7 +59,7 @@ class ResultTable:
 
     def iterate_rows(self) -> Iterator[Row]:
         """Yield the rows in the order of the points. Only a few results are in memory at a time."""
-        outcomes = self._iterate_outcomes()
+        outcomes = self._iterate_outcomes()  # one for each point whose job is done, in the same order
         for point in self._points:
             status = point.job.get("status", JobStatus.EXPIRED)
             error = point.job.get("reason")
@@ -76,6 +76,7 @@ class ResultTable:
 
     def read_all(self) -> tuple[list[str], list[Cells]]:
         """Return the names of the columns, and the rows. A row lacks the columns for which it has no value."""
+        # These are the ordered sets of the column names in each of the three parts of a `Row`.
         names_by_part: list[Cells] = [{}, {}, {}]
         rows = []
         for row in self.iterate_rows():
@@ -83,7 +84,8 @@ class ResultTable:
                 if not cells.keys() <= names.keys():
                     names |= dict.fromkeys(cells)
             rows.append(row.point | row.result | row.state)
-        return [name for names in names_by_part for name in names] or self.empty_columns, rows
+        columns = [name for names in names_by_part for name in names]
+        return columns or self.empty_columns, rows
 
     def _iterate_outcomes(self) -> Iterator[JobOutcome]:
         offsets = [point.offset for point in self._points if point.job.get("status") == JobStatus.DONE]
@@ -101,7 +103,7 @@ class ResultTable:
         try:
             value = (point.load or self._load_plain)(outcome)
             cells = {} if value is None else split_value("result", value)
-        except (NoQuorum, SessionExpired, Timeout):
+        except (NoQuorum, SessionExpired, Timeout):  # These errors concern the broker, and not this result.
             raise
         except Exception as error:  # Unpickling can raise anything, and the other rows are still useful.
             self._load_errors.append(f"the result cannot be loaded: {type(error).__name__}: {error}")

@@ -42,18 +42,21 @@ def list_cells(arguments: Mapping[str, Any]) -> tuple[Cells, Cells]:
             parts = [(name, f"<{kind.__name__}, which raised {type(error).__name__}>", False)]
         for column, cell, is_implied in parts:
             target = implied if is_implied else cells
-            target[column.encode(errors="backslashreplace").decode()] = cell
+            target[column.encode(errors="backslashreplace").decode()] = cell  # This escapes lone surrogates.
     return cells, implied
 
 
 def list_implied_cells(function: Any, has_defaults: bool) -> Cells:
-    """Return the implied cells of a callable: its object's attributes, its closure's variables and its defaults."""
+    """Return the implied cells of a callable: its object's attributes, its closure's variables and its defaults.
+
+    The defaults are included only if `has_defaults` is true. Futures, whose cells are lists, are left out.
+    """
     values: dict[str, Any] = {}
     if type(function) is MethodType:
         values["self"] = function.__self__
         function = function.__func__
     elif type(function) not in (FunctionType, BuiltinFunctionType) and not isinstance(function, type):
-        values["self"] = function
+        values["self"] = function  # an object with a `__call__` method
 
     if type(function) is FunctionType:
         values |= _list_closure(function)
@@ -81,12 +84,13 @@ def _list_defaults(function: FunctionType) -> dict[str, Any]:
 def _iterate_cells(column: str, value: Any, level: int, is_implied: bool = False) -> Iterator[tuple[str, Any, bool]]:
     """Yield the column, the cell, and whether it is implied, for a value and its parts."""
     kind = type(value)
-    if kind is ParentValue:
+    if kind is ParentValue:  # This stands for a future that is an argument. Its id has the form "queue/offset".
         queue, _, offset = value.id.partition("/")
         is_one_call = queue == FUNCTIONS_QUEUE and offset.isdecimal()
         yield column, [int(offset)] if is_one_call else f"<{value.id}>", is_implied
         return
 
+    # A value with named items gets a cell for each item. Any other value gets one cell.
     items = _list_named_items(value) if level < LEVELS_MAX else {}
     if not items:
         yield column, _make_cell(value), is_implied
@@ -95,12 +99,14 @@ def _iterate_cells(column: str, value: Any, level: int, is_implied: bool = False
     for name, item in items.items():
         yield from _iterate_cells(f"{column}.{name}", item, level + 1, are_items_implied)
 
+    # The attributes of an object and the items of a plain tuple become implied cells in addition.
     if not items and level < LEVELS_MAX:
         for name, part in _list_other_parts(value).items():
             yield from _iterate_cells(f"{column}.{name}", part, level + 1, is_implied=True)
 
 
 def _make_cell(value: Any) -> Any:
+    """Return the cell for a value that is not split: the value itself if it is simple, or else a description."""
     kind = type(value)
     library = str(kind.__module__).partition(".")[0]
     if issubclass(kind, Enum):
@@ -111,6 +117,8 @@ def _make_cell(value: Any) -> Any:
         return repr(value)
     if library == "numpy" and kind.__name__ == "ufunc":
         return value.__name__
+
+    # `describe_value` returns a simple value as it is, and wraps the description of any other value in a list.
     description = describe_value(value, 1)
     if type(description) is list:
         return description[0].encode(errors="backslashreplace").decode()
@@ -118,9 +126,13 @@ def _make_cell(value: Any) -> Any:
 
 
 def _list_named_items(value: Any) -> Mapping[str, Any]:
-    """Return the items of a value that its items describe completely, such as a dataclass or a named tuple."""
+    """Return the items of a value that its items describe completely, or an empty dictionary for any other value.
+
+    These values are small named tuples, dataclasses, and pandas Series and dictionaries whose keys are strings.
+    """
     kind = type(value)
     if issubclass(kind, tuple):
+        # `getattr_static` and the methods of `tuple` itself avoid running any code of a subclass.
         names = getattr_static(kind, "_fields", ())
         has_names = type(names) is tuple and 0 < len(names) == tuple.__len__(value) <= PARAMETERS_MAX
         return dict(zip(names, tuple.__iter__(value), strict=True)) if has_names else {}
@@ -133,13 +145,18 @@ def _list_named_items(value: Any) -> Mapping[str, Any]:
 
 
 def _list_other_parts(value: Any) -> Mapping[Any, Any]:
-    """Return the items of a short tuple, or the public attributes of an object."""
+    """Return the items of a short tuple, or the public attributes of an object.
+
+    The result is empty for classes, enum members, built-in objects, dataclasses and objects with many attributes.
+    """
     kind = type(value)
     if kind is tuple:
         return dict(enumerate(value)) if len(value) <= ITEMS_SHOWN else {}
+
     is_code = issubclass(kind, type | Enum) or kind.__module__ == "builtins"
     if is_code or getattr_static(kind, "__dataclass_fields__", None) is not None:  # `repr=False` hides a field.
         return {}
+
     try:
         attributes = object.__getattribute__(value, "__dict__")
     except AttributeError:

@@ -129,19 +129,22 @@ class RunRecord:
     """
 
     def __init__(self, connection: Connection, queue: str, study: Path) -> None:
+        """Read the existing record, start or continue a run, and note which rows belong to earlier runs."""
         self._connection = connection
         self._queue = queue
         self._pid = os.getpid()
         self._write_lock = threading.RLock()
         self._unwritten: deque[RecordedCall] = deque()
-        self._timer: threading.Timer | None = None
-        self._has_rows = False
+        self._timer: threading.Timer | None = None  # It calls `flush` while there are unwritten calls.
+        self._has_rows = False  # whether this object has written any row
 
         headers = [(row.key, Run(*row.value["run"]), row.value["function"]) for row in scan_record(connection, queue)]
-        self._run = _choose_run(study, headers[-1][1] if headers else None)
+        latest_run = headers[-1][1] if headers else None
+        self._run = _choose_run(study, latest_run)
         self._baselines: dict[str, Baselines] = defaultdict(Baselines)  # by function
         if self._run.is_script:
             self._baselines = _baselines_of_scripts.setdefault(self._run, self._baselines)
+
         self._keys_of_earlier_runs: dict[str, list[str]] = defaultdict(list)  # by function
         for key, run, function in headers:
             if run.number != self._run.number:
@@ -168,8 +171,9 @@ class RunRecord:
         return self._run.is_script
 
     def add_call(self, key: str, offset: int, details: CallDetails, arguments: int = 0) -> None:
-        """Note a call, which is written within DELAY_S."""
+        """Note a call, and start a timer that writes it within DELAY_S. `RecordedCall` explains the parameters."""
         version, cells, all_implied, columns, parents, argument_code = details
+        # Implied cells, such as attributes and defaults, may hold passwords, so only those that vary are recorded.
         implied, revealed = self._baselines[version.function].conceal(cells, all_implied, columns)
         number = next(_call_numbers)
         self._unwritten.append(
@@ -206,7 +210,7 @@ class RunRecord:
     def close(self) -> None:
         """Write the remaining calls, and mark the record as complete. The connection must still be open."""
         atexit.unregister(self.close)
-        if os.getpid() != self._pid:
+        if os.getpid() != self._pid:  # The child of a fork leaves the record to its parent.
             return
         with self._write_lock:
             was_open = self in _open_records
@@ -250,7 +254,9 @@ def _choose_run(study: Path, latest: Run | None) -> Run:
 
 
 def _pack_calls(calls: Sequence[RecordedCall]) -> Iterator[dict[str, Any]]:
-    """Yield the fields of as many rows as these calls need."""
+    """Yield the fields of as many rows as these calls need. The calls are halved until each row is small enough."""
+    # Many calls share their version and their implied cells. A row lists each of these objects once, and a call has
+    # their indexes in place of its fields 3 (`version`) and 4 (`implied`).
     versions = {id(call.version): call.version for call in calls}
     implied = {id(call.implied): call.implied for call in calls}
     indexes = {identity: index for shared in (versions, implied) for index, identity in enumerate(shared)}
@@ -259,6 +265,7 @@ def _pack_calls(calls: Sequence[RecordedCall]) -> Iterator[dict[str, Any]]:
         "implied": [*implied.values()],
         "calls": [[*call[:3], indexes[id(call.version)], indexes[id(call.implied)], *call[5:]] for call in calls],
     }
+
     if len(calls) == 1 or len(values.pack(fields)) <= ROW_BYTES_MAX:
         yield fields
         return

@@ -26,11 +26,13 @@ class Samples:
         self._seen = _script_call_hashes if script() is not None else set[int]()
 
     def assign_sample_id(self, id: str, group: object) -> tuple[str, Unread]:
-        """Return the id of the next call with this fingerprint, and its series.
+        """Return the job id for the next call with the fingerprint `id`, and the series of equal calls that it joins.
 
-        `group` is a weak reference to an object of the `map` to which the call belongs.
+        The first call of a series keeps `id`, and each later call gets an id that includes its number. `group` is a
+        weak reference to an object of the `map` to which the call belongs.
         """
         series = self._series.get(id)
+        # Start a new series, unless the current one has unread results (`count`) or belongs to the same `map`.
         if series is None or not (series.count or series.group is group):
             series = self._series[id] = Unread(group, get_ident(), hash(id) in self._seen)
             self._seen.add(hash(id))
@@ -38,7 +40,7 @@ class Samples:
         series.group = group
         number = series.length
         series.count += 1
-        series.length += 1
+        series.length += 1  # the number of all its calls, whether read or not
         return job_id(id.encode(), b"sample %d" % number) if number else id, series
 
     def report_repetition(self, name: str) -> None:

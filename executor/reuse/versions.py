@@ -1,4 +1,9 @@
-"""Describes the calls of a study, their functions and the program around them, for the record of its run."""
+"""Describes the calls of a study, their functions and the program around them, for the record of its run.
+
+A *cell* is the value of one column in a call's row. *Implied* cells are not arguments: they are attributes, closure
+variables and defaults. The *parts* of a function's fingerprint are the digests of its code and of what that code uses.
+A *context* lists the program's source files and classes.
+"""
 
 from __future__ import annotations
 
@@ -64,12 +69,16 @@ class RunDescriber:
     def describe_version(
         self, spec: JobSpec, function: Any, parts: Parts | None, declared_files: FileStamps
     ) -> DescribedFunction:
-        """Return the version of a function whose fingerprint has these `parts`. They are None if it has none."""
-        bound = {}
+        """Describe a function whose fingerprint has these `parts`, and write its context to the record if that is new.
+
+        `parts` is None if the function has no fingerprint.
+        """
+        bound = {}  # the cells of the arguments that a partial supplies
         if type(function) is partial:
             arguments = name_arguments(function, (), {}, count_supplied(spec))
             bound = {name: list_cells({name: value}) for name, value in arguments.items()}
             function = function.func
+
         name = get_qualified_name(function)
         if parts is None:
             parts = {"the code": str(hash(getattr(function, "__code__", None))).encode()}
@@ -78,6 +87,7 @@ class RunDescriber:
         is_versioned = spec.reuse is not None and spec.reuse.version is not None
         implied = list_implied_cells(function.function if is_task(function) else function, not is_versioned)
 
+        # Reuse the latest description if nothing has changed.
         cache_key = name, parts, classes, declared_files, implied, bound
         if (latest := self._latest) is not None and latest[0] == cache_key:
             return latest[1]
@@ -107,15 +117,21 @@ class RunDescriber:
         inputs: Inputs | None,
         code: Code,
     ) -> CallDetails:
-        """Describe a call before the program can change its arguments. `code` has their classes and functions."""
+        """Return the cells and the parents of a call, before the program can change its arguments.
+
+        `call` has the positional and the keyword arguments, and `code` has the digests of the classes and functions in
+        them. `inputs` has the jobs whose futures are arguments.
+        """
         arguments = name_arguments(function, *call, count_supplied(spec))
         if ranks := spec.options.get("ranks"):  # A study of scaling repeats a call with other ranks.
             arguments = {"ranks": ranks, **arguments}
 
+        # Split each argument into cells. `columns` notes which implied cells each argument has.
         cells: Cells = {}
         implied = _omit_passed(described, arguments)
         columns = {}
         for name, value in arguments.items():
+            # An argument of a partial was split earlier, unless the call overrides it with a keyword (`call[1]`).
             is_bound = name in described.bound and name not in call[1]
             argument_cells, argument_implied = described.bound[name] if is_bound else list_cells({name: value})
             cells |= argument_cells
@@ -124,6 +140,9 @@ class RunDescriber:
                 columns[name, type(value).__name__] = frozenset(argument_implied)
 
         parents = () if inputs is None else [span for source in inputs.sources for span in source.spans]
+
+        # Only a notebook needs the digests, to find redefined code. Lambdas and local definitions have "<" in their
+        # names.
         argument_code = None
         if code and not self._record.is_script:
             digests = {get_qualified_name(value): digest.hex()[:12] for value, digest in code.items()}
@@ -132,6 +151,7 @@ class RunDescriber:
 
     def _find_context(self, function: str, parts: Parts, declared_files: FileStamps) -> int:
         """Return the number of a function's context, and write that context if it is new."""
+        # The context is new if a used module, a class that the fingerprint has reached, or a declared file has changed.
         modules = frozenset(item for item in parts.items() if item[0].startswith(MODULE_PART))
         class_digests = frozenset(digest for classes in _get_reached().values() for _, digest in classes.values())
         cache_key = function, modules, class_digests, hash(frozenset(declared_files.values()))
@@ -143,7 +163,12 @@ class RunDescriber:
         return self._contexts[cache_key]
 
     def _make_context(self, used_modules: set[str], declared_files: FileStamps) -> Context:
+        """Return a context with the files that a function depends on, and the field names of the classes.
+
+        Its number is 0 until the record assigns one.
+        """
         sources = self._read_sources()
+        # Each file is described by its path, size, modification time and digest. A declared file has no digest.
         files = [_describe_source(source) for name, source in sources.items() if name in used_modules]
         if (main := script()) is not None:
             files.append(_describe_script(main))

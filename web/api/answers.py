@@ -74,11 +74,11 @@ def to_schema_type(kind: Any) -> Any:
         (item,) = args
         return _build_model(f"{item.__name__}Page", Page, item)
     if origin in (Union, UnionType):
-        return Union[tuple(map(to_schema_type, args))]  # noqa: UP007  # made here, not written
+        return Union[tuple(map(to_schema_type, args))]  # noqa: UP007  # The union is built at run time.
     if origin in (list, tuple) and args:
-        return list[to_schema_type(args[0])]  # type: ignore[misc]  # the same
+        return list[to_schema_type(args[0])]  # type: ignore[misc]  # The type is built at run time.
     if origin is dict:
-        return dict[str, to_schema_type(args[1])]  # type: ignore[misc]  # the same
+        return dict[str, to_schema_type(args[1])]  # type: ignore[misc]  # The type is built at run time.
     if dataclasses.is_dataclass(kind) or hasattr(kind, "_fields"):
         return _build_model(kind.__name__, kind, None)
     return kind
@@ -125,6 +125,8 @@ class Api(APIRouter):
         super().__init__(tags=[tag], responses=ERRORS, dependencies=[Depends(_check_names)])
 
     def add_api_route(self, path: str, endpoint: Callable[..., Any], **options: Any) -> None:
+        """Add a route whose return value is sent as JSON, and document its responses and parameters in OpenAPI."""
+        # Unless the route names a response model, use its return type. A raw response or None has no model.
         if isinstance(options.get("response_model"), DefaultPlaceholder):
             options["response_model"] = get_type_hints(endpoint)["return"]
         kind = options["response_model"]
@@ -139,12 +141,15 @@ class Api(APIRouter):
         route = self.routes[-1]
         assert isinstance(route, APIRoute)
 
+        # Dependencies such as `QueryOptions` read their own query parameters, so FastAPI does not know about these.
         dependants = [*_walk_dependants(route.dependant)]
         extra_parameters = [
             parameter for dependant in dependants for parameter in getattr(dependant.call, "parameters", ())
         ]
         if extra_parameters:
             route.openapi_extra = {**(route.openapi_extra or {}), "parameters": extra_parameters}
+
+        # Store the names of all valid query parameters, for `_check_names`.
         names = {parameter.alias for dependant in dependants for parameter in dependant.query_params} | {
             parameter["name"] for parameter in extra_parameters
         }

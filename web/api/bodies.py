@@ -72,7 +72,11 @@ def check_result_size(data: bytes) -> None:
 
 
 async def read_messages(request: Request) -> tuple[list[bytes], dict[str, Any] | None]:
-    """Return the messages in the request body, and the headers to give each of them. Raise Malformed or TooLarge."""
+    """Return the messages in the request body, and the headers to give each of them. Raise Malformed or TooLarge.
+
+    JSON Lines has one message per line, and msgpack has a list of messages. Any other body is a single message, which
+    keeps its content type as a header. The headers are None in all other cases.
+    """
     body = await request.body()
     kind = media_type(request)
 
@@ -128,6 +132,10 @@ class Received:
 
     @classmethod
     def of(cls, message: BaseMessage, jobs: bool) -> Received:
+        """Convert a message for a response. With `jobs`, decode its body as a job's arguments, and otherwise as text.
+
+        A body that cannot be decoded is given as base64. Only a leased message has a lease token.
+        """
         text = data = arguments = None
         try:
             if jobs:

@@ -60,6 +60,7 @@ async def call(
         job = CallJob(client.submit(name, arguments, headers=headers, ttl=wait_s, **options))
 
         def start_discarding() -> asyncio.Task[None]:
+            """Cancel the job or delete its result, in a background task that outlives this request."""
             task: asyncio.Task[None] = request.app.state.callers.run_in_background(caller, job.discard())
             return task
 
@@ -100,7 +101,7 @@ async def _wait_for_outcome(job: CallJob, request: Request, wait_s: float) -> Jo
 
     if completion in finished:
         outcome = completion.result()
-        has_expired = outcome.status == JobStatus.EXPIRED and outcome.reason == TTL_OVER
+        has_expired = outcome.status == JobStatus.EXPIRED and outcome.reason == TTL_OVER  # This counts as late.
         if not has_expired:
             return outcome
     elif departure in finished:

@@ -50,11 +50,12 @@ async def events(
     first_event = await watch.receive(0)
 
     async def stream_events() -> AsyncIterator[str]:
+        """Yield the matching events in the SSE format, until an error ends the stream."""
         event = first_event
         async with watch:
             while True:
                 if event is None:
-                    yield ":\n\n"
+                    yield ":\n\n"  # an empty SSE comment, which keeps the connection open
                 elif queue is None or event.queue == queue:
                     yield f"id: {event.cursor}\ndata: {json_text(event)}\n\n"
                 try:

@@ -44,10 +44,12 @@ async def put_group(
     Give one of `start` ("earliest" or "latest"), `offset` (a message's offset) or `at_ms` (a Unix timestamp in
     milliseconds). Without a body, a new group starts at the earliest message, and an existing group stays where it is.
     """
+    # The client takes a time in seconds (a float), an offset (an integer), or "earliest" or "latest".
     start = place["at_ms"] / 1000 if "at_ms" in place else place.get("offset", place.get("start", EARLIEST))
     try:
         return Answer(await client.create_group(name, group, start), 201)
     except AlreadyExists:
+        # The group exists. Move it only if the request has given a position.
         return await (client.seek_group(name, group, start) if place else client.describe_group(name, group))
 
 

@@ -95,6 +95,7 @@ class Fields(Validator):
         return schema if self._at_most is None else schema | {"maxProperties": self._at_most}
 
     def validate(self, value: Any) -> dict[str, Any]:
+        """Check the names in a JSON object, and return the object with each value validated and converted."""
         if type(value) is not dict:
             raise _make_error("give a JSON object")
         for name in value:
@@ -203,6 +204,7 @@ class QueryOptions:
         ]
 
     async def __call__(self, request: Request) -> dict[str, Any]:
+        """Validate the query parameters that are among the fields, and return them as arguments for the client."""
         options: dict[str, Any] = {}
         if not request.scope["query_string"]:
             return options
@@ -213,6 +215,7 @@ class QueryOptions:
                     value = self._fields[name].validate(text)
                 except PydanticCustomError as error:
                     raise Malformed(f"{name} is {shown(text)}", error.message()) from None
+                # Only `after` may be repeated, so its values are collected in a list.
                 options[name] = [*options.get(name, ()), value] if name == "after" else value
         return for_client(options)
 

@@ -33,10 +33,16 @@ class _Call:
     """A route function or a dependency, together with the sources of its arguments."""
 
     def __init__(self, dependant: Dependant) -> None:
+        """Read the sources of the arguments from FastAPI's description of a function (its `Dependant`).
+
+        Raise TypeError if the function is not a coroutine function, or has a parameter with any other source.
+        """
         assert dependant.call is not None
         self.function: Callable[..., Awaitable[Any]] = dependant.call
-        self._request = dependant.request_param_name
+        self._request = dependant.request_param_name  # the name of the parameter that gets the request, or None
         self._dependencies = [(dependency.name, _Call(dependency)) for dependency in dependant.dependencies]
+        # For each parameter, keep the attribute of `Request` that has its value, FastAPI's field, its name in the
+        # request, whether it is required, and its default.
         self._fields = [
             (source, field, field.validation_alias or field.alias, field.field_info.is_required(), field.default)
             for source, fields in (
@@ -50,7 +56,7 @@ class _Call:
         supplied = {
             self._request,
             *(name for name, _ in self._dependencies),
-            *(entry[1].name for entry in self._fields),
+            *(entry[1].name for entry in self._fields),  # `entry[1]` is the field.
         }
         is_coroutine = iscoroutinefunction(self.function) or iscoroutinefunction(type(self.function).__call__)
         if not is_coroutine or not supplied.issuperset(signature(self.function).parameters):
@@ -64,6 +70,7 @@ class _Call:
             if name is not None:
                 arguments[name] = value
 
+        # Validate the parameters from the path, the query and the headers. `source` names an attribute of the request.
         for source, field, alias, is_required, default in self._fields:
             text = getattr(request, source).get(alias)
             if text is not None:
@@ -81,6 +88,7 @@ class Lean:
     """ASGI middleware that answers requests for `ROUTES`. It must be the innermost middleware of `owner`."""
 
     def __init__(self, app: ASGIApp, owner: FastAPI) -> None:
+        """Find the routes of `owner` that are in ROUTES, and keep the regular expression and the `_Call` for each."""
         self._app = app
         self._routes = [
             (compile_path(route.path_format)[0], _Call(route.dependant))
@@ -94,6 +102,7 @@ class Lean:
         self._respond = ExceptionMiddleware(self._call_endpoint, handlers)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Answer a valid POST request for one of the ROUTES directly, and pass any other request on to FastAPI."""
         # If FastAPI's telemetry is on, its router has to name the route in the traces.
         if scope["type"] == "http" and scope["method"] == "POST" and "fastapi.telemetry" not in scope:
             path = scope["path"].removeprefix(scope["root_path"])
@@ -107,7 +116,7 @@ class Lean:
                     except (_InvalidParameter, PenstockError):
                         break  # FastAPI finds the same error, and decides which of several errors to report.
                     try:
-                        await self._respond(route_scope, receive, send)
+                        await self._respond(route_scope, receive, send)  # `_call_endpoint`, with error handlers
                     finally:
                         route_scope.clear()  # Break the cycle through the request, so that its body is freed now.
                     return

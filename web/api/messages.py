@@ -70,7 +70,11 @@ async def send(
     headers: dict[str, Any] | None = None,
     **options: Any,
 ) -> Response:
-    """Publish `items` atomically, and return the response with their ids."""
+    """Publish `items` atomically, and return the response with their ids.
+
+    The status is 201, or 200 if a request with the same `once` id (from the Idempotency-Key) has already published
+    them.
+    """
     transaction = await commit_items(client, request, queue, items, once, headers, **options)
     return (
         Answer(Sent(transaction.sent), 200, REPLAY_HEADERS)
@@ -88,7 +92,11 @@ async def commit_items(
     headers: dict[str, Any] | None = None,
     **options: Any,
 ) -> BaseTransaction:
-    """Publish `items` in one transaction. Bytes are sent as messages, and other values as the arguments of jobs."""
+    """Publish `items` in one transaction, and return the committed transaction.
+
+    Bytes are sent as messages, and other values as the arguments of jobs. `once` is the id from the Idempotency-Key.
+    Raise InvalidArgument if a request with other contents has used that id.
+    """
     # Do not attach tracing headers to idempotent requests. A retry has a different trace but must produce the same
     # message.
     trace = get_trace_headers(request) if once is None else {}
@@ -160,6 +168,7 @@ async def read(
     """
     topic = await describe_as(client, name, TOPIC)
     start = max(topic.first, 0 if after is None else after + 1)
+    # If there is no message yet, wait until one arrives. It is read again below.
     if start >= topic.next and wait:
         async for _ in client.replay(name, start, wait=wait):
             break
@@ -171,6 +180,7 @@ async def read(
         size += len(message.body)
         if size >= ANSWER_BYTES:
             break
+    # `next` is the offset of the last message that was read or skipped, or None if there is no such message.
     return Page(messages, str(start + len(messages) - 1) if messages or start else None)
 
 
@@ -188,7 +198,7 @@ async def _lease_messages(
         await asyncio.wait((pull, disconnect), return_when=asyncio.FIRST_COMPLETED)
         if not disconnect.done():
             return await pull
-        if pull.done():
+        if pull.done():  # The caller has left, but some messages may already be leased.
             await client.settle(release=[message.lease_token for message in await pull])
         return []
     finally:
@@ -197,6 +207,10 @@ async def _lease_messages(
 
 
 async def _pull(request: Request, client: AsyncClient, queue: str, limit: int, jobs: bool, **options: Any) -> Response:
+    """Lease messages, and return them as a JSON page. With `jobs`, their bodies are decoded as the arguments of jobs.
+
+    If the request asks for one message as raw bytes, return its body instead, or the status 204 if none has arrived.
+    """
     messages = await _lease_messages(request, client, queue, limit, **options)
     if not (limit == 1 and accepts(request, BYTES)):
         return await _respond_with_page(messages, jobs)
@@ -283,6 +297,7 @@ async def settle(client: Caller, orders: Annotated[dict[str, Any], Fields(SETTLE
     """
     arguments = for_client(orders)
     error = arguments.pop("error", None)
+    # The client takes the reason with each token, as a dictionary from lease tokens to reasons.
     if error is not None:
         arguments |= {op: dict.fromkeys(arguments[op], error) for op in ("nack", "reject") if op in arguments}
     refused = await client.settle(**arguments)

@@ -34,6 +34,7 @@ def describe(app: FastAPI) -> None:
     spec: dict[str, Any] = {}
 
     def build_spec() -> dict[str, Any]:
+        """Return the OpenAPI document, which is built on first use and then cached in `spec`."""
         if not spec:
             spec.update(get_openapi(title=app.title, version=app.version, description=__doc__, routes=app.routes))
             components = spec["components"]

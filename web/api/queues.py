@@ -35,10 +35,11 @@ async def describe_as(client: AsyncClient, name: str, kind: str) -> Any:
 
 
 def _build_routes(kind: str) -> Api:
+    """Return a router with the GET, PUT, PATCH and DELETE routes for one `kind`: queues, topics or tables."""
     api = Api(f"{kind}s")
     path = f"/{kind}s/{{name}}"
-    kind_options = {name: option for name, option in OPTIONS.items() if kind in option.of}
-    names = ListOf(OneOf(*get_changeable_options(kind)), len(OPTIONS), 0)
+    kind_options = {name: option for name, option in OPTIONS.items() if kind in option.of}  # those that apply to it
+    names = ListOf(OneOf(*get_changeable_options(kind)), len(OPTIONS), 0)  # the type of the field `unset`
 
     @api.get(path, response_model=INFOS[kind])
     async def describe(name: QueueName, client: Caller) -> Any:
@@ -55,7 +56,7 @@ def _build_routes(kind: str) -> Api:
         try:
             await getattr(client, f"create_{kind}")(name, **for_client(options))
         except AlreadyExists:
-            await describe_as(client, name, kind)
+            await describe_as(client, name, kind)  # This raises NotFound if the name belongs to another kind.
             unset = [option.user_name for option in get_changeable_options(kind).values() if option.name not in options]
             return await client.configure(name, unset=unset, **for_client(options))
         return Answer(await describe_as(client, name, kind), 201)

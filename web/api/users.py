@@ -91,6 +91,7 @@ async def put_user(name: Name, client: Caller, user: Annotated[dict[str, Any], F
         if password is not None:
             await client.users.set_password(name, password)
 
+    # Neither creating nor changing a user sets `disabled`, which has calls of its own.
     if disabled is not None and disabled != info.disabled:
         info = await (client.users.disable if disabled else client.users.enable)(name)
     return Answer(info, status)
