@@ -58,17 +58,21 @@ class Connection(BaseConnection):
         retry_for_ms: int,
         credentials: Credentials | None = None,
     ) -> None:
+        """Set up the connection, and start its background thread, which the attribute names call "io"."""
         super().__init__(endpoints, hello, retry_for_ms, credentials)
         self._polled_socket: NodeSocket | None = None  # the socket that the cached poll objects in `_polls` watch
         self._changed = threading.Condition(self.lock)
         self._follower_count = 0
         self._leader: int | None = None  # the ident of the thread that is doing the I/O
+        # When the leader began to lead, when a thread other than the background thread last used the connection, and
+        # when `_turn` last ran.
         self._led_since_ms = self._used_ms = self._turn_ms = 0
         self._has_other_led = False  # true if another thread has done the I/O since the background thread last checked
-        self._is_io_asleep = False
+        self._is_io_asleep = False  # true while the background thread sleeps until the leader stops
         self._is_io_resting = False  # true while the background thread relies on being woken if there is work for it
         self._io_check_ms = 0  # when the background thread next checks whether it must take over the I/O
 
+        # These interrupt the poll of an application thread and of the background thread, respectively.
         self._wake_app, self._wake_io = new_wakeup(), new_wakeup()
         self._polls: dict[Wakeup, Poll] = {}  # cached, since creating a poll object costs as much as using it
         self._io_thread = threading.Thread(target=self._run_io_thread, name="penstock-io", daemon=True)
@@ -83,11 +87,13 @@ class Connection(BaseConnection):
         self._end_rest()
 
     def _end_rest(self) -> None:
+        """Wake the resting background thread if the connection is no longer idle."""
         if self._is_io_resting and (self.session.outstanding or self.session.state is not READY or self.timers):
             self._is_io_resting = False
             self._wake_io.set()
 
     def _ask(self, request: Request) -> None:
+        """Add a request to the session and send it, without waiting for the reply. The lock must be held."""
         session = self.session
         io_loop = self._io_loop
         is_first = not session.outstanding
@@ -97,6 +103,7 @@ class Connection(BaseConnection):
             self.hurry(request.deadline_ms)
 
         if io_loop.is_running:
+            # The caller is a callback inside the I/O loop, which sends the request itself.
             return
 
         # the first outstanding request starts the check for an unresponsive node
@@ -106,6 +113,7 @@ class Connection(BaseConnection):
             if self._leader is None:
                 io_loop.send(now_ms)  # only send: no reply can have arrived yet, and no thread is polling
                 return
+        # The session may hold a job back while other requests are outstanding, so that further jobs can join it.
         if session.sends or not (session.held and session.outstanding):  # Otherwise, a reply will release the job.
             self._turn_for_others()
 
@@ -126,6 +134,7 @@ class Connection(BaseConnection):
             step = next(steps)
             while True:
                 try:
+                    # Each step's result is sent back into the generator, and its error is raised there.
                     step_result = self.do(step) if type(step) in _REQUEST_TYPES else self._run_step(step)  # type: ignore[arg-type]
                 except BaseException as error:
                     step = raise_in(steps, error)
@@ -136,6 +145,7 @@ class Connection(BaseConnection):
             return result
 
     def _run_step(self, step: Step) -> object:
+        """Carry out one step that a generator has yielded, and return the value to send back into the generator."""
         match step:
             case Wait():
                 with self.lock:
@@ -161,6 +171,7 @@ class Connection(BaseConnection):
                 raise self.dead
             # If this thread is already doing the I/O (`_leader == thread_id`), the caller is a signal handler that has
             # interrupted it. The handler must then do the I/O itself.
+            # Any thread may also take over from the background thread.
             if self._leader is None or self._leader in (thread_id, self._io_ident):
                 outcome = self._lead(thread_id, ready, deadline_ms)
                 if outcome is not None:
@@ -224,6 +235,11 @@ class Connection(BaseConnection):
             self.end()
 
     def end(self) -> None:
+        """Disconnect, fail unanswered requests with Closed, and wait for the background thread to exit.
+
+        This also ends `_local`, the second connection for local reads. Repeated calls do nothing. The lock must not be
+        held.
+        """
         if self.dead is not None:
             return
         if self._local is not None:
@@ -257,6 +273,7 @@ class Connection(BaseConnection):
                 if has_changed and ready():
                     return True
 
+                # Poll until the next timer is due or the deadline passes, whichever comes first.
                 end_ms = self._io_loop.tick_ms
                 if deadline_ms is not None:
                     if deadline_ms <= self._turn_ms:
@@ -274,6 +291,7 @@ class Connection(BaseConnection):
                 finally:
                     self.lock.acquire()
 
+                # Handle whatever has ended the poll.
                 was_woken = self._read_events(readable, socket, wakeup)
                 has_changed = self._turn() or was_woken
                 if self._leader != thread_id:
@@ -295,6 +313,7 @@ class Connection(BaseConnection):
         self._leader = None
         if self._follower_count:
             self._changed.notify_all()
+        # If an application thread has led, let the background thread know, so that it takes over when needed.
         if thread_id != self._io_ident:
             self._used_ms = self._turn_ms
             self._has_other_led = True
@@ -333,6 +352,8 @@ class Connection(BaseConnection):
             if fd == wakeup.fd:
                 wakeup.clear()
                 was_woken = True
+            # The socket's first descriptor signals messages, which `_turn` receives. The others signal connection
+            # events.
             elif socket is not None and fd in socket.fds[1:]:
                 self._io_loop.read_events(socket, self.now_ms())
         return was_woken
@@ -369,11 +390,13 @@ class Connection(BaseConnection):
     # -- the background thread -------------------------------------------------------------------------------------
 
     def _run_io_thread(self) -> None:
+        """Do the I/O whenever no other thread does, until the connection ends. Runs in the background thread."""
         self._io_ident = threading.get_ident()
         sleep_ms: int | None = USED_MS
         try:
             while self.dead is None:
                 with self.lock:
+                    # `sleep_ms` is None if this thread is to sleep until it is woken.
                     sleep_ms = self._lead_if_needed(sleep_ms or USED_MS)
                     self._io_check_ms = self.now_ms() + (sleep_ms or LONG_LEAD_MS)
                 if self.dead is None:
@@ -388,11 +411,13 @@ class Connection(BaseConnection):
         """Do the I/O in the background thread if no other thread is doing it.
 
         Return how many milliseconds to sleep afterwards, or None to sleep until the other thread stops doing the I/O.
+        `sleep_ms` is the length of the previous sleep.
         """
         now_ms = self.now_ms()
         has_other_led = self._has_other_led
         self._has_other_led = False
 
+        # Leave an idle connection alone for a while after its last use (see `REST_MS`), but not beyond the next timer.
         rest_ms = min(self._used_ms + REST_MS, self._io_loop.tick_ms) - now_ms
         is_idle = self.session.state is READY and not (self.session.outstanding or self.timers)
         self._is_io_resting = is_idle and self._leader is None and rest_ms > 0
@@ -400,11 +425,13 @@ class Connection(BaseConnection):
             return rest_ms
 
         if self._leader is None and now_ms - self._used_ms >= USED_MS:
+            # Lead until another thread uses the connection or takes over.
             self._lead(threading.get_ident(), lambda: False, None)
         elif self._leader is not None and now_ms - self._led_since_ms > LONG_LEAD_MS:
             self._is_io_asleep = True
             return None
         elif has_other_led:
+            # Other threads keep doing the I/O, so check less and less often.
             return min(2 * sleep_ms, SLEEP_MAX_MS)
         return USED_MS
 

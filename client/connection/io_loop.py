@@ -49,7 +49,7 @@ class IoLoop:
         self.timers: list[Timer] = []
         self.on_session_lost: list[Callable[[], None]] = []
         self.socket: NodeSocket | None = None
-        self.before_close: Callable[[NodeSocket], None] | None = None
+        self.before_close: Callable[[NodeSocket], None] | None = None  # called with a socket before it is closed
         self.tick_ms = 0  # when the timers have to run
         self.ended_waits: list[Request] = []  # long-polling requests that the broker should be told to answer at once
         self.is_running = False  # true while `turn` runs; it also sends the requests that are added meanwhile
@@ -58,11 +58,11 @@ class IoLoop:
         self.context_share = ContextShare()
         self.ssh_logins = SshLogins()
         self._link = 0  # the value of `session.link`, a connection counter, for which `socket` was opened
-        self._epoch = 0
+        self._epoch = 0  # the last seen value of `session.epoch`, which counts the sessions opened at the broker
         self.is_closing = False  # If true, the client itself has ended the session.
-        self.logs_outages = False
-        self._warn_ms = 0
-        self._flow = Flow(0)
+        self.logs_outages = False  # If true, a warning is logged regularly while the broker is unreachable.
+        self._warn_ms = 0  # the earliest time for the next warning about an outage
+        self._flow = Flow(0)  # tracks whether the kernel's byte counters for the socket are moving
 
     def turn(self, now_ms: int) -> bool:
         """Send and receive everything pending, and run the timers that are due.
@@ -85,9 +85,11 @@ class IoLoop:
             ):
                 while self.ended_waits:
                     session.end_wait(self.ended_waits.pop(), now_ms)
+                # The session changes `link` when it wants another connection.
                 if session.link != self._link:
                     self._reconnect(now_ms)
 
+                # The session holds single jobs back for a while, so that further jobs can join their request.
                 if session.held:
                     session.send_held(now_ms)
                 if session.sends:
@@ -97,9 +99,11 @@ class IoLoop:
                     self._receive(self.socket, now_ms)
                 may_have_replies = False
 
+                # The epoch changes when a new session has been opened at the broker.
                 if session.epoch != self._epoch:
                     self._renew_epoch()
 
+                # Run the callbacks of the finished requests. They may add requests, which the next iteration sends.
                 finished = session.finished
                 session.finished = []
                 for request in finished:
@@ -117,6 +121,7 @@ class IoLoop:
         """Send the session's pending messages without receiving anything."""
         session = self._session
         socket = self.socket
+        # Keep the messages if there is no socket, or if the session has asked for another connection.
         if socket is None or session.link != self._link:
             return
 
@@ -143,6 +148,7 @@ class IoLoop:
             and session.link == self._link
             and (disconnect_reason := socket.read_event()) is not None
         ):
+            # An empty reason means that the socket has connected.
             if disconnect_reason:
                 self._receive(socket, now_ms)  # process replies that arrived before the disconnect
                 if session.link != self._link:
@@ -160,6 +166,11 @@ class IoLoop:
         self.context_share.end()
 
     def _receive(self, socket: NodeSocket, now_ms: int) -> None:
+        """Pass the messages that have arrived on `socket` to the session.
+
+        Stop early if the session asks for another connection, or expects no more replies. An invalid message counts as
+        a disconnect.
+        """
         session = self._session
         link = self._link
         while session.link == link and (frames := socket.receive()) is not None:
@@ -172,6 +183,7 @@ class IoLoop:
                 return  # no request is outstanding, and checking the socket again costs as much as receiving a message
 
     def _run_timers(self, now_ms: int) -> None:
+        """Run the session's checks and the timers that are due, warn about an outage, and schedule the next run."""
         if self._session.outstanding and self.socket is not None and now_ms >= self._flow.updated_ms + FLOW_CHECK_MS:
             self._check_flow(self.socket, now_ms)
         self._session.tick(now_ms)
@@ -187,6 +199,7 @@ class IoLoop:
         self.tick_ms = min(self.tick_ms, self._session.next_ms(now_ms), now_ms + POLL_MAX_MS)
 
     def _check_flow(self, socket: NodeSocket, now_ms: int) -> None:
+        """Tell the session if the kernel's counters show that bytes are still arriving or leaving."""
         counts = socket.count_bytes()
         flow = self._flow
         self._session._transfers.has_counters = counts is not None
@@ -195,6 +208,10 @@ class IoLoop:
             self._session.note_movement(flow.since_ms, now_ms)
 
     def _renew_epoch(self) -> None:
+        """Record that a new session was opened.
+
+        If it replaces an earlier session, run the `on_session_lost` callbacks.
+        """
         if self._epoch:
             if not self.is_closing:  # A request of another thread may follow the `bye`.
                 log.warning("the session ended at the broker, and its leases are lost: a new session was opened")
@@ -205,6 +222,7 @@ class IoLoop:
     def _reconnect(self, now_ms: int) -> None:
         """Close the current socket, and open one to the endpoint that the session has chosen."""
         session = self._session
+        # A failed attempt makes the session choose again, which changes `link` and repeats the loop.
         while session.link != self._link:
             self._link, self._flow = session.link, Flow(now_ms)
             if self.socket is not None:
@@ -224,5 +242,6 @@ class IoLoop:
                 except zmq.ZMQError as error:
                     session.disconnected(now_ms, f"{NOT_ATTEMPTED} {session.endpoint}: {error}")
             if self.socket is not None:
+                # A new socket signals its events only after they have been read once.
                 self.read_events(self.socket, now_ms)
         self.tick_ms = min(self.tick_ms, session.next_ms(now_ms))

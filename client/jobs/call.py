@@ -42,6 +42,12 @@ def call(connection: BaseConnection, spec: JobSpec, body: bytes, timeout: Durati
 def _call(
     connection: BaseConnection, spec: JobSpec, body: bytes, deadline: Deadline, keep: bool, pack: Pack
 ) -> Steps[Any]:
+    """Submit the job, poll until it has finished, delete it, and return its result or raise its error.
+
+    If the deadline passes, raise an error, and cancel the job unless `keep` is set. `pack` builds the request's payload
+    from bodies and headers.
+    """
+    # Do not overtake the messages that this client still has waiting to be sent.
     yield from wait_for_lanes(connection, deadline)
     queue = spec.queue
     (_, header, properties) = spec.pack(body, is_checked=False)
@@ -57,6 +63,7 @@ def _call(
     # reply.
     wait_ms = deadline.wait_ms(round(idle.WARN_AFTER_S * 1000))
     call_args = {"queue": queue, "wait_ms": wait_ms, **properties}
+    # The connection sends the requests that `abandon` returns if the caller is cancelled while it waits.
     abandon = None if keep else lambda reply: _abandon(connection, _job_args(queue, reply))
     request = yield Request("call", call_args, payload, wait_ms=wait_ms, orphaned=abandon)
 
@@ -66,11 +73,13 @@ def _call(
     job_args = _job_args(queue, request)
     abandon = None if keep else lambda _: _abandon(connection, job_args)
 
+    # Poll until the job has finished or the deadline has passed.
     if request.body["status"] in UNFINISHED and not deadline.over:
         Background(connection, idle.warn_if_not_taken(queue, offset))
     while request.body["status"] in UNFINISHED and not deadline.over:
         wait_ms = deadline.wait_ms(LONG_POLL_MS)
         request = yield Request("job_result", {**job_args, "wait_ms": wait_ms}, wait_ms=wait_ms, orphaned=abandon)
+        # A new term means that a primary was elected, perhaps after a restore that has lost the job.
         if term_count != terms.count:
             term = terms.find_next(term_count)
             term_count = terms.count
@@ -82,10 +91,12 @@ def _call(
         hint = yield from _handle_timeout(queue, offset, status, job_args, keep)
         raise make_overdue(f"job {queue}/{offset} is {status} and did not end within {deadline.timeout_s:g} s", hint)
 
+    # Fetch the whole result, and then delete the job.
     outcome = JobOutcome.from_answer(queue, offset, request)
     yield from fetch_large([outcome])
     if outcome.status != JobStatus.DEAD:  # Its dead letter stays, so lists must go on showing the job.
         yield OneWayRequest("job_forget", job_args)
+    # If another version of the code has computed the result, reading the result logs a warning.
     yield from other_code.mark(queue, request.body, [outcome])
     outcome._unpack = spec.unpack
     return outcome.result()
@@ -104,7 +115,7 @@ def _check_not_lost(queue: str, offset: int, term: Term) -> Steps[None]:
 
 
 def _handle_timeout(queue: str, offset: int, status: str, job_args: Mapping[str, Any], keep: bool) -> Steps[str]:
-    """Give up an overdue job unless `keep` is set, and return the hint for the error."""
+    """Cancel and delete an overdue job unless `keep` is set, and return the hint for the timeout error."""
     hint = _WAIT_LONGER
     if status in UNFINISHED:
         with contextlib.suppress(PenstockError):
@@ -134,6 +145,7 @@ def _abandon(connection: BaseConnection, job_args: Mapping[str, Any]) -> list[Re
         if result_request.error is None and result_request.body["status"] != JobStatus.DEAD:
             connection.ask(Request("job_forget", job_args))
 
+    # The requests form a chain: cancel the job, then read its status, and then delete it unless it is dead.
     return [
         Request("job_cancel", job_args, then=lambda _: connection.ask(Request("job_result", job_args, then=forget)))
     ]

@@ -53,6 +53,7 @@ class JobTable:
         self._spans = spans
         self._is_repeated = is_repeated
         self._decoders = decoders
+        # The first offset and the number of jobs of each page.
         self._parts = (
             (start, min(ITEMS_MAX, first + count - start))
             for first, count in spans
@@ -61,11 +62,11 @@ class JobTable:
         self._remaining = self._total = sum(count for _, count in spans)
         self._missing: Counter[str] = Counter()  # the number of rows so far without a result, by status
         self._incomplete_count = 0  # the number of rows so far that lack some or all of their arguments
-        self._gaps = ParameterGaps()
+        self._gaps = ParameterGaps()  # collects the notes about parameters that have no column
         self._ended: set[int] = set()  # the offsets of the jobs that have a stored outcome
-        self._reading: InOrder | None = None
-        self._outcomes: deque[JobOutcome] = deque()
-        self._cells = ResultCells()
+        self._reading: InOrder | None = None  # reads the stored outcomes; the first call of `more` creates it
+        self._outcomes: deque[JobOutcome] = deque()  # the outcomes that have been read, but have no row yet
+        self._cells = ResultCells()  # turns pickled results into columns
 
     @property
     def over(self) -> bool:
@@ -92,6 +93,7 @@ class JobTable:
         if self._reading is None:
             self._reading = yield from self._start_reading()
 
+        # Fetch the jobs of this page with their arguments, and let the decoders look up each job's task.
         first, count = next(self._parts)
         self._remaining -= count
         job_by_offset = yield from fetch_rows(self._queue, first, first + count, True)
@@ -103,6 +105,7 @@ class JobTable:
 
         rows = []
         for offset in range(first, first + count):
+            # The stored outcomes arrive in the order of the jobs, so the next outcome belongs to this job.
             outcome = None
             if offset in self._ended:
                 while not self._outcomes:
@@ -110,6 +113,7 @@ class JobTable:
                 outcome = self._outcomes.popleft()
                 outcome._unpack = partial(decoders.result, offset) if decoders else None
 
+            # Build the row. A job that an executor submitted gets further columns for its call.
             job = job_by_offset.get(offset)
             row = _build_row(f"{self._queue}/{offset}", job, outcome)
             if job is not None:
@@ -144,8 +148,10 @@ class JobTable:
 
 
 def _build_row(id: str, job: JobRow | None, outcome: JobOutcome | None) -> dict[str, Any]:
+    """Return the table row for a job. `outcome` is None if the job has no stored outcome."""
     if job is None:  # the broker has forgotten the job, or a consumer acked it
         return {"id": id, "status": JobStatus.EXPIRED if outcome is None else outcome.status}
+    # `_times` returns the start and the duration of the latest attempt.
     took_s = job._times()[1]
     run = job.run
     return {
@@ -162,14 +168,22 @@ def _is_described_pickle(job: JobRow) -> bool:
 
 
 def _columns_of_call(job: JobRow, result_columns: dict[str, Any]) -> dict[str, Any]:
+    """Return the columns for an executor's call: its function, its parameters, and then `result_columns`.
+
+    A job that is not such a call gets only `result_columns`.
+    """
     if not job.call:
         return result_columns
+
     function = job.call.partition("(")[0]
     parameters = job.parameters or {}
     columns: dict[str, Any] = {"job.function": function}
+
     for name, value in parameters.items():
         column = f"call.{name}" if name in _RESERVED_COLUMNS or name.startswith(("job.", "result.")) else name
+        # The parameters that are listed in `further` get a `LateName`, which puts their column last in the table.
         columns[LateName(column) if name in getattr(parameters, "further", ()) else column] = value
+
     columns |= result_columns
     if job.call != format_call(function, parameters):  # A parameter such as a list has no column of its own.
         columns["job.call"] = job.call
@@ -177,6 +191,8 @@ def _columns_of_call(job: JobRow, result_columns: dict[str, Any]) -> dict[str, A
 
 
 def _columns_of_run(run: JobRun) -> dict[str, Any]:
+    """Return the `job.*` columns that say where and when a job ran, and which resources it used."""
+    # Convert the Unix times to ISO format. A missing time stays None.
     started, ended = (
         time_s and datetime_of(round(1000 * time_s)).isoformat(timespec="milliseconds")
         for time_s in (run.started_at, run.ended_at)
@@ -202,14 +218,18 @@ def columns_of(row: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
         elif value is not None:
             yield name, value
 
-    # The remaining columns have names that are not valid argument names, so they cannot clash with another column.
+    # The remaining columns start with "job.", which no argument name does, so they cannot clash with another column.
     if row.get("code"):
         yield "job.code", row["code"]
     yield from (row.get("run") or {}).items()
 
 
 def _columns_of_mapping(name: str, mapping: Mapping[Any, Any], arguments: Any) -> list[tuple[str, Any]]:
-    """Return a column for each key of a row's labels, arguments or result, with `name` as a prefix where needed."""
+    """Return a (column, value) pair for each key of a row's labels, arguments or result.
+
+    `name` says which of the three `mapping` is. It becomes a prefix for all keys of a result, and for any other key
+    that would clash with another column. A label also gets the prefix if it clashes with one of the row's `arguments`.
+    """
     taken_by_arguments: Container[str] = ()
     if name == "labels":
         taken_by_arguments = arguments if isinstance(arguments, Mapping) else ("arguments",)

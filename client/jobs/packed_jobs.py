@@ -47,7 +47,7 @@ class PackedJobs:
         self.extend([values.pack(args)])
 
     def extend(self, bodies: Iterable[bytes]) -> None:
-        """Append jobs that are serialized already."""
+        """Append jobs that are serialized already, and move them to the temporary file whenever memory is full."""
         recent = self._recent
         size = self._recent_bytes
         try:
@@ -61,7 +61,11 @@ class PackedJobs:
             self._recent_bytes = size
 
     def _spill(self) -> None:
-        """Store the recent jobs as short lists, in which a large job is represented by the numbers of its pieces."""
+        """Move the recent jobs from memory to the temporary file, in blocks of several jobs.
+
+        A large job is split into pieces, so that equal pieces are stored once. Its block then has only the numbers of
+        these pieces.
+        """
         for part in split_bodies(self._recent, PART_MAX):
             block = [
                 body if len(body) < LARGE_BYTES else [self._store(piece) for piece, _ in split_body(body, LARGE_BYTES)]
@@ -88,7 +92,9 @@ class PackedJobs:
         try:
             if self._file is None:  # With a buffer, a failed write could lose earlier data.
                 self._file = TemporaryFile(buffering=0)  # noqa: SIM115
+                # Close the file when this object is garbage-collected, but not at interpreter exit.
                 weakref.finalize(self, self._file.close).atexit = False
+            # Seek to the end of the file. An unbuffered write may write only a part, so repeat it.
             start = self._file.seek(0, 2)
             unwritten = memoryview(data)
             while unwritten:
@@ -144,10 +150,12 @@ def prepare_rows(spec: JobSpec, rows: Any) -> tuple[JobSpec, Iterable[Any]]:
 def pack_rows(spec: JobSpec, rows: Iterable[Any], task: Any = None) -> tuple[JobSpec, PackedJobs]:
     """Pack each job's arguments before reading the next job's, since a generator may refill the same objects.
 
-    If `task` is given, it checks and converts the arguments. Raises InvalidArgument.
+    If `task` is given, it checks and converts the arguments. Return the packed jobs, and a spec that has each job's
+    headers and inputs (the other jobs whose results it takes as arguments). Raises InvalidArgument.
     """
     packer = _RowPacker(spec, task)
     if task is None and type(rows) is list and not spec.uses_mpi:
+        # Take the fast path as far as possible. It returns the rows that it could not pack.
         rows = packer.pack_simple_rows(rows)
     packed = packer.packed
     packed.extend(packer.pack_bodies(rows))
@@ -184,32 +192,40 @@ class _RowPacker:
         uses_mpi = spec.uses_mpi
         name, row_kind = ("arguments", "dictionaries") if task else ("many_args", "values")
 
-        check = None
+        check_arguments = None  # the task's function for checking arguments, if they need no conversion
         for row in check_iterable(rows, name, f"{row_kind}, one for each job"):
             body = None
             zone_count = lost_zones.count  # The generator may have packed other values.
+
+            # Try the quick packer first. `body` stays None if the row needs the full treatment.
             try:
                 if task is None:
                     body = pack(row)
-                elif check and type(row) is dict:
-                    check(row)
+                elif check_arguments and type(row) is dict:
+                    check_arguments(row)
                     body = pack(row)
                 elif not getattr(task, "validate", None):  # The first row is always prepared fully.
-                    check = getattr(task, "_plain_check", None)
+                    check_arguments = getattr(task, "_plain_check", None)
             except Exception:  # `_pack_fully` handles parents and large arrays, and raises for a wrong row.
                 pass
             body = body or self._pack_fully(row)
 
+            # Warn if a time has lost its named time zone, or if an array for MPI is in Fortran order.
             if lost_zones.count != zone_count:
                 spec.warn_of_zones(zone_count)
+            # This is a cheap test for whether the body may contain the extension code of an array.
             if uses_mpi and values.ARRAY in body:
                 self._warn_of_fortran_order(row)
             yield body
 
     def _pack_fully(self, row: Any) -> bytes:
-        """Pack a row that may refer to other jobs or need the task's conversions. Raises InvalidArgument."""
+        """Pack a row that may refer to other jobs or need the task's conversions. Raises InvalidArgument.
+
+        This also records the job's `inputs` and `headers`.
+        """
         task = self._task
         try:
+            # Replace each handle of another job with a reference to that job's result.
             if has_inputs := contains(row, Handle):
                 row, self.inputs[len(self.packed)] = with_references(row)
             if task is not None:
@@ -230,7 +246,11 @@ class _RowPacker:
 
 
 def pack_task_calls(spec: JobSpec, iterables: Sequence[Iterable[Any]]) -> tuple[JobSpec, list[bytes]]:
-    """Pack the calls of `Client.map` for the task of `spec`. Raises InvalidArgument."""
+    """Pack the calls of `Client.map` for the task of `spec`. Raises InvalidArgument.
+
+    Each iterable supplies one positional argument. Return the spec with each call's headers and inputs (the other jobs
+    whose results it takes), and the body of each call.
+    """
     calls = zip(*iterables, strict=False)
     if all(type(column) in (list, tuple, range) for column in iterables):  # These calls are checked faster together.
         spec, rows = spec.for_calls([(args, {}) for args in calls])
@@ -239,6 +259,7 @@ def pack_task_calls(spec: JobSpec, iterables: Sequence[Iterable[Any]]) -> tuple[
         spec.warn_of_zones(zone_count)
         return spec, bodies
 
+    # Other iterables may refill the same objects, so pack each call before reading the next.
     task = spec.source
     uses_mpi = "ranks" in spec.features
     headers = CallHeaders()
@@ -255,20 +276,26 @@ def pack_task_calls(spec: JobSpec, iterables: Sequence[Iterable[Any]]) -> tuple[
 
     bodies, inputs = _pack_calls(calls, pack_call)
     spec = spec.with_call_headers(headers)
-    return spec.with_inputs(inputs) if inputs else spec, bodies
+    return (spec.with_inputs(inputs) if inputs else spec), bodies
 
 
 def pack_function_calls(
     function: Any, iterables: Sequence[Iterable[Any]], pickled: bool, options: Mapping[str, Any]
 ) -> tuple[list[bytes], list[Inputs | None]]:
-    """Pack the calls of `Client.map` for a plain function. The results are those of `_pack_calls`."""
+    """Pack the calls of `Client.map` for a plain function.
+
+    Return the body of each job, and its inputs (the other jobs whose results it takes). The list of inputs is empty if
+    no job has any.
+    """
+    # Unless the caller has asked for retries, an exception is the call's final outcome.
     is_final = "max_failures" not in options
-    checks_order = bool(options.get("ranks")) and not pickled
+    checks_array_order = bool(options.get("ranks")) and not pickled
 
     def pack_call(number: int, args: Sequence[Any], has_inputs: bool) -> bytes:
         _, call = function_job(function, args, {}, pickled, is_final)
-        if checks_order:
+        if checks_array_order:
             warn_of_fortran_order(call["function"], [args])
+        # Warn if packing drops the name of a time zone.
         zone_count = lost_zones.count
         body = values.pack(call)
         if lost_zones.count != zone_count and not pickled:
@@ -289,6 +316,7 @@ def _pack_calls(
     bodies: list[bytes] = []
     inputs: dict[int, Inputs] = {}
     for number, args in enumerate(calls):
+        # A `Handle` stands for another job. Arguments that are all scalars need no search for one.
         has_inputs = not _SCALARS.issuperset(map(type, args)) and contains(args, Handle)
         if has_inputs:
             args, inputs[number] = with_references(args)

@@ -26,8 +26,8 @@ from ..types.users import Identity
 from .reruns import log, rerun
 from .retries import AT_ONCE, retry_jobs
 
-Job = tuple[str, int]
-Range = tuple[str, int, int]
+Job = tuple[str, int]  # A queue and an offset.
+Range = tuple[str, int, int]  # A queue, the first offset, and the number of jobs.
 _UNCHANGED: Final = "nothing was retried"
 
 
@@ -55,7 +55,11 @@ def _group_by_queue(jobs: Iterable[Any]) -> dict[str, list[int]]:
 
 
 class Repair:
-    """The jobs to retry. `needs` has the ranges of parents of each job, and the failed jobs of each range."""
+    """The jobs to retry, and the order in which to retry them.
+
+    `needs` is a dependency graph with two kinds of nodes: it maps each `Job` to the ranges of its parents, and each
+    `Range` to the failed jobs in it. `final_jobs` has the jobs that the caller wants to retry, in order.
+    """
 
     def __init__(self, queue: str, offsets: Sequence[int], caller: Mapping[str, Any]) -> None:
         self.final_jobs = {(queue, offset): None for offset in offsets}
@@ -68,7 +72,11 @@ class Repair:
         self._queues: set[tuple[str, str | None]] = set()  # The queues of parents that are known to exist.
 
     def run(self, args: Mapping[str, Any]) -> Steps[list[Span]]:
-        """Retry the jobs, parents first, and return the new last jobs. Only those get the `args` of `job_rerun`."""
+        """Retry the jobs, parents first, and return the offsets of the retries of `final_jobs`.
+
+        `args` has the arguments of the `job_rerun` request. The other jobs get only its "fresh" flag.
+        """
+        # Warn only about the first missing job.
         for job_id, *_ in islice(self._missing.values(), 1):
             log.warning("the retry does not wait for job %s, which is no longer stored and may not have run", job_id)
 
@@ -76,12 +84,17 @@ class Repair:
         new_offsets = dict[int, int]()
         order.prepare()
         while ready := order.get_ready():
+            # Retry the dead jobs.
             for queue, offsets in _group_by_queue(job for job in ready if job in self.dead).items():
                 yield from retry_jobs(queue, spans_of(offsets), args["fresh"], should_warn=False)
+
+            # Submit the cancelled jobs again, apart from the final jobs. Only a `Job` has two items; other nodes are
+            # ranges.
             jobs = [job for job in ready if len(job) == 2 and job in self.needs and job not in self.dead]
             for queue, offsets in _group_by_queue(job for job in jobs if job not in self.final_jobs).items():
                 yield from rerun(queue, offsets, {"fresh": args["fresh"]})
 
+            # Submit the final jobs again, and record the new offset of each.
             final_offsets = sorted(job[1] for job in jobs if job in self.final_jobs)
             spans = yield from rerun(self._queue, final_offsets, args)
             new_offsets |= zip(
@@ -103,10 +116,14 @@ class Repair:
             waiting.difference_update(chunk)
 
     def _add_job(self, job: Job, info: Mapping[str, Any], waiting: set[Job]) -> Steps[None]:
-        """Record what a job needs, and put the failed jobs among that into `waiting`."""
+        """Add a job and the ranges of its parents to `needs`, and add the failed jobs in these ranges to `waiting`.
+
+        `info` is the broker's reply to `job_info`. Raises an error if the job or one of its parents cannot be retried.
+        """
         self._check_retriable(job, info)
         if info["status"] == JobStatus.DEAD:
             self.dead.add(job)
+            # With "release", the job runs even if its parents fail.
             if info["properties"].get("on_failure") == "release":
                 yield from self._put_after_parents(job, info["parents"])
                 if info["headers"].get(FROM_PARENTS):  # All parents are arguments, so the job needs them.
@@ -118,6 +135,7 @@ class Repair:
         parent_ranges = info.get("latest_parents", () if job in self.dead else info["parents"])
         self.needs[job] = [(*parents,) for parents in parent_ranges]
         for parents in self.needs[job]:
+            # The incarnation tells the parents' queue from a later queue with the same name.
             ref = QueueRef.of_parent(parents[0], info.get(INCARNATIONS))
             if (ref.name, ref.incarnation) not in self._queues:
                 yield from self._check_queue(ref)
@@ -144,6 +162,7 @@ class Repair:
 
     def _put_after_parents(self, job: Job, parents: Iterable[Range]) -> Steps[None]:
         """Let the failed parents of a job that runs without them come first, if they are retried."""
+        # The extra item keeps these nodes apart from the ranges whose failed jobs must be retried.
         self.needs[job] = [(*jobs, "earlier") for jobs in parents]
         for key in self.needs[job]:
             if key not in self.needs:
@@ -152,6 +171,7 @@ class Repair:
                     self.needs[key], _ = yield from _find_failed(key[:3], self.chosen)
 
     def _check_retriable(self, job: Job, info: Mapping[str, Any]) -> None:
+        """Raise PermissionDenied if the caller may not retry the job, or InvalidArgument if its arguments are gone."""
         job_id = f"{job[0]}/{job[1]}"
         if not self._may_retry(job[0], info["user"]):
             identity = Identity.from_body(self._caller)
@@ -191,6 +211,9 @@ def _find_failed(parents: Range, chosen: Container[Job]) -> Steps[tuple[list[Job
     Also return the ids of the jobs that are no longer stored.
     """
     (queue, position, count), offsets, failed_jobs, missing = parents, list[int](), list[Job](), list[str]()
+
+    # Collect the offsets of the jobs that have finished without success. `parents[1]` is the first offset, and each
+    # range in the reply starts with (first offset, length, status).
     try:
         while position < parents[1] + count:
             body = (
@@ -198,18 +221,19 @@ def _find_failed(parents: Range, chosen: Container[Job]) -> Steps[tuple[list[Job
                     "job_ranges", {"queue": queue, "offset": position, "count": parents[1] + count - position}
                 )
             ).body
-            ended_badly = [
+            unsuccessful_ranges = [
                 job_range
                 for job_range in body["ranges"]
                 if job_range[2] != JobStatus.DONE and job_range[2] not in UNFINISHED
             ]
-            offsets += [offset for first, length, *_ in ended_badly for offset in range(first, first + length)]
+            offsets += [offset for first, length, *_ in unsuccessful_ranges for offset in range(first, first + length)]
             position = body["next"]
     except PermissionDenied as error:
         job_id = array_id(queue, [parents[1:]])
         hint = f"{_UNCHANGED}; ask its owner, or get the right: {error.hint}"
         raise PermissionDenied(f"the jobs need {job_id}, which you may not read", hint) from None
 
+    # Classify these jobs, a chunk at a time.
     while chunk := offsets[-AT_ONCE:]:
         del offsets[-AT_ONCE:]
         for info in (yield Request("job_status", {"queue": queue, "offsets": chunk})).body["jobs"]:
@@ -217,8 +241,10 @@ def _find_failed(parents: Range, chosen: Container[Job]) -> Steps[tuple[list[Job
             reason = info.get("reason")
             job_id = f"{queue}/{info['offset']}"
             if info.get("retried_as") and (retry := parse_id(info["retried_as"]))[0] == queue:
+                # The job has been retried, so look at its retry instead.
                 offsets.append(retry[1])
             elif (queue, info["offset"]) in chosen:
+                # The caller is about to run this job again.
                 continue
             elif status == JobStatus.DEAD or is_stalled(status, reason):
                 failed_jobs.append((queue, info["offset"]))
@@ -226,6 +252,7 @@ def _find_failed(parents: Range, chosen: Container[Job]) -> Steps[tuple[list[Job
                 hint = f"{_UNCHANGED}; first run `penstock job retry {job_id} --status cancelled`"
                 raise InvalidArgument(f"the jobs need job {job_id}, which was cancelled by hand", hint)
             elif status != JobStatus.DONE and status not in UNFINISHED:
+                # The job has expired. Without a reason, the broker no longer stores it, and its outcome is unknown.
                 if reason:
                     hint = f"{_UNCHANGED}; submit them again"
                     raise InvalidArgument(f"the jobs need job {job_id}, which has expired", hint)

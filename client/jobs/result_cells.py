@@ -24,15 +24,21 @@ ADVICE: Final = (
 
 
 def flatten_result(job: JobRow | JobDetails, result: Any, is_saved: bool = False) -> dict[Any, Any]:
-    """Return the items of a call's pickled result, or its only "value". An ellipsis stands for any object.
+    """Return the table cells for the pickled result of an executor's call, or {} if the result is no such pickle.
 
-    Only a saved table gets the fields of dataclasses, because a pickle does not say which of them have `repr=False`.
+    A dictionary or tuple gives a cell for each item, and any other result gives the single cell "value". An ellipsis
+    stands for any object that is not a scalar.
+
+    `is_saved` means that the table is saved rather than displayed. Only a saved table gets the fields of dataclasses,
+    because a pickle does not say which of them have `repr=False`.
     """
     flags = job.arguments if isinstance(job.arguments, dict) else {"pickled_results": True}
     is_pickle = type(result) is bytes and flags.get("pickled_results") and str(job.task).startswith((CALL, PICKLED))
+    # A pickle starts with the byte 0x80.
     if not is_pickle or result[:1] != b"\x80":
         return {}
 
+    # Read the value without unpickling it. A block is a job of several calls, so it has no single result.
     literal: Any = ... if flags.get("block") else literal_of(result, None if is_saved else OPCODES_MAX)
     if literal is None:
         return {}
@@ -42,6 +48,7 @@ def flatten_result(job: JobRow | JobDetails, result: Any, is_saved: bool = False
         literal = {"value": literal}
 
     cells = _collect_cells(literal, is_saved)
+    # Join the keys on the path to a nested value with dots.
     return with_string_keys(cells, lambda key: ".".join(map(str, key)) if type(key) is tuple else str(key))
 
 
@@ -51,6 +58,10 @@ def _collect_cells(literal: Any, expands_dataclasses: bool) -> dict[Any, Any]:
     expanded_count = 0  # Objects can refer to each other, so the number of their fields needs a limit too.
 
     def add(path: tuple[Any, ...], value: Any) -> None:
+        """Add a cell for the value at this path of keys, or recurse into the value.
+
+        Dataclasses are expanded within the limits. Small dictionaries and tuples are expanded only at the top level.
+        """
         nonlocal expanded_count
         depth = len(path)
         fields = fields_of(value) if expands_dataclasses and depth < LEVELS_MAX else None
@@ -98,10 +109,11 @@ class ResultCells:
         """A warning if some rows have no cell at all, or none in a column that other rows fill. Else it is empty."""
         row_count = 0
         missing_columns = set[str]()
-        for (has_cells, columns), count in self._lacking.items():
-            if not has_cells or columns & self._filled:
+        # An object cannot become a cell. A row without any cell lacks all the columns that other rows fill.
+        for (has_cells, object_columns), count in self._lacking.items():
+            if not has_cells or object_columns & self._filled:
                 row_count += count
-                missing_columns |= columns & self._filled if has_cells else self._filled
+                missing_columns |= (object_columns & self._filled) if has_cells else self._filled
         if not row_count:
             return ""
         return (

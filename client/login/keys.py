@@ -154,11 +154,13 @@ def resolve(
         endpoints, address = _parse_endpoints(text, "PENSTOCK_ENDPOINT")
 
     if password is not None:
+        # Log in with the password, which creates a key for this client.
         if token is not None or not user:
             raise InvalidArgument("a password needs a user, and a token needs neither", NO_KEY_HINT)
         login = log_in(address or _find_address(endpoints), user, password, retry_for_ms)
         return [*login.address.nodes], replace(Credentials.of(login, "this login", LOG_IN_HINT), is_own=True)
 
+    # Otherwise use a token or a stored login. The realm identifies the broker that a key belongs to.
     credentials = _choose_credentials(user, token, endpoints, address)
     if address is not None and (credentials is None or credentials.token.address.realm != address.realm):
         raise InvalidArgument("this address needs a user", f"{NO_KEY_HINT}; or log in first: penstock login ADDRESS")
@@ -167,6 +169,7 @@ def resolve(
         refuse_unstarted_broker(endpoints)
         return endpoints, None
 
+    # Decide which of the broker's nodes to connect to.
     if endpoints:
         address = _restrict_address(credentials, endpoints, is_token_explicit=token is not None)
         if not address.nodes:  # the key is not meant for these endpoints
@@ -263,10 +266,14 @@ def _find_node_keys(endpoints: list[str], credentials: Credentials) -> dict[str,
     """
     nodes = credentials.token.address.nodes
     only_key = next(iter(nodes.values())) if len(nodes) == 1 else None
+    # An endpoint may be a tunnel if it uses SSH, or if the token lists none of the endpoints.
     tunnels = {endpoint: only_key for endpoint in endpoints if is_ssh(endpoint) or nodes.keys().isdisjoint(endpoints)}
     keys = {endpoint: key for endpoint in endpoints if (key := nodes.get(endpoint, tunnels.get(endpoint))) is not None}
+
+    # Check whether the remaining endpoints are the token's nodes under other names.
     if unknown := [endpoint for endpoint in endpoints if endpoint not in keys]:
         keys |= find_nodes_at(unknown, credentials)
+
     if not keys:
         raise InvalidArgument(f"the token has no key for {unknown[0]}", f"add one of its nodes: {', '.join(nodes)}")
     return keys
@@ -280,6 +287,7 @@ def find_current_address(stored: contexts.Contexts, name: str) -> Address:
     """
     address = stored.token(name).address
     url = stored.published.get(name)
+    # `query_mechanism` returns a node's security mechanism if the node answers.
     if url is None or any(map(query_mechanism, address.nodes)):
         return address
     published = read_published(url)
@@ -308,8 +316,12 @@ def _find_address(endpoints: list[str]) -> Address:
 
 
 def _find_user_login(user: str, endpoints: list[str], address: Address | None) -> Credentials:
-    """Return this user's stored login for the broker, preferring the current context."""
+    """Return this user's stored login for the broker, preferring the current context.
+
+    Raises Unauthenticated if there is none.
+    """
     stored = contexts.load()
+    # False sorts before True, so the current context comes first.
     for name, token in sorted(stored.tokens.items(), key=lambda item: item[0] != stored.current):
         nodes = token.address.nodes
         realm = token.address.realm
@@ -336,20 +348,26 @@ def _find_credentials(endpoints: list[str], address: Address | None) -> Credenti
             raise InvalidArgument(
                 f"cannot read PENSTOCK_TOKEN_FILE {file}: {error}", "give a file with a token"
             ) from error
+
     if text:
         return Credentials.of(Token.parse(text), source)
 
     try:
         return _find_stored_login(address)
     except (InvalidArgument, NotFound) as error:
-        is_misspelt = isinstance(error, NotFound) and bool(os.environ.get("PENSTOCK_CONTEXT"))
-        if is_misspelt or address is not None or _needs_stored_login(endpoints):
+        # An unusable stored login is an error only if the user has asked for it, or the broker needs it.
+        is_context_misspelt = isinstance(error, NotFound) and bool(os.environ.get("PENSTOCK_CONTEXT"))
+        if is_context_misspelt or address is not None or _needs_stored_login(endpoints):
             raise
         return None
 
 
 def _needs_stored_login(endpoints: list[str]) -> bool:
-    """Return whether a connection to `endpoints` depends on the stored login, which cannot be used."""
+    """Return whether a connection to `endpoints` needs the stored login. Call this if that login is unusable.
+
+    The login is needed if it lists one of the endpoints, or if a node asks for a key, which means that its security
+    mechanism is CURVE.
+    """
     try:
         login_endpoints = contexts.read_endpoints()
     except (InvalidArgument, NotFound):
@@ -403,10 +421,12 @@ def remember(connection: BaseConnection) -> None:
 
     known_nodes = session.known_nodes
     token_address = credentials.token.address
+    # Save the nodes if their list is newer than the token's. An index of -1 means that the client has connected
+    # through an endpoint that the token does not list. That may be a one-time tunnel, which must not be saved, so
+    # the broker has to list the endpoint.
     if known_nodes.members_index > token_address.members_index and (
         token_address.members_index >= 0 or session.endpoint in known_nodes.listed
     ):
-        # The condition above keeps a one-time tunnel endpoint from being saved.
         with contextlib.suppress(OSError):  # If the file is read-only, the next connection learns the nodes again.
             _update_stored_token(credentials, address=get_known_address(connection))
 

@@ -3,6 +3,11 @@
 **Nothing is in flight behind a batch that may be refused and repeated.** So a lane has one request in flight, unless
 its queue has no limits. A request has a part of one batch, or several whole batches with equal options. A refusal
 shrinks the next request, and two acceptances in a row double it. The connection's lock must be held.
+
+A service receives messages (its *inputs*) and sends others (its *outputs*). A batch is *owed* if the ack of an input
+depends on it, and the lane repeats such a batch after a refusal. A batch is *asked* if a caller is waiting for its
+outcome, and *atomic* if its messages must be stored or refused together. To *give up* a batch is to fail its remaining
+messages. In `add_part`, the offset -1 stands for messages that were not stored.
 """
 
 from __future__ import annotations
@@ -81,28 +86,27 @@ class Lane:
 
     def __init__(self, connection: BaseConnection, inputs: Inputs, queue: str, append: Append) -> None:
         self.queue = queue
-        self._backlog = Backlog()
-        self.is_repeating = False
+        self._backlog = Backlog()  # Measures the memory of the batches that wait after a refusal.
+        self.is_repeating = False  # True from a repeated refusal until the lane is empty.
         self.is_full = False  # Whether the latest refusal was for a lack of room in the queue.
         self._is_refused = False  # Whether a refusal, other than an expired session, came since the lane was idle.
         self._connection = connection
         self._inputs = inputs
         self._append = append
         self._waiting: deque[TrackedBatch] = deque()
-        self._added_count = self._in_flight = 0
+        self._added_count = self._in_flight = 0  # The batches added so far, and the requests that have no reply.
         self._last_stored = 0  # The highest number of a batch that has stored messages.
         self._oversizes: dict[TrackedBatch, Oversize] = {}  # Batches to split, unless a request in flight overtakes.
         self._body_limit = NO_LIMIT  # The queue's `max_message`, if a refusal has named it since the lane was idle.
         self._is_blocked = False  # Whether nothing may follow the requests in flight.
         self._is_unlimited: bool | None = None  # None until the broker has been asked.
-        self._alarm = Alarm(connection, self._advance)
-        self._request_size = connection.session.max_batch
-        self._may_grow = False
+        self._alarm = Alarm(connection, self._advance)  # It is set while the lane pauses after a refusal.
+        self._request_size = connection.session.max_batch  # The most messages in a request while the lane repeats.
+        self._may_grow = False  # Whether the next acceptance doubles `_request_size`.
         self._pause_ms = PAUSE_MIN_MS
         self._next_warning_ms = {WAITING_WARNING: 0, CIRCULAR_WARNING: 0}  # When each warning may be logged again.
-        self._missing_since_ms: int | None = (
-            None  # Since when the refusals have been of a kind that needs an administrator.
-        )
+        # Since when the refusals have been of a kind that needs an administrator, such as a missing queue or right.
+        self._missing_since_ms: int | None = None
 
     @property
     def is_busy(self) -> bool:
@@ -127,10 +131,10 @@ class Lane:
         self._advance()
 
     def let_leave(self, deadline: Deadline) -> Steps[None]:
-        """Wait until the waiting batches have left, and raise their error after an outage. Call this without the lock.
+        """Wait until the batches that are waiting now have been sent. Call this without the lock.
 
-        A refusal ends the wait, because the caller may be the only one who can make room. An expired session does
-        not end it, because the next session takes the batches.
+        If an outage has failed the last of them, raise its error. A refusal ends the wait, because the caller may be
+        the only one who can make room. An expired session does not end it, because the next session takes the batches.
         """
         with self._connection.lock:
             if self._may_be_stuck or not self._waiting:
@@ -150,17 +154,25 @@ class Lane:
         self._is_unlimited = request.error is None and not any(map(request.body["options"].get, LIMITS))
 
     def _advance(self) -> None:
+        """Send waiting batches until none is left, the lane pauses, or a request has to be answered first."""
         while self._waiting and not (self._is_blocked or self._alarm.is_set):
-            head = self._waiting[0]
+            first_batch = self._waiting[0]
+            # Requests may overlap only if no refusal is expected: the queue has no limits, the connection works, and
+            # the batch has at most one deduplication id.
             # During an outage, the session may expire, which refuses only the requests that have already left.
-            may_pipeline = self._is_unlimited and self._connection.stands and len(head.batch.ids) < 2
+            may_pipeline = self._is_unlimited and self._connection.stands and len(first_batch.batch.ids) < 2
             self._is_blocked = self.is_repeating or not may_pipeline
             if self._is_blocked and self._in_flight:
                 return
 
+            # Send the first batch, or a part of it. If nothing can follow this request, let further batches join it.
             group = [self._waiting.popleft()]
-            batch = head.batch
-            count = self._measure_part(head) if self.is_repeating and not head.is_atomic else head.remaining
+            batch = first_batch.batch
+            count = (
+                self._measure_part(first_batch)
+                if self.is_repeating and not first_batch.is_atomic
+                else first_batch.remaining
+            )
             is_whole = count == len(batch.bodies)
             if self._is_blocked and self._waiting and is_whole and (followers := self._take_followers(batch)):
                 group += followers
@@ -168,7 +180,7 @@ class Lane:
                 count = len(batch.bodies)
 
             self._in_flight += 1
-            self._append(batch, head.cursor, count, partial(self._handle_reply, group, count))
+            self._append(batch, first_batch.cursor, count, partial(self._handle_reply, group, count))
 
     def _measure_part(self, tracked: TrackedBatch) -> int:
         """Return the size of a batch's next part. A large message goes alone, since the limit may have been raised."""
@@ -180,7 +192,10 @@ class Lane:
         return max(1, next(large_indexes, count))
 
     def _take_followers(self, first: Batch) -> list[TrackedBatch]:
-        """Remove and return the waiting batches that can share the request of `first`."""
+        """Remove and return the waiting batches that can share the request of `first`.
+
+        These are the next batches that have the same options, as long as the request stays within its size limits.
+        """
         session = self._connection.session
         options = first.find_shared_options()
         followers = []
@@ -196,10 +211,15 @@ class Lane:
         return followers
 
     def _handle_reply(self, group: list[TrackedBatch], count: int, request: Request) -> None:
+        """Handle the reply to a request, and send the next request.
+
+        The request had `count` messages from the batches in `group`.
+        """
         if request.error is None:
             self._accept(group, count, request)
         else:
             self._refuse(group, count, request.error)
+        # `_in_flight` still counts this request, so 1 means that no other reply is outstanding.
         if self._oversizes and self._in_flight == 1:
             self._give_up_overtaken()
 
@@ -207,6 +227,7 @@ class Lane:
         if not self._in_flight:
             self._is_blocked = False
             if not self._waiting:
+                # The lane is idle, so forget the refusals.
                 self.is_repeating = self.is_full = self._is_refused = False
                 self._body_limit = NO_LIMIT
                 self._request_size = self._connection.session.max_batch
@@ -216,6 +237,7 @@ class Lane:
         self._advance()
 
     def _accept(self, group: list[TrackedBatch], count: int, request: Request) -> None:
+        """Record the offsets of `count` messages that the broker has stored, and allow larger requests again."""
         self._request_size = max(self._request_size, 2 * count if self._may_grow else count)
         self._may_grow = True
         self._pause_ms = PAUSE_MIN_MS
@@ -226,11 +248,13 @@ class Lane:
         if head.number > self._last_stored:
             self._last_stored = head.number
         if count < len(head.batch.bodies):
+            # The request had only a part of one batch.
             head.batch.answer = request.body
             head.add_part(count, offset)
             self._finish_part(head)
             return
 
+        # The request had whole batches, whose messages have consecutive offsets.
         for tracked in group:
             tracked.batch.answer = {**request.body, "offset": offset}
             offset += tracked.remaining
@@ -253,10 +277,10 @@ class Lane:
     # -- refusals --------------------------------------------------------------------------------------------------
 
     def _refuse(self, group: list[TrackedBatch], count: int, error: PenstockError) -> None:
-        """Split, repeat or give up the batches of a request that the broker has refused."""
+        """Split, repeat or give up the batches of a request with `count` messages that the broker has refused."""
         head = group[0]
         rejection = _Rejection(error, count)
-        oversize = find_oversize(self.queue, head.batch, error)
+        oversize = find_oversize(self.queue, head.batch, error)  # None unless a message is too large for the queue.
         self._learn_from(rejection, oversize)
 
         if len(group) > 1 and rejection.smaller_may_pass:
@@ -312,6 +336,7 @@ class Lane:
 
         if may_split:
             self._request_size = rejection.next_size
+        # `_in_flight` still counts the refused request.
         elif self._in_flight == 1:  # Otherwise further refusals are on their way.
             self._pause(rejection.error)
 
@@ -325,7 +350,10 @@ class Lane:
         return rejection.smaller_may_pass and rejection.count > 1 and rejection.next_size > 0
 
     def _give_up_overtaken(self) -> None:
-        """Refuse the neighbours of large messages if a later batch is stored, since no ack needs them."""
+        """Fail each batch with an oversized message if a later batch has been stored meanwhile.
+
+        Sending the batch's other messages now would break the order, and no ack depends on them.
+        """
         oversizes = self._oversizes
         self._oversizes = {}
         for tracked, oversize in oversizes.items():
@@ -336,7 +364,11 @@ class Lane:
                 self._finish(tracked)
 
     def _take_sequels(self, group: list[TrackedBatch]) -> list[TrackedBatch]:
-        """Remove and return the waiting batches that would leave a gap in the outputs of a released input."""
+        """Remove and return the waiting sequels of the failed batches in `group`, and the sequels of those in turn.
+
+        A sequel is a later batch with outputs of the same released input. Sending it would leave a gap in these
+        outputs. A sequel on which an ack may depend stays in the lane.
+        """
         candidates = {batch for tracked in group for batch in tracked.sequels}
         sequels = dict[TrackedBatch, None]()
         if candidates:
@@ -350,30 +382,41 @@ class Lane:
         return [*sequels]
 
     def _handle_taken_id(self, tracked: TrackedBatch, error: PenstockError) -> None:
-        """Split a batch whose ack would otherwise drop the messages with new ids. Wait briefly for such an ack."""
+        """Handle an atomic batch that was refused because one of its deduplication ids is taken.
+
+        If an ack depends on the batch, the messages with new ids must not be dropped, so the batch is split. If an ack
+        may still come, wait briefly for it. If the application can see the error, report the error instead.
+        """
+        # `parked_ms` is when the batch entered the backlog.
         waited_ms = self._connection.now_ms() - tracked.parked_ms if self.is_repeating else 0
         is_urgent = waited_ms >= REFUSAL_GRACE_MS or any(batch.is_asked for batch in (tracked, *self._waiting))
         is_watched = waited_ms >= PAUSE_MIN_MS and tracked.has_receipt()  # At first, `send_many` may have the receipt.
 
         if tracked.is_owed and not tracked.has_receipt():
+            # No receipt can report the error, so send the batch in halves.
             tracked.is_atomic, self._request_size = False, tracked.remaining // 2
             self._repeat([tracked])
         elif tracked.is_owed or not self._may_be_owed(tracked):
+            # Either a receipt reports the error, or no ack can depend on the batch.
             self._give_up(tracked, error)
         elif is_urgent or is_watched:
+            # Report the error now, but keep a copy of the messages in case an ack comes to depend on them.
             tracked.spare = join_batches([tracked.batch])
             self._give_up(tracked, error)
         else:
+            # Try again after a pause, since the ack may come by then.
             self._repeat([tracked])
             self._alarm.set(max(PAUSE_MIN_MS, waited_ms // 2))
 
     def _put_back(self, group: list[TrackedBatch]) -> None:
+        """Return refused batches to the front of the waiting batches, in their original order."""
         is_overtaking = self._waiting and self._waiting[0].number < group[0].number  # Several requests were in flight.
         self._waiting.extendleft(reversed(group))
         if is_overtaking:
             self._waiting = deque(sorted(self._waiting, key=lambda batch: batch.number))
 
     def _repeat(self, group: list[TrackedBatch]) -> None:
+        """Put refused batches back to be sent again, and count all waiting batches as backlog."""
         self._put_back(group)
         for tracked in group if self.is_repeating else self._waiting:
             if tracked not in self._backlog.weights:
@@ -405,10 +448,13 @@ class Lane:
 
         self._alarm.set(self._pause_ms)
         self._pause_ms = min(2 * self._pause_ms, PAUSE_MAX_MS)
+        # This client consumes the full queue, so its acks may have to go ahead of these batches to make room.
         if self.is_full and self._inputs.reads(self.queue):
             for tracked in [*self._waiting]:
                 tracked.notify_listeners()
 
+        # If an ack has gone ahead of a batch, the messages exist only in this process. Warn at once in that case, and
+        # otherwise only when the pause has reached its maximum.
         is_at_risk = any(tracked_batch.is_bypassed for tracked_batch in self._waiting)
         warning = CIRCULAR_WARNING if is_at_risk else WAITING_WARNING
         if now_ms >= self._next_warning_ms[warning] and (is_at_risk or self._pause_ms == PAUSE_MAX_MS):
@@ -416,6 +462,13 @@ class Lane:
             log.warning(warning, self.queue, error)
 
     def _give_up_final(self, error: PenstockError, now_ms: int) -> None:
+        """Give up the waiting batches that should not be repeated after `error`.
+
+        An outage gives up all batches, and so does a large backlog while the program is stopping. Otherwise a batch is
+        given up if a caller waits for it, if no ack can depend on it, or if a missing queue or right has held it up for
+        `MISSING_MS`.
+        """
+        # Track since when the errors have been of a kind that only an administrator can fix.
         if error.retryable or isinstance(error, errors.SessionExpired):
             self._missing_since_ms = None
         elif self._missing_since_ms is None:
@@ -424,7 +477,7 @@ class Lane:
         # A blocked `send` would keep the program from stopping.
         must_give_up = isinstance(error, OUTAGES) or (self._backlog.is_heavy and self._inputs.is_stopping)
         oldest = self._inputs.find_oldest()
-        to_give_up = dict[TrackedBatch, bool]()
+        to_give_up = dict[TrackedBatch, bool]()  # The value says whether the batch has waited for `MISSING_MS`.
         for tracked in self._waiting:
             is_late = (
                 self._missing_since_ms is not None
@@ -434,6 +487,7 @@ class Lane:
                 to_give_up[tracked] = is_late
 
         self._waiting = deque(batch for batch in self._waiting if batch not in to_give_up)
+        # The acks of bypassed batches have gone ahead, so nothing will send their messages again.
         if lost_count := sum(batch.remaining for batch in to_give_up if batch.is_bypassed):
             log.error(LOST_WARNING, lost_count, self.queue)
         for tracked, is_late in to_give_up.items():

@@ -1,4 +1,8 @@
-"""Looks after the messages that an application has received and does not settle (decision 63)."""
+"""Looks after the messages that an application has received and does not settle (decision 63).
+
+To *settle* a message is to ack, nack or release it. A *completion* acks a message and sends its output messages in one
+request, which the broker may refuse.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,7 @@ from .refusals import REFUSAL_GRACE_MS, WARN_INTERVAL_MS
 EXPIRY_CHECKS = 20
 EXPIRY_S = 0.05
 
-MessageRef = tuple[Delivery, int]
+MessageRef = tuple[Delivery, int]  # A delivery, and the index of a message in it.
 
 log = logging.getLogger("penstock")
 
@@ -35,10 +39,12 @@ class UnsettledMessages:
         self._connection = held_acks.connection
         self._warn_after_ms = self._lease_ms = lease_ms
         self._refused: dict[MessageRef, tuple[Settlement, int]] = {}  # The refused completions, and their times.
-        self._missing_ms: dict[str, tuple[int, int]] = {}  # The first and the latest time of each such error.
+        # When each error about a missing queue or right first and last occurred, by the error's message.
+        self._missing_ms: dict[str, tuple[int, int]] = {}
         self._alarm = Alarm(held_acks.connection, self.settle_refused)
         self._passed_ms: dict[MessageRef, int] = {}  # Since when each message has been passed over.
-        self._warned: set[MessageRef] = set()
+        self._warned: set[MessageRef] = set()  # The passed-over messages that a warning has covered.
+        # How many messages the application had taken at the last `review`, and when a stall may be logged again.
         self._taken_at_review = self._stall_warn_ms = 0
 
     def is_in_hand(self, message_ref: MessageRef) -> bool:
@@ -61,15 +67,18 @@ class UnsettledMessages:
         for message_ref, (completion, refused_ms) in [*self._refused.items()]:
             delivery, index = message_ref
             error = completion.error
+            # There is nothing to do if the application has seen the error, or has settled the message.
             if error is None or completion.error_seen or delivery.settled[index]:
                 del self._refused[message_ref]
                 continue
 
+            # Give the application time to react, and check again later.
             remaining_ms = refused_ms + self._choose_grace_ms(message_ref, completion, error) - now_ms
             if remaining_ms > 0 and not is_closing:
                 self._alarm.set(min(max(remaining_ms, UNWATCHED_MS), REFUSAL_GRACE_MS))
                 continue
 
+            # Fail the message if another attempt cannot succeed, and otherwise return it to its queue.
             if self._is_permanent(error, now_ms):
                 self._sender.settle("nack", (delivery, index, index + 1), nack_args(None, error), None)
             else:
@@ -98,6 +107,7 @@ class UnsettledMessages:
             self._sender.refused.pop(completion, None)
 
     def _is_permanent(self, error: PenstockError, now_ms: int) -> bool:
+        """Return whether a refusal would recur: the output can never fit, or the error has lasted for `MISSING_MS`."""
         if never_fits(error) or not may_be_fault_of_message(error, ()):
             return never_fits(error)
 
@@ -116,11 +126,14 @@ class UnsettledMessages:
         sender = self._sender
         sources = self._held_acks.consumer.queues
         with connection.lock:
+            # Find the messages that may have caused the error. `of_any` asks whether any received message may be at
+            # fault.
             candidates = (
                 self._find_unsettled()
                 if error is not None and may_be_fault_of_message(error, sources, of_any=True)
                 else []
             )
+            # Fail the message if it is the only candidate, and no other delivery is already under suspicion.
             if error is not None and len(candidates) == 1 and not self._held_acks.suspects:
                 delivery, index = candidates.pop()
                 if may_be_fault_of_message(error, sources):
@@ -138,6 +151,7 @@ class UnsettledMessages:
                 self._held_acks.consumer.queue,
             )
 
+        # End the leases by shortening them to 1 ms, and poll until the broker reports all of them as lost.
         if leases and connection.stands:
             for _ in range(EXPIRY_CHECKS):  # Closing the client before the leases have ended would just release them.
                 if len((yield Request("extend", {"leases": leases, "lease_ms": 1})).body["lost"]) == len(leases):
@@ -165,11 +179,16 @@ class UnsettledMessages:
         return (trail.asked_at if trail.actor() else self._prefetcher.asked_at) > clock
 
     def _warn_if_passed_over(self, now_ms: int) -> None:
+        """Warn about the messages that have been passed over for too long.
+
+        A message is *passed over* if the application has asked for further messages without settling it.
+        """
         previous_ms = self._passed_ms
         self._passed_ms = {
             message_ref: previous_ms.get(message_ref, now_ms)
             for message_ref in filter(self._is_passed_over, self._find_unsettled())
         }
+        # Forget the warned messages that are no longer passed over. If one was settled after all, warn later next time.
         for delivery, index in self._warned - self._passed_ms.keys():
             self._warned.remove((delivery, index))
             if delivery.settled[index]:  # This program really works that long on a message, as a thread pool may.
@@ -177,8 +196,8 @@ class UnsettledMessages:
 
         overdue = [
             message_ref
-            for message_ref, ms in self._passed_ms.items()
-            if now_ms - ms >= self._warn_after_ms and message_ref not in self._warned
+            for message_ref, since_ms in self._passed_ms.items()
+            if now_ms - since_ms >= self._warn_after_ms and message_ref not in self._warned
         ]
         if overdue:
             self._warned.update(overdue)
@@ -193,6 +212,7 @@ class UnsettledMessages:
             )
 
     def _warn_if_stalled(self, now_ms: int) -> None:
+        """Warn if the consumer has got no message since the last `review` while acks are waiting for sends."""
         is_stalled = self._taken_at_review == self._prefetcher._taken_count
         self._taken_at_review = self._prefetcher._taken_count
         if not (is_stalled and self._prefetcher.pulling and now_ms >= self._stall_warn_ms):

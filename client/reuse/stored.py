@@ -87,14 +87,18 @@ class ReusableCall:
 
 
 def find_missing(calls: Sequence[ReusableCall]) -> list[int]:
-    """Return the indexes of the calls that need a new job. Equal calls share a job, unless they are forced to run."""
-    firsts: dict[str, ReusableCall] = {}
+    """Return the indexes of the calls that need a new job. Equal calls share a job, unless they are forced to run.
+
+    A call that shares the job of an earlier call gets that call as its `first`.
+    """
+    first_call_by_id: dict[str, ReusableCall] = {}
     for call in calls:
-        if call.offset is None and (first := firsts.setdefault(call.id, call)) is not call:
+        if call.offset is None and (first := first_call_by_id.setdefault(call.id, call)) is not call:
             if call.state != FORCED and call.may_join(first.terms()):
                 call.state = Stored.UNFINISHED
                 call.first = first
             else:
+                # The call cannot share the job, so it needs an id of its own.
                 call.id = job_id(b"", os.urandom(16))
     return [index for index, call in enumerate(calls) if call.offset is None and call.first is None]
 
@@ -118,14 +122,21 @@ class StoredResults:
         self._connection = connection
         self._user = ""
         self._checked_ages: set[int] = set()  # the values of `reuse` that were compared with the queue's options
+        # The parts that changed since the last run, by the function's name and the digest of its parts.
         self._changes: dict[tuple[str, bytes], list[str]] = {}
-        self._doubts: set[str] = set()
+        self._doubts: set[str] = set()  # the warnings that have been shown
+        # The function's name, directory and other context in which recorded inputs are checked.
         self.viewpoint = Viewpoint()  # The caller must set this before it calls `find`.
         # The futures of the calls that run again, by the files that they are expected to write.
         self.writers: WeakValueDictionary[str, Future[Any]] = WeakValueDictionary()
 
     def prepare(self, name: str, parts: Parts, reuse_ms: int) -> Steps[tuple[bytes, list[str]]]:
-        """Return the prefix for `job_id`, and the parts of the function `name` that changed since the last run."""
+        """Return the prefix for `job_id`, and the names of the parts that have changed since the last run.
+
+        `parts` has a digest for each thing on which the results of the function `name` depend, such as its code and
+        options. `reuse_ms` is the maximum age of a reused result.
+        """
+        # Look up the user once, and check once for each age that the queue keeps results that long.
         if not self._user:
             user = (yield Request("whoami", {})).body["user"]
             check_revision(self._connection, "reuse results")
@@ -139,7 +150,10 @@ class StoredResults:
             if len(self._changes) >= CACHED_MAX:
                 self._changes.clear()
             changed = yield from self._compare_with_last_run(name, parts)
-            if any(earlier == name for earlier, _ in self._changes):  # This run has used other options before.
+            if any(
+                earlier_name == name for earlier_name, _ in self._changes
+            ):  # This run has used other options before.
+                # So changes of the options, or of the arguments of a `functools.partial`, are not worth reporting.
                 changed = [part for part in changed if part != OPTIONS and not part.endswith("of the partial")]
             self._changes[name, digest] = changed
         return self._user.encode() + digest, changed
@@ -153,7 +167,10 @@ class StoredResults:
         self._warn_once(f"{name} runs again, because {doubt}")
 
     def check_inputs(self, calls: Sequence[ReusableCall], records: Sequence[bytes]) -> None:
-        """Check the packed records of the calls' stored results. A call whose input has changed loses its result."""
+        """Check whether the inputs of the calls' stored results have changed, and drop the results for which they have.
+
+        `records` has a packed record for each call, which lists the files and other inputs that its job has used.
+        """
         check = InputCheck(self.viewpoint, self._warn_once, self.writers)
         for call, (changed, outputs) in zip(calls, check.check_records(records), strict=True):
             call.has_record = True
@@ -171,8 +188,13 @@ class StoredResults:
             self._warn_once(setup_warning(self.viewpoint.name, False))
 
     def _check_saved_inputs(self, earlier_jobs: Sequence[tuple[ReusableCall, int]]) -> Steps[None]:
-        """Check the records that the calls' earlier jobs, whose offsets are given, have saved."""
+        """Drop the results and checkpoints of earlier jobs whose recorded inputs have changed.
+
+        `earlier_jobs` pairs each call with the offset of its earlier job. The findings are stored in the calls.
+        """
         records = yield from self._fetch_saved_values(INPUTS, [offset for _, offset in earlier_jobs])
+        # The broker reports OTHER_CODE for any job that has saved a value under that name. Only True forbids reuse.
+        # False merely makes the broker keep the job's record.
         marked = [offset for call, offset in earlier_jobs if call.state == Stored.OTHER_CODE]
         marks = yield from self._fetch_saved_values(OTHER_CODE, marked)
         check = InputCheck(self.viewpoint, self._warn_once, {})
@@ -184,6 +206,7 @@ class StoredResults:
             if marks.get(offset) is False:
                 call.state = Stored.DONE
                 call.offset = offset
+            # A checkpoint is checked at once, and the finished results are checked together at the end.
             if offset in records and call.has_saved:
                 call.dropped = check.check_checkpoint(records[offset])
                 call.has_saved = not call.dropped
@@ -192,11 +215,13 @@ class StoredResults:
         self.check_inputs(done, [records[call.offset] for call in done])
 
     def _fetch_saved_values(self, name: str, offsets: Sequence[int]) -> Steps[dict[int, Any]]:
+        """Return the value that each of these jobs has saved under `name`, by offset. Jobs without one are left out."""
         requests = {
             offset: Request("job_saved", {"queue": self.queue, "offset": offset, "name": name}) for offset in offsets
         }
         if requests:
             yield AllOf([*requests.values()])
+        # The payload unpacks to (bodies, headers), and its only body is the value.
         return {
             offset: values.unpack(wire.unpack_payload(request.data)[0][0])
             for offset, request in requests.items()
@@ -209,9 +234,10 @@ class StoredResults:
             warn(text)
 
     def find(self, calls: Sequence[ReusableCall], reuse: Reuse) -> Steps[None]:
-        """Look up the reusable job of each call.
+        """Look up the reusable job of each call, and set the call's `state` and `offset`.
 
-        A job that a call may not join keeps its id. The call then takes a spare id, which later calls try too.
+        An id may belong to a job that the call cannot use, because the job has failed or has unsuitable options
+        (`UNFIT`). The call then tries a spare id. That id is derived from its own, so that later calls find it too.
         """
         if reuse.is_forced:
             return
@@ -225,6 +251,7 @@ class StoredResults:
             spares = [ReusableCall(job_id(b"", call.id.encode()), call.batch, call.index) for call in blocked]
             yield from self.find(spares, reuse)
             for call, spare in zip(blocked, spares, strict=True):
+                # After a failed job, keep the original id unless the spare id has a reusable job.
                 if call.state == UNFIT or spare.offset is not None:
                     call.id = spare.id
                     call.offset = spare.offset
@@ -235,9 +262,11 @@ class StoredResults:
         args = {"queue": self.queue, "ids": [call.id for call in calls], "reuse_ms": age_ms}
         body = (yield Request("job_find", args)).body
 
+        # The reply lists the offsets of the jobs with saved values, and rows with a job's offset and its `Terms`.
         saved = {*body.get("saved", ())}
         terms = {row[0]: row[1:] for row in body.get("terms", ())}
         replies = zip(calls, body["offsets"], body["stored"], strict=True)
+        # Skip a job whose inputs are already known to have changed.
         matches = [(call, offset, state) for call, offset, state in replies if _is_not_outdated(call, offset)]
         for call, offset, state in matches:
             is_unfit = offset in terms and not call.may_join(terms[offset])
@@ -245,6 +274,7 @@ class StoredResults:
             call.offset = offset if call.state in (Stored.DONE, Stored.UNFINISHED) else None
             call.has_saved = offset in saved
 
+        # Check the jobs that have a record of their inputs.
         if "inputs" in body:
             recorded = {*body["inputs"]}
         else:  # A broker of 0.4.0 does not say which jobs have a record.
@@ -269,26 +299,30 @@ class StoredResults:
         """
         try:
             args = {**batch.args, "ids": [call.id for call in calls], JOIN: True}
-            for offset, call in enumerate(calls, (yield from _send(producer, batch._replace(args=args)))):
+            first_offset = yield from _send(producer, batch._replace(args=args))
+            for offset, call in enumerate(calls, first_offset):
                 call.offset = offset
             return
         except AlreadyExists:
             yield from self.find(calls, reuse)
 
+        # An id was taken. Submit the calls that still have no job: a single call without its id, or else in two halves.
         missing_indexes = [index for index, call in enumerate(calls) if call.offset is None]
         if len(calls) == 1 and missing_indexes:
             calls[0].offset = yield from _send(producer, batch)
             return
-        for half in filter(
-            None, (missing_indexes[: len(missing_indexes) // 2], missing_indexes[len(missing_indexes) // 2 :])
-        ):
+        halves = missing_indexes[: len(missing_indexes) // 2], missing_indexes[len(missing_indexes) // 2 :]
+        for half in filter(None, halves):
             yield from self.add(producer, part_of(batch, half), [calls[index] for index in half], reuse)
 
     def _compare_options(self, reuse_ms: int) -> Steps[None]:
+        """Warn if the queue keeps results or ids for less than `reuse_ms`, so that older results cannot be reused."""
         try:
             options = (yield Request("describe", {"name": self.queue})).body.get("options", {})
         except PermissionDenied:  # A user who may only push cannot see the options.
             return
+
+        # Find the shorter of the two retention times, and the name of its option.
         retention_ms, name = min((options.get(f"{name}_ms", reuse_ms), name) for name in ("result_ttl", "unique"))
         if retention_ms < reuse_ms < ANY_AGE_MS:
             reuse_text = duration_text(reuse_ms)
@@ -300,8 +334,10 @@ class StoredResults:
 
     def _compare_with_last_run(self, name: str, parts: Parts) -> Steps[list[str]]:
         """Store the digests of a function's parts for the next run, and return the parts that differ from the last."""
+        # Only the queue matters for the name of the table.
         table = Reference(self.queue, "", "", "", "").table
         key = f"{self._user}/reuse/{sha256(name.encode(errors='replace')).hexdigest()[:32]}"
+        # Four bytes of each digest are enough to notice a change. The round trip replaces lone surrogates in a name.
         current = {part.encode(errors="replace").decode(): digest[:4] for part, digest in parts.items()}
         try:
             previous = yield from rows.get(self._connection, table, key)
@@ -313,9 +349,8 @@ class StoredResults:
 
         if not isinstance(previous, dict):
             return []
-        if (VERSION in current) != (
-            VERSION in previous
-        ):  # A version replaces the other parts, so they cannot be compared.
+        # An explicit version replaces the other parts, so a run with a version cannot be compared with one without.
+        if (VERSION in current) != (VERSION in previous):
             return [VERSION]
         changed = {part for part in current.keys() | previous.keys() if current.get(part) != previous.get(part)}
         # A changed module already explains the changes of its functions and constants.

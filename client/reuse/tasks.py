@@ -53,12 +53,19 @@ def record_key(prefix: bytes, version: str | None, declares_files: bool = False)
 def identify(
     stored: StoredResults, spec: JobSpec, bodies: PackedJobs, tally: Tally
 ) -> Steps[tuple[JobSpec, list[tuple[str, str]], str]]:
-    """Return the spec for jobs with these arguments, their `parse_ids` and, after a warning, why they have no ids."""
+    """Compute the ids under which the results of these jobs are stored for reuse.
+
+    Return the spec with the headers for reuse, a pair for each job (its id, and its id in Penstock 0.4.0), and "". If
+    the jobs cannot be reused, warn, and return the unchanged spec, no ids, and the reason.
+    """
     name = str(spec)
     options = spec.options
     assert spec.reuse is not None
+
+    # Compute the digests of the code and of each call's arguments. `Doubt` means that reuse would be unsafe.
     try:
         for option in _EXCLUDING_OPTIONS:
+            # Parents are allowed if their results are the job's arguments.
             if options.get(option) is not None and not ("after" in option and spec.headers.get(FROM_PARENTS)):
                 raise Doubt(f"its job has the option {option}")
         if any(needs and needs.get("ranks") for needs in options.get("needs") or ()):
@@ -70,11 +77,13 @@ def identify(
         stored.warn(name, doubt)
         return spec, [], str(doubt)
 
+    # Build the prefix that all ids share from the code, the options and the name.
     name = spec.source._job_name or name  # This tells different tasks with one name and `version` apart.
     parts = with_options(fingerprint.parts, spec) | {"the name": name.encode()}
     prefix, tally.changed = yield from stored.prepare(name, parts, spec.reuse.age_ms)
     earlier_prefix = b"" if spec.inputs else stored.earlier_prefix(parts)
 
+    # Tell the worker which code to expect and to record its inputs, and set the context for checking stored inputs.
     headers = {REUSE: reuse_header_of(fingerprint), RECORDED: record_key(prefix, spec.source._version)}
     is_mpi_batch = bool(spec.source.batch and spec.source.collective)
     stored.viewpoint = Viewpoint(name, os.getcwd(), unwatched=tally.unwatched.add, is_mpi_batch=is_mpi_batch)
@@ -86,9 +95,13 @@ def submit_reusing(
     stored: StoredResults, producer: BaseProducer[Any], spec: JobSpec, packed: PackedJobs, is_single: bool,
     on_reused: Callable[[int], object], on_skip: OnSkip | None = None,
 ) -> Steps[tuple[QueueRef, list[Span], int]]:  # fmt: skip
-    """Like `submit_many`, but return existing jobs for the calls that have one. `on_reused` gets how many are done."""
+    """Submit jobs like `submit_many`, but return the existing job for each call that has one.
+
+    `on_reused` is called with the number of finished jobs that are reused.
+    """
     tally = Tally(str(spec))
     spec, ids, doubt = yield from identify(stored, spec, packed, tally)
+    # `doubt` is the reason why the jobs cannot be reused, or "".
     if doubt or spec.reuse is None:
         tally.add([doubt] * len(packed))
         submitted = yield from submit_many(producer, spec, packed, is_single, on_skip)
@@ -99,6 +112,7 @@ def submit_reusing(
             calls = _make_calls(batch, ids[len(offsets) : len(offsets) + len(batch.bodies)])
             yield from _find_or_submit(stored, producer, ref, batch, calls, spec.reuse)
             tally.add([call.state for call in calls])
+            # A call that equals an earlier call shares the job of that `first` call.
             offsets += [(call.first or call).offset for call in calls]
 
         spans = spans_of(offsets)
@@ -106,6 +120,8 @@ def submit_reusing(
         submitted = ref, spans, 0
 
     on_reused(tally.reused)
+    # Report what was reused. For a single job, do so only the first time that the task has inputs that cannot be
+    # checked.
     has_unreported_inputs = tally.unwatched and tally.name not in stored.reported
     if has_unreported_inputs:
         stored.reported.add(tally.name)
@@ -128,10 +144,13 @@ def _find_or_submit(
     stored: StoredResults, producer: BaseProducer[Any], ref: QueueRef, batch: Batch, calls: Sequence[ReusableCall],
     reuse: Reuse,
 ) -> Steps[None]:  # fmt: skip
-    """Look up the calls of one batch, and submit the jobs that are missing."""
+    """Set the `offset` of each call in a batch to its existing job, or else to a newly submitted job."""
+    # `ref` learns the queue's incarnation, which tells it from a later queue with the same name. A forced run looks
+    # nothing up, so the incarnation may still be unknown afterwards.
     yield from ref.tie(stored.find(calls, reuse))
     if ref.incarnation is None:
         yield from ref.ask()
+    # Also look under the ids that Penstock 0.4.0 used.
     yield from find_earlier(stored, calls, reuse)
 
     if missing := find_missing(calls):

@@ -100,6 +100,7 @@ def to_plain(value: Any, fields: Fields = "all") -> Any:
 
     if is_model(cls):
         dumped = _dump_model(value, fields)
+        # Convert what pydantic has left in the dump, and then mark the unset fields of this model and of nested models.
         return merge_parts(_with_json_leaves(to_plain(dumped)), value, partial(_mark_unset, fields == "needed"))
     if dataclasses.is_dataclass(cls):
         return {name: to_plain(item, fields) for name, item in fields_of(value).items()}
@@ -109,6 +110,7 @@ def to_plain(value: Any, fields: Fields = "all") -> Any:
         return value
 
     items = [to_plain(item, fields) for item in value]
+    # A set stays a set only if all its items are scalars. Otherwise it becomes a list, since they may be unhashable.
     if isinstance(value, set | frozenset) and SCALARS.issuperset(map(type, items)):
         return set(items) if isinstance(value, set) else frozenset(items)
     return tuple(items) if isinstance(value, tuple) else items
@@ -123,7 +125,10 @@ def _dump_model(model: Any, fields: Fields) -> Any:
 
 
 def merge_parts(plain: Any, value: Any, choose: Callable[[Any, Any], Any]) -> Any:
-    """Replace each part of `plain`, from the inside out, with `choose(part, the matching part of value)`."""
+    """Replace each part of `plain`, from the inside out, with `choose(part, the matching part of value)`.
+
+    `plain` is the plain form of the object `value`. The two are traversed in parallel.
+    """
     cls = type(value)
     if cls in SCALARS:
         return plain
@@ -131,17 +136,21 @@ def merge_parts(plain: Any, value: Any, choose: Callable[[Any, Any], Any]) -> An
         return merge_parts(plain, value.root, choose)
 
     if isinstance(plain, dict) and (is_model(cls) or dataclasses.is_dataclass(cls)):
+        # Match the keys with the object's fields.
         fields = fields_of(value)
         plain = {key: merge_parts(item, fields.get(_field_name(cls, key)), choose) for key, item in plain.items()}
     elif isinstance(plain, dict) and isinstance(value, dict):
+        # Match the (key, item) pairs by the plain form of their key.
         pairs = {to_plain(key): (key, item) for key, item in value.items()}
         pairs = {str(key): pair for key, pair in pairs.items()} | pairs  # JSON has only strings as keys.
         plain = dict(merge_parts(pair, pairs.get(pair[0]), choose) for pair in plain.items())
     elif isinstance(plain, list | tuple) and isinstance(value, list | tuple) and len(plain) <= len(value):
+        # Match the items by position.
         plain = type(plain)(
             merge_parts(item, value_item, choose) for item, value_item in zip(plain, value, strict=False)
         )
     elif isinstance(plain, list | set | frozenset) and isinstance(value, set | frozenset):
+        # Sets have no order, so match the items by their plain form.
         items = {repr(to_plain(item)): item for item in value}
         plain = type(plain)(merge_parts(item, items.get(repr(item)), choose) for item in plain)
     return choose(plain, value)
@@ -153,14 +162,22 @@ def _field_name(cls: type, key: Any) -> Any:
 
 
 def _mark_unset(omits_defaults: bool, plain: Any, value: Any) -> Any:
+    """Return the plain form of the model `value`, with a `MarkedKey` for each field that was not set explicitly.
+
+    With `omits_defaults`, leave out an unset field whose value equals its default. If `value` is not a model, return
+    `plain` unchanged.
+    """
     if not isinstance(plain, dict) or not is_model(cls := type(value)):
         return plain
+
     marked = {}
     for key, item in plain.items():
         field = cls.model_fields.get(name := _field_name(cls, key))
         if field is None or name in value.model_fields_set:
             marked[key] = item
             continue
+
+        # Only the factories list, dict and set are known to give the same default everywhere.
         # Any other factory may give another value in the receiver, even if it gives the same value twice here.
         default = field.default_factory() if field.default_factory in (list, dict, set) else field.default
         if not omits_defaults or difference(getattr(value, name), default, name):
@@ -210,13 +227,17 @@ def list_field_names(dataclass: Any) -> tuple[str, ...]:
 
 
 def difference(sent: Any, arrived: Any, label: str, is_same: Callable[[Any, Any], bool] | None = None) -> str:
-    """Describe the first part of `sent` that differs in `arrived`, or return "". `is_same` may excuse a part."""
+    """Describe the first part of `sent` that differs in `arrived`, or return "" if there is none.
+
+    `label` names the value in the description. A part also counts as equal if `is_same` returns true for it.
+    """
     if sent is arrived or (is_same is not None and is_same(sent, arrived)):
         return ""
 
     cls = type(sent)
     if isinstance(sent, PurePath) and isinstance(arrived, PurePath | str):
         return "" if str(sent) == str(arrived) else _describe_type_change(sent, arrived, label)
+    # An enum that is also a string or number may arrive as its plain value.
     has_lost_class = is_converted(cls) and cls is not type(arrived) and not isinstance(sent, str | int | float)
     if has_lost_class:
         return _describe_type_change(sent, arrived, label)

@@ -67,23 +67,31 @@ class TableFile(NamedTuple):
         return f"{self.name}, line {line}, column {self.header.cells[index]!r}"
 
     def find_decimal_mark(self, cells: Iterable[Cell], hint: str) -> str:
-        """Return the decimal separator of the numbers in these cells, or raise InvalidArgument with `hint`."""
+        """Return the decimal separator of the numbers in these cells.
+
+        Raises InvalidArgument with `hint` if the cells contradict each other, or if they are all ambiguous, as 1,234
+        is.
+        """
+        # For each separator, the first cell that proves it, and the first cell that only suggests it.
         certain = dict[str, Cell]()
         uncertain = dict[str, Cell]()
         for cell in cells:
             if guess := guess_decimal_mark(cell[2]):
+                # The guess is a pair of the separator and whether it is certain.
                 (certain if guess[1] else uncertain).setdefault(guess[0], cell)
 
         if len(certain) == 1:
             return next(iter(certain))
+        # Without proof, assume a point, unless an ambiguous cell has a comma or the file's delimiter is one that goes
+        # with decimal commas.
         if not certain and COMMA not in uncertain and not (uncertain and self.delimiter in (";", "\t")):
             return POINT
 
         ambiguous_cells = sorted(certain.values()) or [min(uncertain.values())]
-        numbers = " and ".join(dict.fromkeys(str(cell[0]) for cell in ambiguous_cells))
+        line_numbers = " and ".join(dict.fromkeys(str(cell[0]) for cell in ambiguous_cells))
         raise InvalidArgument(
-            f"{self.name}, line {numbers}: a comma or point there could be a decimal mark or a thousands separator, "
-            "as in "
+            f"{self.name}, line {line_numbers}: a comma or point there could be a decimal mark or a thousands "
+            "separator, as in "
             + " and ".join(
                 f"{text!r} in the column {self.header.cells[index]!r}" for _, index, text in ambiguous_cells
             ),
@@ -101,6 +109,7 @@ class TableFile(NamedTuple):
                 raise InvalidArgument(f"{position}: two columns are called {name!r}", f"give each a unique name{hint}")
             seen.add(name)
 
+        # Whole numbers, such as years, are accepted as names.
         if seen and all(is_number(name) and not name.isdecimal() for name in seen):
             raise InvalidArgument(
                 f"{position}: the header has numbers instead of names", f"the first line names the columns{hint}"
@@ -138,6 +147,7 @@ def table_of(
     if data.startswith(OLD_EXCEL):
         raise InvalidArgument(f"{name} is an old or encrypted Excel file", "save it as .xlsx or CSV without a password")
 
+    # Read the rows of a workbook (a ZIP file) or of a text file, and find the header.
     rows: Iterable[Line]
     if data.startswith(ZIP):
         from .workbook import read_sheet  # It imports openpyxl, which is slow.
@@ -157,6 +167,7 @@ def table_of(
         bom_lines = csv_rows.bom_lines
         header, rows = _align_columns(header, csv_rows)
 
+    # Check the rows, and find out which rows and columns to leave out.
     names = [*header.cells]
     if names[0].startswith("#") and names[0][1:].strip().isidentifier():  # numpy.savetxt writes such a header.
         names[0] = names[0][1:].strip()
@@ -197,15 +208,22 @@ def _split_at_header(name: str, rows: Iterable[Line], header_line: int | None) -
 
 
 def _align_columns(header: Line, csv_rows: CsvRows) -> tuple[Line, Iterable[Line]]:
-    """Join runs of spaces that separate columns, and add the empty name of R's row names to the header."""
+    """Return the header and the rows, adjusted so that their columns line up.
+
+    If spaces separate the columns, a run of spaces counts as one delimiter. If R has written row names, which have no
+    cell in the header, the header gets an empty name for them.
+    """
     rows: Iterable[Line] = csv_rows
     if csv_rows.delimiter == " ":
+        # A run of spaces produces empty cells, which are dropped. A row that is as wide as a header without such runs
+        # keeps them, because there they are missing values.
         width = len(header.cells) if all(header.cells) else 0
         header = Line(header.number, [*filter(None, header.cells)])
         rows = Lines(
             lambda: (line if len(line.cells) == width else Line(line[0], [*filter(None, line[1])]) for line in csv_rows)
         )
 
+    # R separates cells with whitespace or quotes them, and its row names make each row one cell longer than the header.
     first_row = next(_rows_below(header, rows), header)
     is_from_r = csv_rows.delimiter in " \t" or {header.number, first_row.number} <= csv_rows.quoted_lines
     if (
@@ -232,7 +250,7 @@ def _check_rows(
     comments = list[int]()
 
     unused = {index for index in range(width) if not names[index]}  # The columns with no name, and no value so far.
-    suspect_row = header  # The first row that is too long, or else the shortest row.
+    worst_row = header  # The first row that is too long, or else the shortest row.
     has_numbers = False
     has_words = width - len(unused) > 1  # The cells matter only in a single column.
 
@@ -240,29 +258,33 @@ def _check_rows(
         cells = line.cells
         if cells[0] in name_set and cells[-1] in name_set and _repeats_header(name, line, names):
             repeats.append(line.number)
+        # "#q2:" starts a directive in a metadata file of QIIME 2. It can be as wide as the header.
         elif cells[0][:1] == "#" and (len(cells) != width or cells[0].startswith("#q2:")) and _is_comment(cells, width):
             comments.append(line.number)
         elif any(cells[width:]):
-            suspect_row = line
+            worst_row = line
             break
         else:
-            if len(cells) < len(suspect_row.cells):
-                suspect_row = line
+            # This is a data row.
+            if len(cells) < len(worst_row.cells):
+                worst_row = line
             if unused:
                 unused = {index for index in unused if index >= len(cells) or not cells[index]}
             if not has_words:
                 has_numbers = True
                 has_words = not all(map(is_number, filter(None, cells)))
 
-    used = _check_used_columns(name, header, unused, suspect_row, hint)
+    used = _check_used_columns(name, header, unused, worst_row, hint)
     is_column_of_words = len(used) == 1 and (has_words or not has_numbers)
     if is_column_of_words:
+        # Skip a repeated header only if it has a byte order mark, which shows that it was the first line of a file.
         repeats = [number for number in repeats if number in bom_lines]
     return used, repeats, comments
 
 
 def _repeats_header(name: str, line: Line, names: list[str]) -> bool:
     """Return whether a row repeats the header. Raises InvalidArgument if it does so in another order."""
+    # The header may have an extra empty name at its start, for R's row names.
     if line.cells == names or ["", *line.cells] == names:
         return True
     if len(names) > 1 and sorted(line.cells) == sorted(names):
@@ -277,7 +299,7 @@ def _check_used_columns(name: str, header: Line, unused: set[int], row: Line, hi
     """Return the columns in use. Raises InvalidArgument if `row` lacks one of them, or is longer than the header."""
     width = len(header.cells)
     used = [index for index in range(width) if index not in unused]
-    if not used[-1] < len(row.cells) <= width:
+    if not (used[-1] < len(row.cells) and len(row.cells) <= width):
         raise InvalidArgument(
             f"{name}, line {row.number}: {len(row.cells)} values",
             f"there are {width} columns: {', '.join(header.cells[:20])}{hint}",
@@ -291,34 +313,51 @@ def _is_comment(cells: list[str], width: int) -> bool:
 
 
 def _find_header(name: str, lines: list[Line]) -> int:
-    """Return the index of the header, which is the first line that is neither a title nor a comment."""
+    """Return the index of the header, which is the first line that is neither a title nor a comment.
+
+    Return the index of the last line if no earlier line qualifies. Raises InvalidArgument if a line could be either a
+    comment or the header.
+    """
     filled_counts = [sum(map(bool, line.cells)) for line in lines]
     uncommented = [index for index, line in enumerate(lines) if line.cells[0][:1] != "#"]
     width = max((filled_counts[index] for index in uncommented), default=0)
-    if (
-        not uncommented and len(lines) > 1 and len({*filled_counts}) == 1 < filled_counts[0]
-    ):  # The data starts with # too.
+    # If all lines start with # and fill the same number of cells (two or more), the # is part of the data.
+    if not uncommented and len(lines) > 1 and len({*filled_counts}) == 1 and filled_counts[0] > 1:
         return 0
 
     for index, (line, below) in enumerate(pairwise(lines)):
-        has_values_below = any(map(is_number, below.cells)) and not below.cells[0].startswith("#")
+        has_numbers_below = any(map(is_number, below.cells)) and not below.cells[0].startswith("#")
         if line.cells[0].startswith("#") and line.cells[0] != "#":
+            # The line is a comment, unless it is as wide as the table and looks like the header of the rows below.
             rows = [lines[row_index] for row_index in uncommented if row_index > index]
-            if filled_counts[index] != width or not (has_values_below or _is_commented_header(name, line, below, rows)):
+            if filled_counts[index] != width or not (
+                has_numbers_below or _is_commented_header(name, line, below, rows)
+            ):
                 continue
-        elif filled_counts[index] == 1 and width > 1 and not has_values_below and (line.cells[0] or width > 2 or index):
+        elif (
+            filled_counts[index] == 1 and width > 1 and not has_numbers_below and (line.cells[0] or width > 2 or index)
+        ):
+            # The line is a title: it fills only one cell of a wider table, and no numbers follow. A first line that has
+            # only the second of two names is a header with an unnamed index column.
             continue
         return index
     return max(0, len(filled_counts) - 1)
 
 
 def _is_commented_header(name: str, line: Line, below: Line, rows: list[Line]) -> bool:
-    """Return whether a line that starts with # is the header of the `rows` after it, as #SampleID is."""
+    """Return whether a line that starts with # is the header of the `rows` after it, as #SampleID is.
+
+    `below` is the next line, and `rows` has the later lines that do not start with #. Raises InvalidArgument if the
+    line could equally be a comment.
+    """
     cells = [line.cells[0][1:].strip(), *line.cells[1:]]
+    # A header has several cells, and all of them look like names.
     if len(cells) < 2 or not rows or not NAME.match(cells[0]) or not all(map(NAME.fullmatch, cells[1:])):
         return False
+    # If the first row has no numbers but later rows do, the first row is the header.
     if not any(map(is_number, rows[0].cells)) and any(is_number(cell) for row in rows[1:] for cell in row.cells):
         return False
+    # "#name" is a header, whereas "# name" may be a comment.
     if line.cells[0][1] != " ":
         return True
     if NAME.fullmatch(cells[0]) and below is rows[0]:

@@ -33,12 +33,13 @@ def run_block(
     load: Callable[[Any], Call],
     encoder: Encoder,
 ) -> Outcomes:
-    """Run calls until the block ends. The program submits the remaining calls as single jobs.
+    """Run a call for each item, and return `(values, packed, errors)`.
 
-    An item is a tuple of immutable arguments for `function`, or else something that `load` turns into a call.
+    An item is a tuple of immutable arguments for `function`, or else something that `load` turns into a call. The block
+    can end before the last item. The program then submits the remaining calls as single jobs.
     """
     running = running_call()
-    generation = forks.generation()
+    generation = forks.generation()  # This number changes in a child process that a call has forked.
     assert running is not None
     assert running.origin.pack_error is not None
 
@@ -47,6 +48,7 @@ def run_block(
     errors = dict[int, bytes]()
     size = 0
 
+    # The loop stores each call's number in `running.call`.
     for running.call, item in enumerate(items):
         try:
             if function is not None and type(item) is tuple:
@@ -56,6 +58,7 @@ def run_block(
                 callee, args, kwargs = load(item)
                 value = callee(*args, **kwargs)
 
+            # Serialize any result that is not a number, and warn if a time in it loses its named zone.
             if type(value) not in NUMBERS:
                 zone_count = lost_zones.count
                 packed[running.call] = data = encoder.pack_item(value)
@@ -69,6 +72,7 @@ def run_block(
             if isinstance(error, Interrupted | RetryLater):  # The call has to run again, and needs a job for that.
                 break
 
+            # Record the exception as this call's outcome, and go on with the next call.
             encoder.attach_details(error)
             value = None
             job = running.metadata[0]
@@ -78,6 +82,8 @@ def run_block(
         values.append(value)
         if running.is_killed or size > BYTES_MAX or generation != forks.generation():
             break
+
+        # `_saved` is None unless the call has accessed the job's saved values.
         if running._saved is None:
             continue
 

@@ -93,13 +93,17 @@ def prepare_job(
 ) -> Iterator[Callable[[], Any]]:
     """Load a job's code, and yield a function that runs the job. The process is restored when the block ends.
 
-    `trusts` is asked before the code of another user runs. Raises NotFound, PermissionDenied or InvalidArgument.
+    With `is_current`, run the code as it is now, instead of the version that ran the job. `trusts` is asked before the
+    code of another user runs. `module` names the tasks module to import. Raises NotFound, PermissionDenied or
+    InvalidArgument.
     """
     info, body, headers = _fetch(job)
+    # A suffix on the name of a built-in task means that the job ran under MPI.
     name = without_suffix(headers.get(TASK))
     if name != headers.get(TASK):
         log.warning("job %s ran on MPI ranks, and runs here on a single rank", job.id)
 
+    # `pool_option` is set only for built-in tasks, which run a function or command that the submitter has chosen.
     if pool_option(name):
         _check_trust(job, info["user"], trusts)
 
@@ -107,6 +111,7 @@ def prepare_job(
     reference = reference_in(headers) if pool_option(name) else None
     metadata = JobMetadata(job.queue, job.offset, max(1, info["attempt"]), headers, 0, info["submitted_ms"] / 1000)
     with ExitStack() as stack:
+        # Use the code bundle that was submitted with the job, if there is one, and load the task.
         bundle = None
         if reference is not None and reference.version:
             bundle = fetch_bundle(origin, reference, metadata)
@@ -115,12 +120,14 @@ def prepare_job(
         version = None if is_current else info["code"]
         task = _load_task(job, name, body, headers, module, version, has_bundle=bundle is not None)
 
+        # Set up the hooks and the context that a worker would provide.
         hooks = Hooks()
         stack.callback(hooks.close)
         running = Running(origin, (metadata,), _Printer(), task=task.name)
         calling = Calling(origin, hooks, None)
 
         def run() -> Any:
+            """Call the job's function, and raise its original exception instead of Penstock's wrapper."""
             try:
                 with running:
                     if isinstance(task, BuiltInTask):
@@ -141,7 +148,10 @@ def prepare_job(
 
 
 def _fetch(job: Job[Any]) -> tuple[Mapping[str, Any], bytes, dict[str, Any]]:
-    """Return a job's details, its body, and the headers to run it with."""
+    """Return a job's details, its body, and the headers to run it with.
+
+    Raises NotFound if the job does not exist, or its arguments are no longer kept.
+    """
     reply = job._run(fetch_job_message(job.queue, job.offset))
     if reply.body["status"] == "unknown":
         raise NotFound(f"job {job.id} does not exist")
@@ -154,18 +164,19 @@ def _fetch(job: Job[Any]) -> tuple[Mapping[str, Any], bytes, dict[str, Any]]:
         )
         raise NotFound(f"the arguments of job {job.id} are no longer kept", hint)
 
+    # Drop REUSE, which would make the run compare its code with the submitter's, and add the headers that the broker
+    # reports separately.
     (body,), headers = wire.unpack_payload(reply.data)
     job_headers = {name: value for name, value in ((headers or [None])[0] or {}).items() if name != REUSE}
     job_headers[TENANT] = reply.body.get("tenant") or reply.body.get("properties", {}).get("tenant")
     if "scheduled" in reply.body:
         job_headers[SCHEDULED] = reply.body["scheduled"]
     job_headers[PARENT_QUEUES] = reply.body.get(INCARNATIONS)
+
+    # If the body is only a reference to a large value, download the value.
     body = job._run(read_inline(job.queue, job.offset, body))
-    return (
-        reply.body,
-        body,
-        {**job_headers, FIRST_JOB: job.id},
-    )  # With FIRST_JOB, the job finds the steps that it has saved.
+    # With FIRST_JOB, the job finds the steps that it has saved.
+    return reply.body, body, {**job_headers, FIRST_JOB: job.id}
 
 
 def _check_trust(job: Job[Any], submitter: str | None, trusts: Callable[[str], bool]) -> None:
@@ -194,13 +205,16 @@ def _load_task(
         return import_bundled_task(headers.get(TARGET))
     if name == COMMAND:
         return command_tasks(job.queue, True)[COMMAND]
+    # `pool_option` is None unless the task is built in.
     if not pool_option(name):
         return _import_pool_task(job, name, module, version)
 
+    # The job calls a plain function. Its code is either in the job's bundle or in the local files.
     if not has_bundle:
         _use_local_files(job, name, body, version)
     function_task = function_tasks(job.queue, [EVERYTHING]).get(str(name))
     if function_task is None:
+        # The function was pickled by another version of Python.
         # Loading the bytecode could crash this process.
         raise make_python_mismatch_error(str(name).removeprefix(f"{CALL}."), [PYTHON])
     return function_task
@@ -234,7 +248,11 @@ def _fetch_pool_modules(job: Job[Any]) -> list[str]:
 def _call_function(
     calling: Calling, task: Task[..., Any], body: bytes, headers: Mapping[str, Any], edited: Bundle | None
 ) -> Any:
-    """Make an executor's call, and return its value. With `edited`, the function is reloaded from the script."""
+    """Make an executor's call, and return its value.
+
+    If `edited` is given, the function is reloaded from the current version of that bundle's script. Raises
+    InvalidArgument for a job that is a block of several calls.
+    """
     if "block" in arguments_of(body):
         raise InvalidArgument(
             "this job is a block of calls", "debug the single job of the call that crashed, or map without chunksize"
@@ -246,6 +264,7 @@ def _call_function(
         call.function = call.function if edited is None else reload_from_script(call.function, edited)
         return call
 
+    # The job's task name differs if it has the MPI suffix. The function of an MPI task then gets a single rank.
     ranks = Ranks(_get_single_rank_comm()) if AS_TASK in headers and task.name != headers[TASK] else None
     return calling.run(CallScope(loader, ranks), load).value
 

@@ -26,7 +26,7 @@ TIME_NAME: Final = re.compile(r"dat(e|um|etime)|time(stamp)?|day|tag|month|monat
 DATE_NAME: Final = re.compile(r"dat(e|um|etime)|timestamp", re.IGNORECASE)
 CENTURY_STARTS: Final = 69  # As in POSIX, two-digit years from here on are in the twentieth century.
 
-Moment = tuple[float, ...]
+Moment = tuple[float, ...]  # A sortable point in time, such as (year, month, day, hour, minute, second).
 
 
 def series_of(table: TableFile) -> tuple[TableFile, list[int]]:
@@ -42,6 +42,8 @@ def series_of(table: TableFile) -> tuple[TableFile, list[int]]:
     for index, name in enumerate(table.header.cells):
         column = table.column(index)
         is_unnamed_first = index == 0 and not name
+        # `readings` has the column as moments, once for each way to read it. `is_time` means that it surely tells the
+        # time.
         readings, is_time = _read_moments(name, column, is_unnamed_first)
 
         if readings and not is_ordered:  # The first column that may tell the time decides the order.
@@ -49,6 +51,7 @@ def series_of(table: TableFile) -> tuple[TableFile, list[int]]:
                 table = table._replace(lines=lines[::-1])
             is_ordered = True
 
+        # Every column is a series, unless it holds times, row labels or text.
         is_index = (index == 0 and has_index) or (is_unnamed_first and all(map(str.isdecimal, column)))
         if not (is_time or is_index or _is_remark(column)):
             series_indexes.append(index)
@@ -84,15 +87,21 @@ def _parse_numbers(column: list[str]) -> list[list[Moment]]:
 
 def _parse_dates(column: list[str]) -> Iterator[list[Moment]]:
     """Yield the column as sortable moments, once for each way in which all its cells can be read as dates."""
+    # Each order lists the indexes of the pattern's groups for the year, the month and perhaps the day. With the year
+    # last, either the month or the day may come first.
     for pattern, orders in (
         (YEAR_FIRST, [(0, 1, 2)]), (YEAR_LAST, [(2, 0, 1), (2, 1, 0)]), (PERIOD, [(0, 1)]), (MONTH_FIRST, [(1, 0)]),
     ):  # fmt: skip
         matches = [match.groups() for match in map(pattern.fullmatch, column) if match]
         if len(matches) == len(column):
             for order in orders:
+                # The groups after the third hold the time of day.
                 moments = [_make_moment([parts[index] for index in order], parts[3:]) for parts in matches]
+                # Reject a reading with a month above 12. A date of two parts may have a week instead of a month.
                 if len(order) == 2 or all(moment[1] <= 12 for moment in moments):
                     yield moments
+
+    # Also try dates with the name of a month.
     month_moments = [moment for moment in map(_parse_named_month, column) if moment]
     if len(month_moments) == len(column):
         yield month_moments
@@ -110,19 +119,26 @@ def _parse_year(text: str) -> int:
 
 
 def _parse_named_month(cell: str) -> Moment | None:
-    """Read a date such as "Mar-26", "March 2026", "3 Mar 2026" or "Mar 3, 2026"."""
+    """Parse a date such as "Mar-26", "March 2026", "3 Mar 2026" or "Mar 3, 2026".
+
+    Return (year, month) or (year, month, day), with months counted from 0. Return None if the cell is no such date.
+    """
     names = re.findall(r"[^\W\d]+", cell[:40])
     numbers = re.findall(r"\d+", cell[:40])
     if len(names) != 1 or not 1 <= len(numbers) <= 2:
         return None
     month = next((index for index, name in enumerate(MONTHS) if re.match(name, names[0], re.IGNORECASE)), None)
+    # Put the year last, since it may also come first, as in "2026 Mar 3".
     if len(numbers[0]) == 4:
         numbers.reverse()
     return None if month is None else (_parse_year(numbers[-1]), month, *map(int, numbers[:-1]))
 
 
 def _is_newest_first(readings: list[list[Moment]], table: TableFile, column_index: int, must_know: bool) -> bool:
-    """Return whether the moments descend. With `must_know`, raise InvalidArgument if they are in no order."""
+    """Return whether the moments descend. With `must_know`, raise InvalidArgument if they are in no order.
+
+    `readings` has the column's moments once for each way to read them, such as day first and month first.
+    """
     if any(sorted(moments) == moments for moments in readings):
         return False
     if any(sorted(moments, reverse=True) == moments for moments in readings):
@@ -130,6 +146,7 @@ def _is_newest_first(readings: list[list[Moment]], table: TableFile, column_inde
     if not must_know:
         return False
 
+    # For the error message, find the first row that goes against the overall direction.
     moments = readings[0]
     is_rising = moments[0] <= moments[-1]
     row = next(

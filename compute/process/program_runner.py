@@ -72,15 +72,19 @@ class _Events:
     """The signals that this process receives, and those that the worker process sends over `orders`."""
 
     def __init__(self, parent: int, orders: socket.socket | None = None) -> None:
+        """Route signals into a pipe, adopt orphaned descendants, and ask for KILL when the parent process exits."""
         self._parent = parent
         self._orders = orders
         self._signals, writer = os.pipe()
         for end in (self._signals, writer):
             os.set_blocking(end, False)
         signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
+
+        # The handlers do nothing. They only make Python write each signal's number to the pipe.
         for number in _SIGNALS:
             signal.signal(number, lambda *_: None)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, _SIGNALS)
+
         adopt_orphans()
         _prctl(_PR_SET_PDEATHSIG, KILL)
         self._watched = [self._signals] if orders is None else [self._signals, orders.fileno()]
@@ -91,11 +95,14 @@ class _Events:
 
     def wait(self, timeout_s: float | None) -> tuple[list[int], bool]:
         """Return the signals that have arrived, and whether there is an order to read."""
+        # Without prctl, the kernel does not report the parent's exit, so poll for it.
         if not _HAS_PRCTL:
             if self.is_orphan:
                 return [KILL], False
             timeout_s = _PARENT_S if timeout_s is None else min(timeout_s, _PARENT_S)
+
         readable = select.select(self._watched, [], [], timeout_s)[0]
+        # Each byte in the pipe is the number of a signal.
         numbers = [*os.read(self._signals, 4096)] if self._signals in readable else []
         if self._orders is not None and not self.is_orphan:
             # The kernel also sends KILL when only the thread that started this process exits.
@@ -123,17 +130,23 @@ def run(parent: int, program: str, words: list[str], patient: bool = False) -> i
     except OSError as error:
         sys.stderr.write(cannot_start(program, error.errno or 0))
         return CANNOT_START
+    # `_finish` returns the exit code and the peak memory.
     return _finish(pid, events, patient)[0]
 
 
 def serve(parent: int) -> None:
     """Run the commands that arrive on stdin, until the worker process closes the socket or exits."""
+    # Move the socket away from stdin, so that the commands read from /dev/null instead.
     orders = socket.socket(fileno=os.dup(0))
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     events = _Events(parent, orders)
+
     while not events.is_orphan:
+        # Wait until there is an order. Signals are ignored while no command is running.
         if not events.wait(None)[1]:
             continue
+
+        # An order for a command comes with two file descriptors, for its stdout and stderr.
         order, outputs, _, _ = socket.recv_fds(orders, ORDER.size, 2)
         if len(order) < ORDER.size:
             return
@@ -147,12 +160,17 @@ def serve(parent: int) -> None:
 
 
 def _run_order(data: bytearray, outputs: Sequence[int], events: _Events) -> bytes:
+    """Run the marshalled command in `data`, and return the packed `REPORT` on how it ended.
+
+    `outputs` has the file descriptors for the command's stdout and stderr. They are closed afterwards.
+    """
     program, argv, environment, cwd, umask, cores, hiding = marshal.loads(data)
     pid = 0
-    code = CANNOT_START
-    peak = 0
+    exit_code = CANNOT_START
+    peak_memory = 0
     error_number = 0
 
+    # Apply the settings to this process, so that the command inherits them, and start the command.
     try:
         for descriptor in outputs:
             os.set_inheritable(descriptor, False)
@@ -169,12 +187,12 @@ def _run_order(data: bytearray, outputs: Sequence[int], events: _Events) -> byte
 
     os.chdir("/")  # Do not keep the command's file system busy.
     if pid:
-        code, peak = _finish(pid, events, False, outputs[1])
+        exit_code, peak_memory = _finish(pid, events, False, outputs[1])
     for descriptor in outputs:  # The worker process reads until now, even if the command has closed its output.
         os.close(descriptor)
 
     usage = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return REPORT.pack(code, error_number, round(1e6 * (usage.ru_utime + usage.ru_stime)), peak)
+    return REPORT.pack(exit_code, error_number, round(1e6 * (usage.ru_utime + usage.ru_stime)), peak_memory)
 
 
 def cannot_start(program: str, error_number: int) -> str:
@@ -212,6 +230,7 @@ def _spawn_confined(
         finally:
             os._exit(CANNOT_START)
 
+    # In the parent, EOF means that there is no error to raise.
     os.close(writer)
     failure = os.read(reader, 1)
     os.close(reader)
@@ -243,22 +262,28 @@ def _prepare_child(outputs: Sequence[int]) -> None:
 
 
 def _finish(pid: int, events: _Events, patient: bool, stderr: int | None = None) -> tuple[int, int]:
-    """Wait for the command, kill what it leaves behind, and return its exit code and its largest `ru_maxrss`."""
+    """Wait for the command, kill what it leaves behind, and return its exit code and its peak memory (`ru_maxrss`).
+
+    With `patient`, SIGTERM is ignored. If a successful command has left processes running, write a note to `stderr`.
+    """
     exits: Ended = {}
     _wait(pid, events, exits, patient)
     if _HAS_PRCTL:
+        # The command has exited with status 0, but other children are still running.
         has_leftovers = pid in exits and exits[pid][0] == 0 and _reap_children(exits)
         kill_descendants(exits)
         if has_leftovers and stderr is not None:
             with suppress(BrokenPipeError):  # The worker process has exited.
                 os.write(stderr, LEFT_BEHIND)
     else:
+        # This system cannot adopt orphans, so only the command's process group can be killed.
         _kill_group(pid, signal.SIGKILL)
         if pid not in exits:
             os.kill(pid, signal.SIGKILL)  # It may have left its process group.
             _, status, usage = os.wait4(pid, 0)
             exits[pid] = status, usage.ru_maxrss
 
+    # A command that was never reaped counts as killed.
     status = exits[pid][0] if pid in exits else signal.SIGKILL
     return os.waitstatus_to_exitcode(status), max((peak for _, peak in exits.values()), default=0)
 
@@ -280,7 +305,10 @@ def kill_descendants(exits: Ended) -> None:
 
 
 def _wait(program: int, events: _Events, exits: Ended, patient: bool) -> None:
-    """Forward signals to the command until it is time to kill its remaining processes."""
+    """Forward signals to the command until it has ended, or it is time to kill its remaining processes.
+
+    `program` is the command's pid. The statuses of exited processes are stored in `exits`.
+    """
     if patient:
         _wait_patiently(program, events, exits)
         return
@@ -299,6 +327,7 @@ def _wait(program: int, events: _Events, exits: Ended, patient: bool) -> None:
         if not has_children:
             return
         if program in exits and deadline_s is None:
+            # The command has exited, but has left processes behind. Some of them get time to finish.
             grace_s = _choose_grace_s()
             if not grace_s:
                 return
@@ -393,14 +422,18 @@ def _exit_by_signal(number: int) -> None:
 
 
 def _main(arguments: list[str]) -> None:
+    """Run the script with the command-line arguments that the module's docstring describes."""
     if arguments[0] == SERVE:
         with suppress(ConnectionError):  # The worker process has exited.
             serve(int(arguments[1]))
         return
+
     patient = arguments[0] == PATIENT
+    # Skip the word "patient" if it is there. True counts as the index 1.
     parent, program, *argv = arguments[patient:]
     code = run(int(parent), program, argv, patient)
     if code < 0:
+        # A signal has killed the command, so exit in the same way.
         _exit_by_signal(-code)
     sys.exit(code)
 

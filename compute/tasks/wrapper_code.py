@@ -2,6 +2,12 @@
 
 Nearly all wrappers have the same signature, so only their code shows that one caches by `args`, and that another reads
 `kwargs["user"]`. This module reads bytecode, because the source may be missing, or may have changed since the import.
+
+A *step* is a bytecode instruction in a form that is the same for all versions of Python. The steps "ARGS" and "KWARGS"
+load the two *variables* `args` and `kwargs`, "REBIND" assigns to one of them, and "VALUE" loads anything else. A value
+*holds* the variables from which it was computed. A wrapper *needs* a variable if it depends on arguments being passed
+that way: by position for `args`, or by name for `kwargs`. A *helper* is a function to which the wrapper passes the
+variables, other than the wrapped function `inner`. `Flow` simulates the steps to find these needs.
 """
 
 from __future__ import annotations
@@ -76,6 +82,7 @@ class WrapperCode:
         attributes: Mapping[str, Any],
         depth: int = 0,
     ) -> None:
+        """Analyze the bytecode of `body`. `args` and `kwargs` are the names of its two variables, if it has them."""
         self.leading = 0  # The number of arguments that it puts before `*args`.
         self.keeps_order = True  # Whether all of `args` is known to follow these arguments in order.
         self.keys: set[str] = set()  # The keys of `kwargs` that it uses.
@@ -87,11 +94,14 @@ class WrapperCode:
         self._depth = depth
         self._flow = flow = Flow(body, inner, self._follow_helper)
 
+        # Translate the bytecode into steps, and handle the simple uses of the variables.
         roles = {args: "ARGS", kwargs: "KWARGS"}
         steps = [*_iter_steps(body.__code__, roles, _build_namespace(body, attributes), attributes)]
         steps += [Step("")] * 4  # Every real step can look ahead.
         flow_steps, tested_variables = self._record_direct_uses(steps)
 
+        # Simulate the other steps. A returned value counts as a use, except for the result of a helper, which its
+        # caller follows.
         flow.run(flow_steps)
         self._result = merge_values(flow.returned)
         flow.use(*(value for value in flow.returned if not depth or value.holds != self._result.holds), as_key=True)
@@ -99,17 +109,20 @@ class WrapperCode:
         ops = {step.op for step in steps}
         self._record_implied_needs(ops, tested_variables)
 
+        # Summarize the findings.
         self.forwards = STAR_CALL in ops
         self.needs_positions = "ARGS" in flow.needs
         self.needs_names = "KWARGS" in flow.needs
         self.sees_form = bool(flow.needs) or flow.makes_key  # Whether `f(1)` and `f(x=1)` may have different results.
-        self.passed = flow.passed
+        self.passed = flow.passed  # The variables that `inner` gets unchanged, or None if no call of it was found.
+        # If no call of `inner` was found, assume that the order is kept unless the wrapper needs positions.
         self.keeps_order &= all(flow.in_order or [not self.needs_positions]) and args not in flow.replaced
 
     def _record_direct_uses(self, steps: Sequence[Step]) -> tuple[list[Step], set[str]]:
-        """Record the uses that the neighbours of a step reveal.
+        """Record the uses of `args` and `kwargs` that can be recognized from the neighbouring steps alone.
 
-        Return the steps for `Flow`, without the uses that are understood, and the variables whose truth is tested.
+        Return the steps for `Flow`, in which a neutral value replaces each use that is fully understood. Also return
+        the variables whose truth is tested, as in `if args:`.
         """
         flow_steps = [*steps]
         tested_variables = set[str]()
@@ -143,9 +156,11 @@ class WrapperCode:
         flow = self._flow
         is_helper = self._depth > 0
         loaded_variables = ops & BOTH
+        # A wrapper that loads only one of the variables drops the other, so all arguments must come through that one.
         if not is_helper and len(loaded_variables) == 1:
             flow.needs |= loaded_variables
 
+        # Testing whether `args` is empty may be a way to refuse positional arguments.
         if "ARGS" in tested_variables:
             uses_args = flow.makes_key or "ARGS" in flow.needs
             if not is_helper and not uses_args:  # as in `assert not args`
@@ -155,14 +170,21 @@ class WrapperCode:
 
         if not _are_understood(ops):
             flow.use(Value(holds=BOTH))  # The instructions may mean anything, so the user is asked.
+        # A truth test can make `f(1)` and `f(x=1)` behave differently.
         flow.makes_key |= bool(tested_variables)
 
     def _follow_helper(self, helper: FunctionType, arguments: Sequence[Value], is_spread: bool) -> Value | None:
-        """Record what a function that gets both variables does. Return its result, or None if that is unknown."""
+        """Analyze a helper that gets both variables, and add its findings to those of this wrapper.
+
+        `is_spread` means that the helper is called with `*args` and `**kwargs`, instead of getting the variables as two
+        ordinary arguments. Return the helper's result, or None if the helper cannot be followed.
+        """
+        # Find out which parameters of the helper receive the variables.
         parameters = inspect.getargs(helper.__code__)
-        count = helper.__code__.co_argcount
-        bound = dict(zip(parameters.args[:count], arguments, strict=False))
+        positional_count = helper.__code__.co_argcount
+        bound = dict(zip(parameters.args[:positional_count], arguments, strict=False))
         names = {value.holds: name for name, value in bound.items() if value.holds}
+        # Without spreading, exactly two arguments must hold variables, and they must hold different ones.
         if self._depth == _DEPTH_MAX or not (
             is_spread or len(names) == sum(bool(value.holds) for value in arguments) == 2
         ):
@@ -170,22 +192,28 @@ class WrapperCode:
 
         args, kwargs = (parameters.varargs, parameters.varkw) if is_spread else (names[ARGS], names[KWARGS])
         if is_spread:
-            self.keys.update(parameters.args[count:])
-            if len(arguments) >= count and not (args and kwargs):
+            # The helper's keyword-only parameters take keys from `kwargs`. If it lacks `*args` or `**kwargs`, it
+            # accepts further arguments in only one form.
+            self.keys.update(parameters.args[positional_count:])
+            if len(arguments) >= positional_count and not (args and kwargs):
                 self._flow.needs |= ARGS if args else KWARGS
 
+        # Analyze the helper's own code, and merge the findings.
         bound_values = {name: value.constant for name, value in bound.items()}
-        code = WrapperCode(helper, args, kwargs, self._inner, bound_values, self._depth + 1)
-        self.keys |= code.keys
-        if code._flow.in_order:  # The helper calls `inner`.
-            shifts = code.leading or code.passed or (is_spread and len(arguments) != count)
-            self._flow.in_order.append(code.keeps_order and not shifts)
-        self._flow.needs |= code._flow.needs
-        self._flow.makes_key |= code._flow.makes_key
-        return code._result
+        helper_code = WrapperCode(helper, args, kwargs, self._inner, bound_values, self._depth + 1)
+        self.keys |= helper_code.keys
+        if helper_code._flow.in_order:  # The helper calls `inner`.
+            shifts = helper_code.leading or helper_code.passed or (is_spread and len(arguments) != positional_count)
+            self._flow.in_order.append(helper_code.keeps_order and not shifts)
+        self._flow.needs |= helper_code._flow.needs
+        self._flow.makes_key |= helper_code._flow.makes_key
+        return helper_code._result
 
     def _record_additions(self, previous: Step, following: Sequence[Step]) -> None:
-        """Record the arguments that one use of `args` adds."""
+        """Record the positional arguments that the wrapper adds around one use of `args`.
+
+        `previous` is the step before the one that loads `args`, and `following` has the steps after it.
+        """
         if previous.op in ("LIST_EXTEND", "LIST_APPEND"):  # function(*others, *args)
             self.keeps_order = False
         if any(step.op == "REBIND" for step in following[:3]) and (
@@ -196,16 +224,21 @@ class WrapperCode:
             self.adds_unknown = True  # function(*args, session)
 
     def _record_kwargs_use(self, previous: Step, following: Sequence[Step]) -> bool:
-        """Record one use of `kwargs`, and return whether it may read any key."""
-        if following[0].op == "DICT_MERGE":
+        """Record one use of `kwargs`, and return whether it may read any key rather than one constant key.
+
+        `previous` is the step before the one that loads `kwargs`, and `following` has the steps after it.
+        """
+        if following[0].op == "DICT_MERGE":  # function(**kwargs)
             return True
-        if following[0].op == "ATTRIBUTE":
+
+        # Find the step that loads the key, and the method or instruction that is applied to it.
+        if following[0].op == "ATTRIBUTE":  # kwargs.pop("user")
             key = following[1]
             action = following[0].value
-        elif following[0].op == "CONTAINS_OP":
+        elif following[0].op == "CONTAINS_OP":  # "user" in kwargs
             key = previous
             action = "get"
-        else:
+        else:  # kwargs["user"]
             key = following[0]
             action = following[1].op
 
@@ -215,6 +248,7 @@ class WrapperCode:
         if removes:
             self.consumed.add(name)
         if name is None or not (adds or removes or action in ("get", "BINARY_SUBSCR")):
+            # The key is computed, or the action is not a simple access to one key.
             self.adds_unknown |= adds or action == "update"
             if adds or removes or action == "update":
                 self._flow.needs |= KWARGS
@@ -254,14 +288,21 @@ def _get_sequence_length(step: Step) -> int:
 
 
 def _count_leading_arguments(steps: Sequence[Step]) -> int:
-    """Count the values between the wrapped function and `*args`, as in `f(db, *args)` or `to_thread(f, db, *args)`."""
-    depth = count = 0
+    """Count the values between the wrapped function and `*args`, as in `f(db, *args)` or `to_thread(f, db, *args)`.
+
+    `steps` starts right after the step that loads the function. Return 0 if no such call follows.
+    """
+    depth = count = 0  # `depth` is the number of values on the stack above the function.
+    # Skip the placeholder that some versions of Python push after a function. True counts as the index 1.
     for index, step in enumerate(steps[steps[0].op == "PUSH_NULL" :], steps[0].op == "PUSH_NULL"):
+        # In `f(db, *args)`, the leading values are put into a list, which is then extended with `args`.
         if step.op == "BUILD_LIST" and (steps[index + 1].op, steps[index + 2].op) == ("ARGS", "LIST_EXTEND"):
             return min(depth, _get_sequence_length(step))
         depth += step.effect - (step.op == "JUMP_FORWARD")  # Only one branch of `a if b else c` leaves a value.
+        # The function has been called or consumed otherwise.
         if depth <= 0 and "JUMP" not in step.op and step.op != "POP_TOP":
             return count if step.op == STAR_CALL else 0
+        # Remember the length of the tuple that may become the positional arguments.
         if depth == 1 and steps[index + 1].op != "ARGS" and step.op != "BINARY_OP":
             count = _get_sequence_length(step)  # f(db, **kwargs)
         elif depth == 1:
@@ -272,8 +313,13 @@ def _count_leading_arguments(steps: Sequence[Step]) -> int:
 def _iter_steps(
     code: CodeType, roles: Mapping[str | None, str], namespace: Mapping[str, Any], attributes: Mapping[str, Any]
 ) -> Iterator[Step]:
-    """Yield the steps of a function, and then the steps of the functions that are defined inside it."""
+    """Yield the steps of a function, and then the steps of the functions that are defined inside it.
+
+    `roles` maps the names of `args` and `kwargs` to "ARGS" and "KWARGS". `namespace` has the known values of globals
+    and closure variables, and `attributes` has the known values of parameters and attributes.
+    """
     for instruction in dis.get_instructions(code):
+        # Since Python 3.14, a subscript is a BINARY_OP with the argument "[]".
         op = "BINARY_SUBSCR" if instruction.argrepr == "[]" else instruction.opname
         value = instruction.argval
         effect = _get_stack_effect(instruction)
@@ -288,6 +334,7 @@ def _iter_steps(
 
     for nested in code.co_consts:
         if isinstance(nested, CodeType):
+            # A nested function sees the two variables only if it captures them.
             shared: dict[Any, str] = {name: role for name, role in roles.items() if name in nested.co_freevars}
             yield from _iter_steps(nested, shared, namespace, attributes)
 
@@ -295,7 +342,10 @@ def _iter_steps(
 def _iter_variable_steps(
     code: CodeType, instruction: Step, roles: Mapping[str | None, str], known_values: Mapping[str, Any]
 ) -> Iterator[Step]:
-    """Yield a step for each variable that an instruction loads or stores."""
+    """Yield a step for each variable that an instruction loads or stores.
+
+    `roles` maps the names of `args` and `kwargs` to their steps, and `known_values` has the values of other variables.
+    """
     op = instruction.op
     # Since Python 3.13, an instruction can name two variables, and LOAD_FAST also loads the cells of closures.
     names = instruction.value if type(instruction.value) is tuple else [instruction.value]
@@ -304,8 +354,11 @@ def _iter_variable_steps(
     for index, name in enumerate(names):
         is_store = op.startswith("STORE") and not (index and "LOAD" in op)  # as in STORE_FAST_LOAD_FAST
         if is_store:
+            # The fields of a step are its op, its value, its effect on the stack depth, and the variable's name.
             yield Step("REBIND" if name in roles else "STORE", None, -1, name)
         elif "CLEAR" in op or ("FAST" in op and name in (*code.co_cellvars, *code.co_freevars)):
+            # The instruction does not read the variable: it loads a closure's cell, or saves the variable around a
+            # comprehension.
             yield Step("CELL", None, 1, name)
         else:
             yield Step(roles.get(name, "VALUE"), known_values.get(name), load_effect, name)
