@@ -159,7 +159,11 @@ class StateMachine:
         self.state = State(disk)
 
     def apply(self, entry: Entry) -> Answer:
-        """Apply the next entry and return its reply. A refused command changes only the session's sequence number."""
+        """Apply the next entry and return its reply. A refused command changes only the session's sequence number.
+
+        A session numbers its requests 1, 2, 3 and so on, and stores the replies, so that a repeated request gets its
+        original reply and is not executed again. The idempotency key `entry.once` does the same across sessions.
+        """
         state = self.state
         sequence = entry.sequence
         assert entry.index == state.applied + 1, (entry.index, state.applied)
@@ -168,6 +172,7 @@ class StateMachine:
         if entry.stamp_ms > state.stamp_ms:
             state.stamp_ms = entry.stamp_ms
 
+        # Check the session and its sequence number. An entry that the node itself proposed has no session.
         session = None
         if entry.session:
             session = state.sessions.get(entry.session)
@@ -177,14 +182,16 @@ class StateMachine:
             is_out_of_sequence = sequence > 0 and sequence != session.last + 1
             if is_out_of_sequence and (stored_answer := session.recall(sequence)) is not None:
                 return stored_answer
-            session.is_silent = False
+            session.is_silent = False  # The flag was set if the client had let a lease expire.
 
+        # Run the command. `parent_ends` lists the finished jobs whose dependent jobs have yet to be released or
+        # cancelled.
         had_parent_ends = bool(state.parent_ends)
         try:
             answer = find_repeated_answer(state, entry) if entry.once else None
             if answer is None:
                 answer = Answer("ok", HANDLERS[type(entry.command)](state, entry, entry.command))
-                if state.stopping:
+                if state.stopping:  # The command has brought job arrays to their limit of dead jobs.
                     job_arrays.stop_arrays(state)
                 if entry.values or entry.once or entry.act is not None:
                     _store_extras(state, entry, answer)
@@ -195,6 +202,7 @@ class StateMachine:
         except PenstockError as error:  # This is the only place that turns a command's exception into a reply.
             answer = refusal(error)
 
+        # Release the large values of the log entries that this command has left without a reference.
         if state.references.dropped:
             state.values.release_dropped()
         if session is not None and sequence > 0:

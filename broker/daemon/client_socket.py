@@ -85,6 +85,7 @@ class ClientSocket:
         node_keys: KeyPair | None = None,
         is_member: bool = False,
     ) -> None:
+        """Create the socket and bind it to `endpoints`. Raises StartError if an endpoint cannot be bound."""
         seed_routes()
         self._is_member = is_member
         # This socket needs its own ZeroMQ context, because a context can have only one authentication (ZAP) handler.
@@ -112,7 +113,8 @@ class ClientSocket:
         self.endpoints = [self._bind(endpoint) for endpoint in endpoints]
 
         self.signalled = False  # Whether the file descriptor passed to `watch` became readable.
-        self._fd = -1
+        self._fd = -1  # The file descriptor passed to `watch`, or -1.
+        # The second poller leaves out the client socket. It is used while the node reads no requests.
         self._poller, self._without_clients = zmq.Poller(), zmq.Poller()
         self._poller.register(self._socket, zmq.POLLIN)
         # Polling this list is faster than reading the socket's EVENTS option, which goes through an enum.
@@ -136,11 +138,16 @@ class ClientSocket:
     def admit_guests(self, guests: Guests) -> None:
         """Listen for the guests of a private broker, and add their endpoints to `endpoints`. Raises StartError.
 
+        A private broker serves one program. Its guests are read-only clients, and pools on other hosts (see `Guests`).
         libzmq applies the options that a socket had when an endpoint was bound, so earlier endpoints stay as they are.
         """
+        # The gate learns the authentication (ZAP) domain of each connection, and treats those in `READERS` as
+        # read-only.
         self._socket.setsockopt(zmq.ZAP_DOMAIN, READERS)
         self.endpoints.append(self._bind(guests.for_readers))
         if guests.node_keys is not None:
+            # The second endpoint is encrypted and admits only two keys: one with full access, and one that is
+            # read-only.
             self.gate.guests = {raw(guests.pools): b"", raw(guests.readers): READERS}
             self._socket.setsockopt(zmq.ZAP_DOMAIN, ZAP_DOMAIN)
             self._socket.setsockopt(zmq.CURVE_SERVER, 1)
@@ -156,8 +163,10 @@ class ClientSocket:
         expected_unbound = self.gate.unbound + len(self.endpoints)
         for endpoint in self.endpoints:
             self._socket.unbind(endpoint)
+        # libzmq unbinds in the background. Wait until the gate has seen every endpoint close.
         while self.gate.unbound < expected_unbound and time.monotonic() < until_s:
             time.sleep(0.001)
+
         self._use_keys(node_keys)
         self.endpoints = [self._bind(endpoint) for endpoint in self.endpoints]
         self.cut(self._names)
@@ -173,12 +182,17 @@ class ClientSocket:
         return int.from_bytes(route[1:])
 
     def _bind(self, endpoint: str) -> str:
+        """Bind the socket to `endpoint`, and return the bound address.
+
+        On failure, close the socket and raise StartError.
+        """
         try:
             bound = bind(self._socket, endpoint, self._is_member)
         except CannotListen as error:
             self.close()  # An open socket would stop the context from terminating, so the process would hang.
             raise StartError(error.message, f"{error.hint} Give another with --listen") from error
         path = parse(bound).path
+        # A path that starts with "@" is an abstract Unix socket, which has no file.
         if self.gate.keys is not None and path and not path.startswith("@"):
             os.chmod(path, 0o666)  # Clients need a key anyway, so every account on this machine may connect.
         return bound
@@ -246,6 +260,8 @@ class ClientSocket:
         size = 0
         new_max = messages_max
 
+        # Start with the postponed requests (`flow.lines`), or else wait for a new request. A connection is "held" while
+        # it is paused or rate-limited.
         if flow.held_connections:
             flow.release()
         if flow.lines and messages_max:
@@ -255,6 +271,7 @@ class ClientSocket:
             self._is_drained = messages_max > 0
             return received
 
+        # Read the new requests. Each consists of a frame with the route, followed by the frames of the request.
         self._is_drained = False
         for count in range(new_max):
             try:
@@ -273,7 +290,7 @@ class ClientSocket:
                 frame = receive(NOBLOCK, copy=False)
                 frames.append(frame.bytes)
                 length = len(frame.bytes) + connection.seal_bytes
-                header_bytes = 2 if length < 256 else 9
+                header_bytes = 2 if length < 256 else 9  # The size of a ZeroMQ frame header on the wire.
                 read_bytes += header_bytes + length
 
             size += read_bytes
@@ -296,9 +313,11 @@ class ClientSocket:
         return received
 
     def _take_postponed_in_turn(self, messages_max: int, bytes_max: int) -> tuple[list[Message], int, int]:
-        """Take postponed requests before the new ones, in every second call.
+        """Take the postponed requests that go before the new ones.
 
-        Returns them, their size in bytes, and the number of new requests that may still be read.
+        Every second call takes none, so that both get a turn.
+
+        Returns the requests, their size in bytes, and the number of new requests that may still be read.
         """
         self._reads_new_first = not self._reads_new_first
         if self._reads_new_first:
@@ -310,15 +329,21 @@ class ClientSocket:
         return postponed, size, new_max
 
     def _wait(self, wait_ms: int, with_clients: bool) -> bool:
-        """Wait for any input, and return whether there is a request."""
+        """Wait up to `wait_ms` for any input, and return whether there is a request. Also sets `signalled`.
+
+        If `with_clients` is false, requests do not end the wait. Raises the exception of the gate's thread, if it has
+        failed.
+        """
         if self.gate.error is not None:
             raise self.gate.error
+
         poller = self._poller if with_clients else self._without_clients
         if with_clients:
+            # `read_s` tells the gate up to which time all requests have been read. It is infinite during the wait.
             self.gate.read_s = math.inf
-        ready = dict(
-            zmq_poll(poller.sockets, min(wait_ms, POLL_INTERVAL_MS) if self.flow.held_connections else wait_ms)
-        )
+        # Wake up early while connections are paused or rate-limited, to check whether they may continue.
+        timeout_ms = min(wait_ms, POLL_INTERVAL_MS) if self.flow.held_connections else wait_ms
+        ready = dict(zmq_poll(poller.sockets, timeout_ms))
         self.signalled = self._fd in ready
         if with_clients:
             self.gate.read_s = time.monotonic()
@@ -334,21 +359,24 @@ class ClientSocket:
                 self.flow.put_back(self._names[name], requests)
 
     def _register_connection(self, route_frame: zmq.Frame) -> Connection:
-        """Register a new connection, given the first frame of its first message."""
+        """Register and return a new connection, given the first frame of its first message."""
         number = str(route_frame.get(NUMBER))
         route = route_frame.bytes
         name = number.encode()
+        # The arrival is the gate's record of the connection, which it made when it admitted the client.
         arrival = self.gate.claim_arrival(int(route_frame.get(zmq.SRCFD)), int(number), name)
         connection = self._connections[number] = self._names[name] = Connection(name, route, arrival)
         # The Peer-Address property is available even if the client has already disconnected.
         connection.host = host_of(str(route_frame.get(PEER)))
 
+        # The routing ids that libzmq assigns start with a zero byte.
         if route[:1] == b"\0" and not self._is_assigned_route(route):
             # This client chose a routing id that libzmq may later assign itself, which would abort the process. Ignore
             # the client, exactly as if the id were in use, so that it cannot probe which ids are in use.
             connection.is_held = True
             connection.is_served = False
 
+        # Record the client's public key, the overhead of encryption, and the connection in its user's statistics.
         self.keys[name] = key = bytes.fromhex(str(route_frame.get(KEY_NAME)))
         connection.seal_bytes = SEAL_BYTES if key not in (NO_KEY, READERS) else 0
         connection.load = load = self.gate.load_of(key)
@@ -380,13 +408,14 @@ class ClientSocket:
                 send(connection.route, NOBLOCK_SNDMORE)
                 for frame in frames[:-1]:
                     send(frame, NOBLOCK_SNDMORE)
-                send(frames[-1], NOBLOCK, size <= COPY_MAX)
+                send(frames[-1], NOBLOCK, size <= COPY_MAX)  # The third argument is `copy`.
             except zmq.ZMQError as error:
                 if error.errno != zmq.EHOSTUNREACH:
                     raise
                 self._counters.dropped_replies += 1
                 lost.append(name)
 
+            # Estimate the bytes on the wire, so that flow control can pause a client that does not read its replies.
             connection.sent_bytes += HEADERS_BYTES + 4 * connection.seal_bytes + size
             if connection.sent_bytes > connection.allowed_bytes:
                 self.flow.check(connection)
@@ -410,8 +439,9 @@ class ClientSocket:
     def take_ended(self) -> list[bytes]:
         """Forget closed connections whose last messages have been received, and return their names."""
         names: list[bytes] = []
-        ended = self.gate.ended
+        ended = self.gate.ended  # Pairs of (time of closing, connection name), oldest first.
         cutoff_s = time.monotonic() - LAST_MESSAGES_S
+        # A connection's last messages have been received if it closed before the cutoff and the socket is empty.
         while ended and self._is_drained and ended[0][0] < cutoff_s:
             _, name = ended.popleft()
             connection = self._names.pop(name, None)

@@ -84,27 +84,25 @@ class Housekeeping:
         self.schedule_runner = schedule_runner
         self.resume_ms = 0
         self._schedules_ms = 0  # No schedule fires before this time, because the storage was full.
-        self.last_request_ms = dict.fromkeys(
-            state.sessions, now_ms
-        )  # Under a new primary, every session starts with its full timeout.
+        # Under a new primary, every session starts with its full timeout.
+        self.last_request_ms = dict.fromkeys(state.sessions, now_ms)
         # Maps each disconnected session to the time when its leases end. Only connections that broke on this primary
         # count, because clients of the previous primary may still be reconnecting.
         self.disconnected: dict[int, int] = {}
 
-        self._timers = self._build_timers(max(0, now_ms - state.stamp_ms))
-        self._timers_max = max(TIMERS_MAX, 2 * len(self._timers))
+        downtime_ms = max(0, now_ms - state.stamp_ms)
+        self._timers = self._build_timers(downtime_ms)
+        self._timers_max = max(TIMERS_MAX, 2 * len(self._timers))  # Above this size, the heap is pruned.
         self._sessions_ms = now_ms + SESSIONS_MS  # The time of the next check of the sessions.
 
         self.rates = RateHistory(state)
         self._scan = RetentionScan(state, now_ms + SCAN_MS, self.rates)
         self._sizes = SizeScan(state, now_ms)
         self._values = ValueScan(state)
-        self._takeover_times = (
-            now_ms,
-            state.stamp_ms,
-        )  # When this object was created, and the log's last time before that.
-        self._earlier_pools = [*state.pools.open]
-        self._last_due_ms = now_ms
+        # When this object was created, and the log's last time before that.
+        self._takeover_times = (now_ms, state.stamp_ms)
+        self._earlier_pools = [*state.pools.open]  # The sessions of the pools that were running at that time.
+        self._last_due_ms = now_ms  # The time of the latest call of `due_commands`.
         self._grace_ms = now_ms  # No lease or session expires before this time.
         # The housekeeping commands that failed because of a bug, each with the time when it may be proposed again.
         self._failed: dict[Command, int] = {}
@@ -114,6 +112,7 @@ class Housekeeping:
 
         Clients cannot extend their leases while there is no primary, so leases keep the time that they had left.
         """
+        # A lease's timer names no queue and no group. A hold is a lease without messages.
         timers = [Timer(lease.ends_ms + downtime_ms, lease.id, "", "") for lease in self.state.leases.values()]
         holds = self.state.holds.values.items()
         timers += [Timer(hold.ends_ms + downtime_ms, lease_id, "", "") for (lease_id,), hold in holds]
@@ -124,6 +123,7 @@ class Housekeeping:
                 # Passing -1 includes messages that became due or expired while there was no primary.
                 self.state.set_group_timer(queue, group, -1)
 
+        # `set_group_timer` has added the timers of the groups to `state.timers`.
         timers += self.state.timers
         self.state.timers.clear()
         heapify(timers)
@@ -131,18 +131,22 @@ class Housekeeping:
 
     def next_due_ms(self) -> int:
         """Return the time at which `due_commands` will next have something to propose."""
+        # Some work is due as soon as possible: freeing deleted data, resolving dependencies, and checking large values.
         if self.state.unswept or self.state.unswept_tables or self.state.parent_ends or self.state.values.to_check:
             return self.resume_ms
+        # `child_care` cleans up after jobs that depend on other jobs.
         # A new primary must sleep until its first commit, after which `due_commands` is called and starts the rates.
         if child_care.has_work(self.state) and self.rates.since_ms is not None:
             return self.resume_ms
 
+        # Otherwise take the earliest deadline. Messages whose size has yet to be measured are due immediately.
         due_ms = 0 if self.state.unmeasured else self.next_timer_ms()
         for other_ms in (self._sessions_ms, self._scan.due_ms, self._sizes.due_ms):
             if other_ms < due_ms:
                 due_ms = other_ms
         if self.disconnected:
             due_ms = min(due_ms, *self.disconnected.values())
+        # The grace period after a stall delays everything except schedules.
         if due_ms < self._grace_ms:
             due_ms = self._grace_ms
         if self.state.schedules.by_name:
@@ -195,7 +199,10 @@ class Housekeeping:
         self._failed = still_blocked
 
     def due_commands(self, now_ms: int, session_timeout_ms: int, spare_bytes: Callable[[], int]) -> Iterator[Command]:
-        """Yield the commands that are due. The caller must apply each command before taking the next one."""
+        """Yield the commands that are due. The caller must apply each command before taking the next one.
+
+        `spare_bytes` returns the free space, which is 0 if the storage is full.
+        """
         if self.rates.since_ms is None:
             self.rates.begin(now_ms)
         if self._failed:
@@ -204,11 +211,14 @@ class Housekeeping:
             self._forgive_pause(now_ms, now_ms - self._last_due_ms)
         self._last_due_ms = now_ms
 
+        # Expire leases and messages.
         if self.state.timers:
             self._take_timers()
         if now_ms >= self._grace_ms and self._timers and self._timers[0].due_ms <= now_ms:
             yield from self._fire_timers(now_ms)
 
+        # Continue the work that earlier commands have left: free deleted data, release or cancel dependent jobs,
+        # measure message sizes, and free the large values that nothing holds.
         if self.state.unswept or self.state.unswept_tables:
             yield from self._sweep()
         if self.state.parent_ends:
@@ -221,6 +231,7 @@ class Housekeeping:
         if self.state.schedules.by_name and now_ms >= self._schedules_ms:
             yield from self._fire_schedules(now_ms, spare_bytes)
 
+        # Everything below waits for the end of the grace period that follows a stall of this process.
         if now_ms < self._grace_ms:
             return
         if self.disconnected:
@@ -272,33 +283,40 @@ class Housekeeping:
     def _end_silent(self, since_ms: int) -> Generator[Command, None, bool]:
         """Yield commands that end sessions which have been silent since `since_ms`.
 
-        Returns whether there may be more.
+        Stops at `SILENT_MAX` sessions or `CHANGES_MAX` changes to the state, and returns whether there may be more.
         """
         silent = (id for id, request_ms in self.last_request_ms.items() if request_ms <= since_ms)
         session_ids = list(islice(silent, SILENT_MAX))
         changes_max = self.state.changes + CHANGES_MAX
         for session_id in session_ids:
+            # The caller applies each command before this loop continues, which increases `state.changes`.
             if self.state.changes > changes_max:
                 return True
-            yield cmd.EndSession(session_id, True)
+            yield cmd.EndSession(session_id, True)  # True means that the session has timed out.
         return len(session_ids) == SILENT_MAX
 
     def _expire_rows(self, now_ms: int) -> Generator[Command, None, bool]:
         """Yield commands that delete expired rows from a limited number of tables. Return whether there may be more."""
-        due_tables = list(
-            islice((table for table in self.state.tables.values() if table.due_ms <= now_ms), SCANNED_TABLES_MAX)
-        )
+        all_due_tables = (table for table in self.state.tables.values() if table.due_ms <= now_ms)
+        due_tables = list(islice(all_due_tables, SCANNED_TABLES_MAX))
+        # The generators are lazy, so the search stops as soon as `TABLES_MAX` tables with expired rows are found.
         overdue_keys = ((table.id, table.find_overdue(now_ms)) for table in due_tables)
-        expired = list(islice((cmd.ExpireRows(id, keys) for id, keys in overdue_keys if keys), TABLES_MAX))
-        yield from expired
-        is_behind = len(due_tables) == SCANNED_TABLES_MAX or len(expired) == TABLES_MAX
-        return is_behind or any(len(command.keys) == EXPIRED_ROWS_MAX for command in expired)
+        commands = list(islice((cmd.ExpireRows(id, keys) for id, keys in overdue_keys if keys), TABLES_MAX))
+        yield from commands
+
+        # There may be more if any limit was reached: on scanned tables, on commands, or on the rows of one command.
+        is_behind = len(due_tables) == SCANNED_TABLES_MAX or len(commands) == TABLES_MAX
+        return is_behind or any(len(command.keys) == EXPIRED_ROWS_MAX for command in commands)
 
     def _end_leases(self, now_ms: int) -> Iterator[Command]:
-        """Yield commands that end the leases of clients that did not reconnect in time."""
+        """Yield commands that end the leases of clients that did not reconnect in time.
+
+        The clients are removed from `disconnected`, and a client that is a pool is recorded as lost.
+        """
         overdue = (id for id, until_ms in self.disconnected.items() if until_ms <= now_ms)
         changes_max = self.state.changes + CHANGES_MAX
         for session_id in list(islice(overdue, SILENT_MAX)):
+            # The caller applies each command before this loop continues, which increases `state.changes`.
             if self.state.changes > changes_max:
                 return
             del self.disconnected[session_id]
@@ -324,6 +342,7 @@ class Housekeeping:
         if self.state.timers:
             self._take_timers()
         # Drop obsolete timers first. Once shifted, the old timer of an extended lease could end it too early.
+        # Only the timers of leases are shifted. A group's timer has a `lease` of 0 or less.
         self._timers = [
             timer._replace(due_ms=timer.due_ms + slept_ms) if timer.lease > 0 else timer
             for timer in filter(self._is_valid, self._timers)
@@ -332,34 +351,43 @@ class Housekeeping:
         self.disconnected = {session_id: until_ms + slept_ms for session_id, until_ms in self.disconnected.items()}
 
     def _fire_timers(self, now_ms: int) -> Iterator[Command]:
-        expired = 0
+        """Pop the timers that are due, and yield the commands that expire their leases or messages.
+
+        Stops at `EXPIRED_MAX` leases or `CHANGES_MAX` changes to the state. The remaining timers stay in the heap.
+        """
+        expired_count = 0
         changes_max = self.state.changes + CHANGES_MAX
-        while self._timers and self._timers[0].due_ms <= now_ms and expired < EXPIRED_MAX:
+        while self._timers and self._timers[0].due_ms <= now_ms and expired_count < EXPIRED_MAX:
             if self.state.changes > changes_max:
                 return
             timer = heappop(self._timers)
             if not self._is_valid(timer):
                 continue
-            if timer.lease <= 0:
+            if timer.lease <= 0:  # This is GROUP_TIMER or RATE_TIMER instead of a lease id.
                 yield from self._fire_group_timer(timer, now_ms)
                 continue
 
             ends_ms = self.state.lease_end_ms(timer.lease)
             if ends_ms is not None and ends_ms <= now_ms:
-                expired += 1
+                expired_count += 1
                 yield cmd.ExpireLease(timer.lease, ends_ms)
                 self._take_timers()
 
     def _fire_group_timer(self, timer: Timer, now_ms: int) -> Iterator[Command]:
+        """Yield a command if the timer's group has expired messages.
+
+        Then wake the group's waiting pulls, and set its next timer.
+        """
         queue = self.state.queues.get(timer.queue)
         group = None if queue is None else queue.groups.get(timer.group)
         if queue is None or group is None:
             return
+
         if group.timer_ms == timer.due_ms:
-            group.timer_ms = None
+            group.timer_ms = None  # The group's current timer has fired.
         if group.pending.next_expired(now_ms) is not None:
             yield cmd.ExpireMessages(queue.id)
-            # More messages have expired than one command can handle.
+            # If more messages have expired than one command can handle, continue in a millisecond.
             if group.pending.next_expired(now_ms) is not None:
                 group.timer_ms = now_ms + 1
                 self.state.timers.append(Timer(now_ms + 1, GROUP_TIMER, queue.name, group.name))
@@ -369,7 +397,10 @@ class Housekeeping:
         self._take_timers()
 
     def _take_timers(self) -> None:
-        """Move the timers that recent commands have set into the heap."""
+        """Move the timers that recent commands have set into the heap.
+
+        If the heap has grown too large, prune it first.
+        """
         new_timers = self.state.timers
         self.state.timers = []
         if len(self._timers) > self._timers_max:
@@ -393,12 +424,13 @@ class Housekeeping:
 
     def _is_valid(self, timer: Timer) -> bool:
         """Return whether the timer still has something to do when it fires."""
-        if timer.lease > 0:
+        if timer.lease > 0:  # Only the timer of a lease has a positive value here.
             ends_ms = self.state.lease_end_ms(timer.lease)
             # A timer before the lease's end is obsolete, because the lease was extended and has a newer timer.
             return ends_ms is not None and timer.due_ms >= ends_ms
         if timer.lease == RATE_TIMER:
             return True
+        # Only the latest timer that was set for a group is valid.
         queue = self.state.queues.get(timer.queue)
         group = None if queue is None else queue.groups.get(timer.group)
         return group is not None and group.timer_ms == timer.due_ms
@@ -436,8 +468,13 @@ class RetentionScan:
         self._retained: dict[int, RetainedOutcomes] = {}  # The keys are queue ids.
 
     def due_commands(self, now_ms: int) -> Iterator[Command]:
-        """Check the next few queues, and yield the commands that delete their expired data."""
+        """Check the next few queues, and yield the commands that delete their expired data.
+
+        This also sets `due_ms`, the time for the next call.
+        """
         if not self._remaining_ids:
+            # Start a new scan, but only once it is known which finished jobs other jobs still depend on. Each of these
+            # two calls does a portion of that search, and returns whether it is complete.
             if not (self.state.children.continue_indexing() and self._parents.continue_search(now_ms)):
                 self.due_ms = now_ms + PARENTS_STEP_MS
                 return
@@ -446,11 +483,12 @@ class RetentionScan:
             self._remaining_ids = self.state.queues.ids()[::-1]
             self._retained = {id: retained for id, retained in self._retained.items() if id in self.state.queues.loaded}
 
-        behind: list[int] = []
+        behind: list[int] = []  # The ids of the queues that have more to delete.
         scanned = 0
         while self._remaining_ids and scanned < SCANNED_MAX and len(behind) < BEHIND_MAX:
             scanned += 1
             queue_id = self._remaining_ids.pop()
+            # An idle queue exists only on disk. Do not load it unless something in it has expired.
             idle = self.state.queues.idle.get(queue_id)
             if idle is not None and now_ms < idle.next_expiry_ms(self.state.rows):
                 continue
@@ -480,24 +518,32 @@ class RetentionScan:
                 yield cmd.TrimTopic(queue.name, excess.before)
             return excess.has_more
 
-        # Forget the arrays first, so that their outcomes can usually be forgotten in bulk.
+        # Forget the job arrays first, so that their outcomes can usually be forgotten in bulk.
+        # Each `yield from` below passes on a helper's commands, and evaluates to whether the helper has more to do.
         is_behind = bool(queue.arrays.count or queue.arrays.purged) and (yield from self._forget_arrays(queue))
-        if queue.id in self._retained:
+        if queue.id in self._retained:  # Some outcomes were kept beyond their TTL, and may no longer be needed.
             is_behind = (yield from self._review(queue, self._retained[queue.id])) or is_behind
         is_behind = (yield from self._forget_outcomes(queue)) or is_behind
+
+        # Forget the expired deduplication ids.
         ids = queue.message_ids.overdue(now_ms, IDS_MAX)
         if ids:
             yield cmd.ForgetIds(queue.id, tuple(ids))
         return is_behind or len(ids) == IDS_MAX
 
     def _forget_arrays(self, queue: Queue) -> Generator[Command, None, bool]:
-        """Yield a command that forgets some expired arrays, and return whether there may be more."""
+        """Yield a command that forgets some expired job arrays, and return whether there may be more.
+
+        The command also continues to end the arrays whose jobs were purged. The jobs of the forgotten arrays are marked
+        for review, so that their outcomes are forgotten too.
+        """
         arrays = queue.arrays
-        until_ms = self._parents.since_ms
+        until_ms = self._parents.since_ms  # The latest time for which the dependencies between jobs are known.
         # Arrays of acked messages have no outcomes to keep. But a paused queue may be about to import the outcomes.
         if queue.paused or any(queue.outcomes.counts.totals.values()):
             until_ms -= queue.options.result_ttl_ms
-        expired = {id: arrays[id].jobs for id in arrays.find_ended_by(until_ms, ARRAYS_MAX)[0]}
+        expired_ids = arrays.find_ended_by(until_ms, ARRAYS_MAX)[0]
+        expired = {id: arrays[id].jobs for id in expired_ids}
         if not expired and not arrays.purged:
             return False
 
@@ -505,6 +551,7 @@ class RetentionScan:
         is_behind = bool(arrays.purged) or len(expired) == ARRAYS_MAX
         for id, jobs in expired.items():
             if (remainder := arrays.get(id)) is not None:
+                # The command has forgotten only a portion of this array. Review just the ranges that it has reached.
                 jobs = jobs[: len(jobs) - len(remainder.jobs) + 1]
                 is_behind = True
             if queue.id in self._retained:
@@ -513,12 +560,17 @@ class RetentionScan:
         return is_behind
 
     def _forget_outcomes(self, queue: Queue) -> Generator[Command, None, bool]:
-        """Yield commands that forget the outcomes that have newly expired, and return whether there may be more."""
+        """Yield commands that forget the outcomes that have newly expired, and return whether there may be more.
+
+        A step consists of the outcomes of the jobs that one log entry finished. If outcomes are still needed,
+        `_retained` records how far the scan has come, so that it does not examine them again.
+        """
         retained = self._retained.get(queue.id) or RetainedOutcomes(self._start_ms + REVIEW_MS)
         expired: list[Outcome] = []
         last_index = retained.index
         steps = 0
 
+        # Collect the oldest steps whose TTL has passed.
         for step_index, step in islice(queue.outcomes.after(retained.index), STEPS_MAX):
             # Imported outcomes share a log entry but can have different finish times.
             ended_ms = max([outcome.stamp_ms for outcome in step], default=0)
@@ -531,10 +583,12 @@ class RetentionScan:
         if not steps:
             return False
         unneeded = self._select_unneeded(queue, expired, retained)
+        # If no outcome has to be kept, now or from earlier scans, one command forgets all of these steps.
         if not retained.index and unneeded.total == sum([outcome.count for outcome in expired]):
             yield cmd.ForgetOutcomes(queue.name, last_index)
             return steps == STEPS_MAX
 
+        # Otherwise forget the unneeded jobs range by range, and move on only when all of them are forgotten.
         if (yield from self._forget(queue, unneeded)):
             return True
         retained.index = last_index
@@ -543,23 +597,31 @@ class RetentionScan:
 
     def _review(self, queue: Queue, retained: RetainedOutcomes) -> Generator[Command, None, bool]:
         """Yield commands that forget outcomes which were kept beyond their TTL. Return whether there may be more."""
-        if next(queue.outcomes.steps_after(0), (NEVER_MS,))[0] > retained.index:
+        # Stop reviewing this queue once no outcome up to the log entry `retained.index` is left.
+        oldest_index = next(queue.outcomes.steps_after(0), (NEVER_MS,))[0]
+        if oldest_index > retained.index:
             del self._retained[queue.id]
             return False
+
+        # When the next review is due, all jobs that were still needed last time are checked again.
         if not retained.to_review and self._start_ms >= retained.review_ms:
             retained.to_review, retained.needed, retained.review_ms = (
                 retained.needed,
                 RangeSet(),
                 self._start_ms + REVIEW_MS,
             )
-        if not (ranges := [*islice(retained.to_review, STEPS_MAX)]):
+        ranges = [*islice(retained.to_review, STEPS_MAX)]
+        if not ranges:
             return False
 
+        # Check a limited number of outcomes. Once all the unneeded ones are forgotten, remove the checked jobs from
+        # `to_review`.
         outcomes = [*islice((outcome for jobs in ranges for outcome in queue.outcomes.between(*jobs)), STEPS_MAX)]
         unneeded = self._select_unneeded(
             queue, [outcome for outcome in outcomes if outcome.entry_index <= retained.index], retained
         )
-        if not (yield from self._forget(queue, unneeded)):
+        has_more = yield from self._forget(queue, unneeded)
+        if not has_more:
             retained.to_review.cut_below(
                 outcomes[-1].first + outcomes[-1].count if len(outcomes) == STEPS_MAX else ranges[-1][1]
             )
@@ -578,7 +640,7 @@ class RetentionScan:
             # The TTL may have been raised since the scan passed this outcome.
             is_expired = outcome.stamp_ms + queue.options.result_ttl_ms <= self._parents.since_ms
             for first, end, arrays in queue.arrays.along(outcome.first, outcome.first + outcome.count):
-                if not arrays:
+                if not arrays:  # The jobs of an array are skipped here, and reviewed when the array expires.
                     if is_expired:
                         for free_range in self._find_unneeded_ranges(queue, outcome.part(first, end)):
                             unneeded.add(*free_range)
@@ -590,14 +652,18 @@ class RetentionScan:
         """Yield the ranges of jobs in `outcome` that neither a dependent job nor a dead letter still needs."""
         first = outcome.first
         end = outcome.first + outcome.count
+        # Leave out the jobs that other jobs depend on. Both `children` and `_parents` know of such jobs, and `gaps`
+        # returns the ranges that are not in a set.
         parents = self._parents.ranges.get(queue.name)
         free_ranges = self.state.children.find_needed(queue, first, end).gaps(first, end)
         if parents is not None:
             free_ranges = (part for jobs in free_ranges for part in parents.gaps(*jobs))
 
-        if outcome.status != JobStatus.DEAD or outcome.dead_offset < 0:
+        if outcome.status != JobStatus.DEAD or outcome.dead_offset < 0:  # These jobs have no dead letters.
             yield from free_ranges
             return
+
+        # Check dead jobs one by one. Adding `dead_shift` to a job's offset gives its offset in the dead-letter queue.
         dead_shift = outcome.dead_offset - first
         offsets = (offset for start, stop in free_ranges for offset in range(start, stop))
         yield from (

@@ -100,6 +100,11 @@ class Turn:
 
 
 class Node:
+    """One node of the cluster.
+
+    It combines Raft, the state machine and the request handlers; see the module's docstring.
+    """
+
     def __init__(
         self,
         state_machine: StateMachine,
@@ -118,7 +123,7 @@ class Node:
         self.calendar = calendar or Calendar()
         self.counters = counters or Counters()
         self.wall_ahead_ms = 0  # How far the wall clock is ahead of `now_ms`.
-        self._log_time = LogTime()
+        self._log_time = LogTime()  # Converts `now_ms` to the time scale of the log's timestamps.
         self.checkpoint_policy = CheckpointPolicy(raft.log, state_machine.state.applied, now_ms)
 
         self.floor_max = 1 << 62  # Log entries above this index are kept for a node that is receiving a snapshot.
@@ -144,16 +149,22 @@ class Node:
         self.errors = InternalErrors(disk.fatal)
         self.job_figures = JobFigures()
         self._make_parts(state_machine, disk, limits, now_ms, AccessTable())
+        # Thinning removes the message bodies that are no longer needed from stored log entries.
         self.thinning = Thinning(self.context, now_ms)
 
     def _make_parts(
         self, state_machine: StateMachine, disk: Disk, limits: Limits, now_ms: int, access: AccessTable
     ) -> None:
-        """Create the components that depend on the state machine. `access` is passed to `RequestHandler`."""
+        """Create the components that depend on the state machine, replacing any earlier ones.
+
+        This runs at the start, after a `reset`, and when the node becomes the primary. `access` is the table of users
+        that `RequestHandler` last processed.
+        """
         surroundings = self.surroundings
+        # The job statistics outlive the state machine. They skip the entries that are already in the log.
         state_machine.state.job_figures = self.job_figures
         self.job_figures.after = self.raft.log.last
-        log_ms = now_ms + self._log_time.ahead_ms
+        log_ms = now_ms + self._log_time.ahead_ms  # The current time on the scale of the log's timestamps.
 
         applier = Applier(state_machine, self.raft, disk, self.errors, self._with_configured)
         self.context = TurnContext(applier, self.raft, disk, limits, surroundings, self.counters, self.errors, log_ms)
@@ -183,15 +194,17 @@ class Node:
         )
 
     def _with_configured(self, logged: dict[int, Address], applied: int) -> dict[int, Address]:
-        """Merge the node addresses from the log with the addresses from the configuration.
+        """Return the address of each node, merged from the log and the configuration.
 
-        Configured addresses apply until the first membership change. Configured keys apply as long as the log has no
-        keys, which happens if the cluster was created without them.
+        `logged` has the addresses in the log as of the entry `applied`. Configured addresses apply until the first
+        membership change. Configured keys apply as long as the log has no keys, which happens if the cluster was
+        created without them.
         """
         if not self.raft.log.last:
             logged = {}  # The log is still empty, so an address that was wrong at the first start can be corrected.
         members = self.raft.members_at(applied).everyone  # The configuration may list a node that has not joined yet.
         configured = {node: address for node, address in self.surroundings.addresses.items() if node in members}
+        # A logged address wins over a configured one, but gets the configured key if it has none.
         return {
             node: address if address.key or node not in configured else address._replace(key=configured[node].key)
             for node, address in (configured | logged).items()
@@ -208,14 +221,17 @@ class Node:
         self.thinning = Thinning(self.context, now_ms)
 
     def admits_copy(self, index: int, thinned_at: int) -> bool:
-        """Return whether a copy from another node may replace a damaged entry now, and if so, prepare for that.
+        """Return whether a copy from another node may replace the damaged log entry `index`, and if so, prepare for it.
 
-        A copy that was thinned for the checkpoint at `thinned_at` must wait until no restart can bring back an earlier
-        state, or make this node replicate the entry.
+        A *thinned* copy lacks the message bodies that were no longer needed in the checkpoint at the index
+        `thinned_at`, which is 0 for a complete copy. A thinned copy must wait until no restart can bring back an
+        earlier state, or make this node replicate the entry.
         """
         if thinned_at and (self.thinning.applied < thinned_at or self.thinning.floor < index):
+            # Ask for a checkpoint soon if the state has come far enough for that to help.
             self.checkpoint_policy.is_overdue |= self.context.state.applied >= thinned_at
             return False
+        # Drop the cached payload of the entry, and make thinning start a new scan.
         self.context.payload.forget(index)
         self.thinning.scan(self.context.clock_ms)
         return True
@@ -322,18 +338,25 @@ class Node:
         self.context.begin(now_ms, log_ms, wall_ms, now_ms - self.primary_contact_ms, self.outbox.held_bytes)
 
     def _turn_as_primary(self, now_ms: int, received: Sequence[Message], lost: Sequence[bytes]) -> None:
-        """Handle the requests, propose the commands that are due, and answer waiting requests."""
+        """Handle the requests, propose the commands that are due, and answer waiting requests.
+
+        The first call after an election also makes this node act as the primary. `lost` lists the connections to which
+        the previous turn's replies could not be sent.
+        """
         if not self._primary_term and (self.raft.transferee or not self._become_primary(now_ms)):
             self._turn_as_replica(received, may_answer=False)
             return
 
         context = self.context
         raft = self.raft
+        # While the primary role is being handed to another node (the transferee), nothing new is proposed.
         if self.requests.transfer_target and not raft.transferee:
             self._begin_transfer(now_ms)
         if raft.transferee:
             return
 
+        # Propose the commands that must precede the requests. After one has failed because of a bug, none is proposed
+        # until `resume_ms`.
         may_propose = context.now_ms >= self.housekeeping.resume_ms
         offset_ms = context.wall_ms - context.now_ms
         is_clock_steady = -CLOCK_STEP_MS <= offset_ms - context.state.clock.offset_ms <= CLOCK_STEP_MS
@@ -347,8 +370,10 @@ class Node:
             # Create the admin user before handling requests, so that no request is served without authentication.
             self._add_first_user(self.first_user)
         if may_propose and self.declared.term != self._primary_term:
+            # Once per term, create the queues that the configuration declares.
             self.declared.create_missing(context)
 
+        # Handle the requests. If the storage is full and another node has room, hand the primary role to that node.
         if lost:
             self.blocking.release_undelivered(lost, context.last_deliveries)
         if received:
@@ -357,7 +382,7 @@ class Node:
             self.requests.transfer_target = context.cluster_room.successor
 
         # No lease may expire before a new primary's first commit, because clients could not extend their leases while
-        # there was no primary (rule 10).
+        # there was no primary. The tests call this "rule 10".
         if may_propose and raft.has_committed and not self._awaits_commit:
             try:
                 self._propose_due(now_ms)
@@ -384,12 +409,12 @@ class Node:
             self._propose(cmd.SetProtocol(protocol))
 
     def _propose(self, command: cmd.Command, act: Act | None = None) -> bool:
-        """Propose a command that no client has requested.
+        """Propose a command that no client has requested, and return whether that worked. `act` is its audit record.
 
-        Returns False if it fails because of a bug; it is retried later.
+        If the command fails because of a bug, housekeeping pauses briefly, and the command is retried later.
         """
         try:
-            self.context.propose(0, 0, command, act=act)
+            self.context.propose(0, 0, command, act=act)  # The command has no session and no sequence number.
         except InternalError:  # `propose` has already counted and logged the error.
             self.housekeeping.resume_ms = self.context.now_ms + RESUME_MS
             return False
@@ -420,6 +445,7 @@ class Node:
     def _propose_due(self, now_ms: int) -> None:
         """Propose the time-driven commands that are due, such as lease expiries, schedules and audit summaries."""
         context = self.context
+        # If there are users, write the summed-up audit records, such as the counts of refused requests.
         if context.state.access.realm and context.now_ms >= self.requests.recorder.due_ms:
             self.requests.recorder.write_sums()
         if context.applier.rebuilt:
@@ -429,15 +455,18 @@ class Node:
             # to replay.
             self.checkpoint_policy.is_overdue = True
 
+        # The node's own commands are proposed with 0 as the session and the sequence number.
         if self.raft.peers and (promotion := self._plan_promotion(now_ms)) is not None:
             context.propose(0, 0, promotion)
 
         commands = self.housekeeping.due_commands(
             context.now_ms, context.limits.session_timeout_ms, context.disk.spare_bytes
         )
+        # `child_care` cleans up after jobs that depend on other jobs.
         if child_care.has_work(context.state):
             commands = chain(child_care.due_commands(context), commands)
-        # The pools of a private broker end with it, and this run may be too short for their timeout.
+        # A private broker, which serves a single program, has `files`. Its pools end with it, and this run may be too
+        # short for their timeout.
         for command in chain(self.housekeeping.lose_earlier_pools(), commands) if self.surroundings.files else commands:
             if self.housekeeping.is_failed(command, context.now_ms):
                 continue
@@ -466,6 +495,7 @@ class Node:
         log = self.raft.log
         applier = self.context.applier
         given_up: list[int] = []
+        # If an entry cannot be applied, let another voter try as the primary. When all have tried, skip the entry.
         while state.applied < log.last:
             applier.apply(log.entries(state.applied + 1, APPLY_BYTES), log.last, now_ms)
             self._discard_primary_work()
@@ -475,13 +505,14 @@ class Node:
                 given_up.append(applier.failed.index)
                 applier.give_up(applier.failed)
 
+        # Start the term with new components, and record when it began.
         self._log_time.begin(state, now_ms, now_ms + self.wall_ahead_ms)
         context = self.context
         self._make_parts(context.state_machine, context.disk, context.limits, now_ms, self.requests.access)
         self._begin_turn(now_ms)
         self._primary_term = self.raft.term
         state.term_ms = self.context.now_ms
-        state.firsts_of_term = {}
+        state.firsts_of_term = {}  # The first offset that each queue uses in this term.
 
         if given_up:
             self.context.propose(0, 0, cmd.SkipEntries(tuple(given_up)))
@@ -508,6 +539,7 @@ class Node:
         self._primary_term = 0
         self._awaits_commit = False
         self.requests.transfer_target = 0
+        # Refuse both the requests whose replies are in the outbox and the requests that are still waiting.
         unsent = [(route, wire.parse_reply(frames).sequence) for route, frames in self.outbox.discard()]
         for route, sequence in unsent + self.blocking.drain():
             self.context.refuse(route, sequence, self.about_node.not_primary_error())
@@ -544,17 +576,20 @@ class Node:
         policy = self.checkpoint_policy
         max_wait_ms = WAIT_MAX_MS
         if self.thinning.is_busy:
+            # Thinning, which removes unneeded message bodies from the log, works in small steps.
             max_wait_ms = min(max_wait_ms, self.thinning.next_ms() - now_ms)
 
         if policy.finished or (policy.requested and not self._awaits_commit):
-            return 0
+            return 0  # A client's request for a checkpoint can be answered or started now.
         if not self._primary_term:
+            # A replica sleeps until Raft's next deadline, or until it tries again to apply an entry that has failed.
             failed = self.context.applier.failed
             if failed is None and log.applied < log.commit:
                 return 0  # Committed entries are still waiting to be applied, so do not sleep.
             next_ms = raft.next_ms() if failed is None else min(raft.next_ms(), failed.retry_ms)
             return max(0, min(next_ms - now_ms, max_wait_ms))
 
+        # `revoked` has pairs of (log index, connection), oldest first.
         if self.requests.revoked and self.requests.revoked[0][0] <= log.commit:
             return 0  # Connections with revoked keys are ready to be closed, so do not sleep.
         if self._awaits_commit and self.context.state.applied <= log.commit:
@@ -562,8 +597,9 @@ class Node:
             # requests are paused until then.
             return 0
         if self.blocking.has_more and self.outbox.held_bytes < REPLY_BYTES_MAX:
-            return 0
+            return 0  # More waiting requests can be served.
 
+        # Otherwise sleep until the earliest deadline. `due_ms` is in the log's time, so it has to be converted.
         due_ms = self.housekeeping.next_due_ms()
         if (deadline_ms := self.blocking.waiting.next_deadline_ms()) is not None and deadline_ms < due_ms:
             due_ms = deadline_ms
@@ -591,9 +627,11 @@ class Node:
             # Postponed requests will be counted when they are passed in again.
             self.counters.heard -= len(self._postponed)
 
+        # Give Raft what it sends along with its messages, and collect what it has to write, send and apply.
         raft.stamp_ms = context.now_ms
         raft.newer_protocol = PROTOCOL if state.protocol < PROTOCOL else 0
         applier = context.applier
+        # When its delay has passed, an entry that could not be applied gets another try.
         if applier.failed is not None and now_ms >= applier.failed.retry_ms:
             applier.failed = None
         if self._awaits_commit and state.applied <= raft.log.commit:
@@ -612,6 +650,7 @@ class Node:
             # command.
             self.requests.follow_access(is_primary=False)
 
+        # Do the work on storage. Thinning removes unneeded message bodies from stored log entries.
         if context.payload.large:
             context.payload.expire(now_ms)
         thinned = self.thinning.step(context, ready.entries, now_ms) if self.thinning.is_busy else ()
@@ -627,6 +666,7 @@ class Node:
             self.about_node.crash, deposed, self.requests.take_revoked() if self.requests.revoked else [],
             may_reply_first=bool(self._primary_term and raft.peers) and not raft.is_alone,
         )  # fmt: skip
+        # If only replies follow the write, and they need not wait for it, the flush may overlap with the next turn.
         needs_disk = is_last or turn.peer_messages or turn.snapshot_targets
         if turn.may_reply_first and not needs_disk:
             turn.writes, turn.may_flush_later = self.overlap.plan(writes)
@@ -643,10 +683,10 @@ class Node:
         return released
 
     def _take_checkpoint(self, now_ms: int, is_last: bool) -> checkpoint.Checkpoint | None:
-        """Make a checkpoint if one is due.
+        """Make and return a checkpoint if one is due, or if this is the last turn before a shutdown.
 
-        Call this last in a loop iteration, because afterwards the state machine expects to find the checkpoint's rows
-        on disk.
+        Returns None if none is due, if it has to wait for a commit (`_awaits_commit`), or if it fails. Call this last
+        in a loop iteration, because afterwards the state machine expects to find the checkpoint's rows on disk.
         """
         context = self.context
         limits = self.context.limits
@@ -658,7 +698,9 @@ class Node:
             0 if context.full else context.room_bytes,
         )  # fmt: skip
 
-        if not (((is_due or is_last) and now_ms >= policy.retry_ms) or policy.requested):
+        # A checkpoint that a client has requested does not wait for the retry delay after a failure.
+        is_wanted = ((is_due or is_last) and now_ms >= policy.retry_ms) or policy.requested
+        if not is_wanted:
             self._awaits_commit = False
             return None
         if state.applied > raft.log.commit:  # A checkpoint must not contain entries that may never be committed.
@@ -678,13 +720,17 @@ class Node:
             context.applier.rebuild(state.applied, raft.log.commit)
             return None
 
+        # The log entries up to the new floor are deleted with this checkpoint.
         raft.log.raise_floor(consensus.floor)
         policy.record_checkpoint(new_checkpoint, raft.is_alone, self.floor_max, now_ms)
         self.thinning.on_checkpoint(context, new_checkpoint, now_ms)
         return new_checkpoint
 
     def _plan_consensus(self) -> checkpoint.Consensus:
-        """Choose how far to delete the log, and return that index with the term and members for a restart."""
+        """Choose the floor, the index up to which the log is deleted.
+
+        Return it with the term and members for a restart.
+        """
         raft = self.raft
         log = self.raft.log
         applied = self.context.state.applied
@@ -694,6 +740,7 @@ class Node:
 
         term = log.term_at(floor)
         assert term is not None, floor
+        # Each membership change starts with its log index. Keep the one in force at the floor, and all applied later.
         up_to_floor = [change for change in raft.member_history if change[0] <= floor]
         above_floor = [change for change in raft.member_history if floor < change[0] <= applied]
         return checkpoint.Consensus(floor, term, up_to_floor[-1:] + above_floor)

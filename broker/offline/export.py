@@ -90,6 +90,11 @@ class Reader:
     """Produces export records from the storage of a stopped node."""
 
     def __init__(self, store: Store, files: ValueFiles | None = None) -> None:
+        """Load the last checkpoint, and apply all later log entries. Raises StartError if one cannot be applied.
+
+        `files` reads the large values that are stored as files.
+        """
+        # Recover the data as if it belonged to a cluster that consists only of node 1.
         start = recover(store, Members((1,)), CACHE_BYTES, None)
         self.state = start.state_machine.state
         for entry in store.replay(self.state.applied):
@@ -106,11 +111,12 @@ class Reader:
         while self.state.parent_ends:
             resolve_dependencies(self.state)
 
+        # The reader needs a Raft object only for its log, so the timing, the random numbers and the time are arbitrary.
         self.payloads = PayloadReader(
             start.raft(1, Timing(), Random(0), 0), store.payload, self.state, 0, None if files is None else files.read
         )
         self.now_ms = self.state.stamp_ms
-        self.to_wall_ms = self.state.clock.at
+        self.to_wall_ms = self.state.clock.at  # Converts a timestamp of the log to wall-clock time.
 
     def records(self) -> Iterator[Record]:
         count = 0
@@ -120,19 +126,25 @@ class Reader:
         yield {"end": count}
 
     def _export_all(self) -> Iterator[Record]:
+        """Yield all records except the final count.
+
+        These are the header, the users, the queues, tables and schedules to create, and then their contents.
+        """
         yield {
             "penstock": "export", "format": FORMAT, "version": VERSION,
             "at_ms": self.to_wall_ms(self.now_ms), "id": token_hex(8), "left_behind": self._describe_omissions(),
         }  # fmt: skip
         yield from self._export_users()
 
+        # Create all queues, tables and schedules. Queues that are bound to a lease would end with it, and are left out.
         queues = [queue for _, queue in sorted(self.state.queues.items()) if queue.id not in self.state.bound_queues]
         for queue in queues:
-            recorded = {name: getattr(queue.options, name) for name in sorted(queue.set_options)}
+            # Options that were set explicitly are exported even if they have their default value.
+            explicit_options = {name: getattr(queue.options, name) for name in sorted(queue.set_options)}
             yield {
                 "create": queue.kind,
                 "name": queue.name,
-                "options": _non_default_options(queue.options, queue.kind) | recorded,
+                "options": _non_default_options(queue.options, queue.kind) | explicit_options,
             } | _non_empty(
                 paused=queue.paused,
                 arrays=self._describe_arrays(queue),
@@ -145,6 +157,7 @@ class Reader:
         for name in sorted(self.state.schedules.by_name):
             yield {"create": "schedule", "name": name}
 
+        # Export the contents.
         yield from self._export_values()
         for queue in queues:
             if queue.kind == QUEUE:
@@ -154,7 +167,8 @@ class Reader:
 
         yield from self._export_rows()
         yield from self._export_answers()
-        yield from self._export_pools(names := {queue.id: queue.name for queue in queues})
+        names = {queue.id: queue.name for queue in queues}
+        yield from self._export_pools(names)
         for queue in queues:
             for task, options in queue.task_options.items():
                 yield {"task": task, "queue": queue.name, "options": options}
@@ -162,9 +176,10 @@ class Reader:
         yield from self._export_schedules()
 
     def _describe_omissions(self) -> list[str]:
-        """Describe what this broker has and an export lacks."""
+        """Return a description of each kind of data that this broker has, but that an export cannot carry."""
         state = self.state
         groups = (group for _, queue in state.queues.items() if queue.kind != QUEUE for group in queue.groups.values())
+        # Map each description to a value that is true if the broker has such data.
         omissions = {
             "passwords, logins and tokens": state.access.keys,
             "the audit log, and who owns queues, tables and schedules": state.access.realm,
@@ -191,20 +206,23 @@ class Reader:
             yield {"pool": [*ended[:-1], [(names[id], task) for id, task in period.defaults if id in names]]}
 
     def _export_notices(self, names: Mapping[int, str]) -> Iterator[Record]:
-        """Yield the watches and the unsent notices, oldest first."""
+        """Yield the watches and the unsent notices, oldest first.
+
+        A watch is a user's request to be sent a notice when jobs finish or die. `names` has the exported queues by id,
+        and the watches of other queues are left out.
+        """
         if (table := self.state.tables.get(NOTICES)) is None:
             return
         for key, row in sorted(table.scan("", ""), key=lambda item: item[1].created):
             if key.startswith(OUTBOX):
-                if (tried := table.get_stored(tried_key := TRIED + key.removeprefix(OUTBOX))) is not None:
-                    yield {
-                        "notice": tried_key,
-                        "body": tried.value,
-                    }  # It says which recipients already have the notice.
+                # The TRIED row says which recipients already have the notice.
+                tried_key = TRIED + key.removeprefix(OUTBOX)
+                if (tried := table.get_stored(tried_key)) is not None:
+                    yield {"notice": tried_key, "body": tried.value}
                 yield {"notice": key, "body": row.value}
             elif key.startswith(WATCHES) and (fields := unpack(row.value)).pop("id") in names:
                 queue = self.state.queues[fields.pop("queue")]
-                owner = key.split("/")[1]
+                owner = key.split("/")[1]  # The key has the user's id after its prefix.
                 if "dead" in fields:  # The new queue counts its dead jobs from 0.
                     fields["dead"] -= queue.groups[""].dead
                 yield {
@@ -224,6 +242,7 @@ class Reader:
     def _export_values(self) -> Iterator[Record]:
         """Yield the parts of the large values that jobs hold, before those jobs. Raises StartError."""
         for id, value in self.state.values.all():
+            # The range is empty, and so skips the value, unless the value is complete and some log entry holds it.
             for start in range(0, value.size if value.holders and value.stored == value.size else 0, PART_BYTES):
                 try:
                     _, part = self.payloads.value(id, start, PART_BYTES)
@@ -231,8 +250,8 @@ class Reader:
                     raise StartError(
                         f"the file of the large value {id} is missing", "export a backup, or prune the study first"
                     ) from None
-                claim = _non_empty(code=value.is_code, queues=list(value.queues))
-                yield {"part": id, "size": value.size, "start": start, **claim, "body": part}
+                optional_fields = _non_empty(code=value.is_code, queues=list(value.queues))
+                yield {"part": id, "size": value.size, "start": start, **optional_fields, "body": part}
 
     def _user_name(self, user_id: int) -> str | None:
         """Return the name of a user, or None if the user has been removed."""
@@ -243,11 +262,13 @@ class Reader:
 
     def _export_queue(self, queue: Queue) -> Iterator[Record]:
         """Yield a queue's known jobs in offset order, then their histories, saved values and deduplication ids."""
-        group = queue.groups[""]
+        group = queue.groups[""]  # A queue has a single consumer group, whose name is "".
+        # Merge the unfinished jobs and the outcomes of finished jobs by their first offsets. Fresh jobs were never
+        # delivered, so their attempts, failures and priority are 0.
         fresh = (PendingRange(first, end, 0, 0, 0, READY, NEVER) for first, end in group.fresh(queue.next))
-        live = merge(self._merge_leased_and_pending(queue, group), fresh)
+        unfinished = merge(self._merge_leased_and_pending(queue, group), fresh)
         parts: Iterator[tuple[int, PendingRange | Outcome]] = merge(
-            ((item.first, item) for item in live),
+            ((item.first, item) for item in unfinished),
             ((outcome.first, outcome) for outcome in queue.outcomes.between(0)),
             key=itemgetter(0),
         )
@@ -255,6 +276,7 @@ class Reader:
         offset = queue.first_known()
         defaults = DefaultTasks(self.state, queue)
 
+        # `offset` is the end of what has been exported. The jobs in the gap before the next part have been forgotten.
         for first, part in parts:
             yield from self._export_forgotten(queue, offset, first)
             if isinstance(part, Outcome):
@@ -266,6 +288,7 @@ class Reader:
         yield from self._export_forgotten(queue, offset, queue.next)
         yield {"end_of": queue.name, "next": queue.next}
 
+        # Acked jobs are done, but have no stored outcome.
         for first, end in queue.outcomes.acked:
             yield {"acked": f"{queue.name}/{first}", "count": end - first}
         for record in queue.job_records.all():
@@ -285,16 +308,19 @@ class Reader:
             {
                 "jobs": [[first, end - first] for first, end in array.jobs],
                 "ended_ms": 0 if array.unfinished else self.to_wall_ms(array.ended_ms),
-                **({"max_dead": array.lives} if array.lives else {}),
+                **({"max_dead": array.lives} if array.lives else {}),  # How many more of its jobs may die.
             }
             for array in queue.arrays.all()
         ]
 
     def _export_topic(self, topic: Queue) -> Iterator[Record]:
+        """Yield a topic's messages, and then the progress of each of its consumer groups."""
         for part in topic.extents.between(topic.trimmed, topic.next):
             yield from self._export_messages(topic, *part)
         yield {"end_of": topic.name, "next": topic.next}
         for name, group in sorted(topic.groups.items()):
+            # Everything below the group's floor is finished. Above it, `done` has the finished ranges as [first,
+            # count], and `tried` has the leased and pending ranges.
             done = [[first, end - first] for first, end in islice(group.ended, RANGES_MAX)]
             tried = [
                 [item.first, item.end - item.first, item.attempt, item.failures, self._due_ms(item.due_ms)]
@@ -314,16 +340,19 @@ class Reader:
         return merge((PendingRange(*span, 0, READY, NEVER) for span in spans), group.pending.ranges())
 
     def _export_unfinished(self, queue: Queue, item: PendingRange, batches: list[int]) -> Iterator[Record]:
-        """Yield the export records of the unfinished jobs in `item`.
+        """Yield the export records of the unfinished jobs in `item`, with their delivery counts and parent jobs.
 
-        `batches` holds the first offsets of the batches that wait for parent jobs.
+        `batches` holds the sorted first offsets of the batches that wait for parent jobs.
         """
         due_ms = item.due_ms
         for extent, first, end in queue.extents.between(item.first, item.end):
+            # `after` lists the parents as (queue, first offset, count), and `deleted_parents` the names of their
+            # deleted queues. Incarnations tell a parent's queue from a later queue with the same name.
             after = (extent.properties or {}).get("after", ())
             deleted_parents = self.state.queues.find_deleted_parents(extent.properties)
             wait_fields = _non_empty(incarnations=(extent.properties or {}).get(INCARNATIONS))
             if item.due_ms == AWAITING_PARENTS:
+                # Find the batch that contains these jobs. It is the last one that starts at or before `first`.
                 batch = queue.waiting_batches.values[(batches[bisect_right(batches, first) - 1],)]
                 due_ms = batch.due_ms
                 wait_fields |= {
@@ -356,23 +385,25 @@ class Reader:
         return self.to_wall_ms(stamp_ms) if stamp_ms > self.now_ms else 0
 
     def _export_messages(self, queue: Queue, extent: Extent, start: int, end: int) -> Iterator[Record]:
+        """Yield a record for each of the messages [start, end), which all belong to the batch `extent`."""
         properties = extent.properties or {}
-        shift = start - extent.first
+        shift = start - extent.first  # The position of the first of these messages within the batch.
         bodies, headers = self.payloads.messages(extent.entry_index, extent.start + shift, end - start)
         ids = properties.get("ids", ())
-        shared = _non_empty(
+        shared_fields = _non_empty(
             at_ms=self.to_wall_ms(extent.stamp_ms), expires_ms=self.to_wall_ms(properties.get("expires_ms", 0)),
             options={name: value for name, value in properties.items() if name not in OMITTED_PROPERTIES},
             on_failure=properties.get("on_failure"),
         )  # fmt: skip
 
+        # Look up the submitter only once for each run of messages that share it.
         submitter_end = start
         submitter = dict[str, Any]()
         for index, body in enumerate(bodies):
             if start + index >= submitter_end:
                 submitter, submitter_end = self._submitter(queue, start + index, end)
             yield {
-                "message": f"{queue.name}/{start + index}", "body": body, **shared, **submitter,
+                "message": f"{queue.name}/{start + index}", "body": body, **shared_fields, **submitter,
                 **_non_empty(
                     headers=_filter_client_headers(headers[index] if headers else None),
                     added=headers_at(extent.extra_headers or {}, shift + index),
@@ -402,7 +433,7 @@ class Reader:
             yield {"ended": f"{queue.name}/{start}", "count": stop - start, **origin}
 
     def _export_finished(self, queue: Queue, outcome: Outcome, task: str | None) -> Iterator[Record]:
-        """Yield the records of finished jobs. Each job with its own result gets a separate record.
+        """Yield the records of the finished jobs of an outcome. Each job with its own result gets a separate record.
 
         `task` is exported for jobs that name no task, because the history of pools has a limited length.
         """
@@ -412,21 +443,23 @@ class Reader:
             ended_ms=self.to_wall_ms(outcome.stamp_ms), owner=outcome.owner, task=task,
         )  # fmt: skip
         for first, stop, origin in self._split_by_origin(queue, outcome.first, outcome.first + outcome.count):
+            # Read the bodies. There are none (`start` is -1), one result for each job, or one result or error for all
+            # jobs.
             part = outcome.part(first, stop)
             if part.start < 0:
-                count = 0
+                body_count = 0
             elif part.is_per_job:
-                count = part.count
+                body_count = part.count
             else:
-                count = 1
-            bodies = self.payloads.messages(part.entry_index, part.start, count)[0] if count else []
+                body_count = 1
+            bodies = self.payloads.messages(part.entry_index, part.start, body_count)[0] if body_count else []
 
             if part.is_per_job and bodies:
                 headers = build_export_headers(part, self.payloads)
                 for offset, body, header in zip(range(first, stop), bodies, headers, strict=True):
                     fields = _non_empty(headers=header, runs=slice_runs(part.runs, offset, offset + 1))
                     yield {"ended": f"{queue.name}/{offset}", **shared, **origin, **fields, "body": body}
-            elif part.message is not None:
+            elif part.message is not None:  # The outcome of cancelled jobs refers to their messages.
                 yield from self._export_cancelled(queue, part, shared | origin)
             else:
                 record = {"ended": f"{queue.name}/{first}", "count": part.count, **shared, **origin}
@@ -447,6 +480,7 @@ class Reader:
             offset = outcome.first + index
             header = _filter_client_headers(headers[index] if headers else None)
             if scheduled_jobs and (scheduled := scheduled_jobs.find(offset, None, outcome)):
+                # A job that a schedule has created keeps the schedule and its due time in a header.
                 header[SCHEDULED] = scheduled.format_header()
             fields = {"kept": properties or {}, "headers": header, "body": body}
             yield {"ended": f"{queue.name}/{offset}", **shared, **fields}
@@ -456,6 +490,9 @@ class Reader:
         to_wall_ms = self.to_wall_ms
         progress = record.progress
         start = record.start
+        # Convert all times to wall-clock time. A failure starts with its two times, `progress` is (fraction, text,
+        # time), and `start` is (attempt, time). `saved[:2]` is the offset and the names of the saved values. `again`
+        # says where the job was retried.
         failures = [
             [to_wall_ms(failure.at_ms), to_wall_ms(failure.leased_ms), *failure[2:]] for failure in record.failures
         ]
@@ -494,6 +531,8 @@ class Reader:
         table = self.state.tables.get(ONCE)
         if table is not None:
             for key, row in table.scan("", ""):
+                # The key is "<user id>/<idempotency key>". The id is 0 without users. Replies to removed users are left
+                # out.
                 user_id, _, id = key.partition("/")
                 user = self._user_name(int(user_id))
                 if not row.is_expired(self.now_ms) and (user is not None or user_id == "0"):
@@ -505,8 +544,10 @@ class Reader:
                     }
 
     def _export_schedules(self) -> Iterator[Record]:
+        """Yield a record for each schedule, with its timing and with the message that it submits."""
         for name, schedule in sorted(self.state.schedules.by_name.items()):
             info = schedule.info(self.state.clock, self.state.access)
+            # The log entry that added the schedule holds its message.
             (body,), headers = self.payloads.messages(schedule.entry_index, 0, 1)
             args = {key: info[key] for key in ("queue", "cron", "tz", "every_ms", "missed", "overlap") if info[key]}
             yield {

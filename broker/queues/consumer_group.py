@@ -13,6 +13,14 @@ offsets instead of a state for each message:
 A pull may ask for certain kinds of jobs (`kind_index.py`). It can then get messages from above the cursor, which are
 added to `skipped`.
 
+A *fresh* message is ready and has never been delivered. A *waiting* message is neither leased nor finished. In the
+methods, `next_offset` is the offset that the queue's next message will get, and `numbers` identifies the kinds of jobs
+that a pull accepts (None for all). An *extent* is a batch of consecutive messages in one log entry. A `PendingRange` is
+(first, end, attempt, failures, priority, due_ms, expires_ms).
+
+In a queue that is ordered by key, one message at a time *owns* a key. Later messages with that key are *set aside*:
+they wait in `pending` as BLOCKED until the owner has finished.
+
 The commands in `broker/commands/` move messages between these states: `grant` leases ready messages, `finish` finishes
 leased or waiting messages, and `pending.put` takes messages back.
 """
@@ -48,6 +56,8 @@ def delivery_order(item: PendingRange, fresh: int, clock: WallClock) -> tuple[in
     never delivered) come first, then delayed messages that are due, then all others by offset. For comparison, a
     message that was never delivered has the key (0, 2, 0, offset).
     """
+    # The key is (negated priority, stage, due time, offset). The stage is 0 for returned, 1 for delayed and 2 for other
+    # messages.
     if item.due_ms != READY:
         return -item.priority, 1, clock.stamp_ms(item.due_ms), item.first
     return -item.priority, 0 if item.priority or item.first < fresh else 2, 0, item.first
@@ -79,6 +89,7 @@ class Group:
         self, store: RowStore, queue_id: int, name: str, start: int, clock: WallClock, id: int = 0,
         keys: KeyOrder | None = None,
     ) -> None:  # fmt: skip
+        """Create a group that starts at the offset `start`. The module's docstring explains the offsets and ranges."""
         self.name = name
         self.id = id  # The group's id, which is never reused within a queue or topic.
         self.floor = start
@@ -93,8 +104,8 @@ class Group:
         self.suspects: Suspects | None = None
         self.leased = 0  # The number of leased messages.
         self.leased_by: dict[int, int] = {}  # The number of leased messages per user id. Empty if there are no users.
-        self.done = 0
-        self.dead = 0
+        self.done = 0  # The number of messages that have finished successfully.
+        self.dead = 0  # The number of messages that have died.
         # The time of the timer for this group's next delayed or expiring message. This is not replicated.
         self.timer_ms: int | None = None
         # The id of the user who created the group and may move or delete it, or 0 if there were no users.
@@ -130,6 +141,7 @@ class Group:
             return self._first_fresh(next_offset, numbers) < next_offset or pending.has_ready_of(now_ms, numbers)
         if pending.total and pending.has_ready(now_ms):
             return True
+        # Any unfinished message that is neither leased nor pending is fresh, and therefore ready.
         return self.count_unfinished(next_offset) > self.leased + pending.total
 
     def count_unfinished_by_kind(self, next_offset: int) -> Counter[int]:
@@ -138,7 +150,7 @@ class Group:
         The first call has to count all jobs. After that, the counts are kept up to date.
         """
         kinds = self.kinds
-        if len(kinds.names) == 1:
+        if len(kinds.names) == 1:  # All jobs are of the only kind, whose number is 0.
             return Counter({0: self.count_unfinished(next_offset)})
         if kinds.unfinished is None:
             kinds.unfinished = Counter(kinds.count(self.ended.gaps(self.floor, next_offset)))
@@ -169,6 +181,7 @@ class Group:
             candidates = self._skip_blocked(keys, candidates)
 
         least_count = 1  # A lease gets its first message, however large it is.
+        # Take from each range of candidates as many messages as the remaining count and size allow.
         for extent, start, stop, item in candidates:
             average_size = extent.size // extent.count or 1
             take_count = min(stop - start, count, max(size_max // average_size, least_count))
@@ -198,6 +211,7 @@ class Group:
 
         `item` is None if they are not in `pending`.
         """
+        # A fresh message starts its first attempt. A pending message starts its next attempt.
         if item is None:
             if self.cursor == first:  # This inlines `_skip_in_cursor`, since it runs for every range.
                 self.cursor = end
@@ -211,6 +225,7 @@ class Group:
             failures = item.failures
         self.leased += end - first
 
+        # Extend the previous piece if these messages continue it. A piece is an (extent, span) pair.
         if pieces and pieces[-1][0] is extent:
             last = pieces[-1][1]
             if last.end == first and last.attempt == attempt and last.failures == failures:
@@ -219,7 +234,10 @@ class Group:
         pieces.append((extent, Span(first, end, attempt, failures)))
 
     def _skip_blocked(self, keys: KeyOrder, candidates: Iterator[Candidate]) -> Iterator[Candidate]:
-        """Yield the candidates, except new messages whose key is in use. Those are set aside, a range at a time."""
+        """Yield the candidates, except fresh messages whose key is in use. Those are set aside, a range at a time.
+
+        Stops after `BLOCKED_MAX` ranges have been set aside.
+        """
         steps_left = BLOCKED_MAX
         for candidate in candidates:
             extent, start, stop, item = candidate
@@ -238,6 +256,7 @@ class Group:
             self._set_aside(offset, item, BLOCKED)
             return False
         if numbers is not None and self.kinds.number_at(offset) not in numbers:
+            # The pull does not accept this kind of job. The job keeps the key, and stays ready for another pull.
             self._set_aside(offset, item, READY)
             return False
         return True
@@ -252,17 +271,23 @@ class Group:
         return None if item.attempt or "after" in (extent.properties or ()) else extent.stamp_ms
 
     def _block(self, keys: KeyOrder, extent: Extent, start: int, stop: int) -> bool:
-        """If the key of the new message at `start` is in use, set aside the messages with that key from there on."""
+        """If another message owns the key of the fresh message at `start`, set it aside. Return whether it was.
+
+        The directly following messages with the same key, up to `stop`, are set aside with it.
+        """
         key = extent.key_of(start)
         end = start + 1
         if key is None or keys.owner_of(key) in (None, start):
             return False
 
+        # A blocked range never crosses a multiple of BLOCKED_RUN, so stop at the next multiple.
         stop = min(stop, (start | BLOCKED_RUN - 1) + 1)
         while end < stop and extent.key_of(end) == key:
             end += 1
+
         item = PendingRange(start, end, 0, 0, 0, BLOCKED, NEVER)
         previous = self.pending.at(start - 1)
+        # If the messages extend the previous blocked range, and all fields after the two offsets are equal, merge them.
         if keys.block(key, start, end) and previous is not None and previous[2:] == item[2:]:
             self.pending.remove(previous)
             item = item._replace(first=previous.first)
@@ -275,10 +300,12 @@ class Group:
         return self.keys is not None and (self.keys.ranges if joins_blocked else self.pending.blocked) >= BLOCKED_MAX
 
     def _chosen_candidates(self, extents: Extents, next_offset: int, now_ms: int, only: Ranges) -> Iterator[Candidate]:
-        """Like `_candidates`, but yield the ready messages among `only`."""
+        """Like `_candidates`, but yield the ready messages in `only`, whose ranges are (first offset, count)."""
         for first, count in only:
             end = min(first + count, next_offset)
             self.move_cursor(next_offset)
+            # Search again after each range, because the caller takes messages in between. `first` moves to the end of
+            # the range that was found.
             while (waiting := next(self.waiting_between(first, end), None)) is not None:
                 start, first, item = waiting
                 if item is None or self.pending.is_ready(item, now_ms):
@@ -293,13 +320,14 @@ class Group:
         """
         first = max(first, self.floor)
         while first < end:
+            # Find the end (`stop`) of the run of messages at `first`. They are finished, fresh, pending or leased.
             if (stop := self.ended.end_at(first) if self.ended.total else None) is None:
                 if first >= self.cursor and self.skipped.end_at(first) is None:
                     yield first, (stop := self._fresh_end(first, end, None)), None
                 elif self.pending.total and (item := self.pending.at(first)) is not None:
                     yield first, (stop := min(end, item.end)), item
                 else:
-                    stop = first + 1
+                    stop = first + 1  # The message is leased.
             first = stop
 
     def _candidates(
@@ -313,7 +341,9 @@ class Group:
         pending = self.pending
         kinds = self.kinds.numbers if numbers is None else numbers
         if pending.total:
-            for priority in filter(None, pending.priorities()):  # Priority 0 is interleaved with the new messages.
+            # Messages with a priority go first.
+            # Priority 0 is left out here, because it is interleaved with the fresh messages below.
+            for priority in filter(None, pending.priorities()):
                 yield from self._candidates_with_priority(extents, priority, now_ms, kinds)
 
         # In a queue ordered by key, `grant` must also see the jobs that the pull does not accept, because they hold up
@@ -328,6 +358,8 @@ class Group:
                 # new messages.
                 fresh = next_offset
 
+            # Skip a pending range whose TTL is over, or else yield it. If none comes first, yield the next fresh
+            # messages.
             item = self._next_without_priority(fresh, now_ms, kinds) if pending.total else None
             if item is not None and item.is_over(now_ms):
                 pending.skip_expired(item)
@@ -346,7 +378,7 @@ class Group:
         """Like `_candidates`, but yield only the messages with one priority above 0."""
         pending = self.pending
         while (item := pending.next_ready(priority, now_ms, numbers)) is not None:
-            if item.is_over(now_ms):
+            if item.is_over(now_ms):  # Its TTL has passed.
                 pending.skip_expired(item)
             else:
                 extent = extents.at(item.first)
@@ -367,6 +399,7 @@ class Group:
         if numbers is None:
             self.move_cursor(next_offset)
             return self.cursor
+        # `searched` remembers where the last search for these kinds ended, so that `fresh` can continue from there.
         searched = self.kinds.searched
         if len(searched) > SEARCHES_MAX:
             searched.clear()
@@ -377,6 +410,7 @@ class Group:
     def move_cursor(self, next_offset: int) -> None:
         """Move the cursor to the next message that was never delivered."""
         while self.cursor < next_offset:
+            # If the cursor is in a finished or skipped range, jump to the end of that range.
             end = self.ended.end_at(self.cursor) if self.ended.total else None
             if end is None and self.skipped.total:
                 self.skipped.cut_below(self.cursor)
@@ -410,6 +444,8 @@ class Group:
 
         `numbers` restricts the result to certain kinds of job (task and resource needs).
         """
+        # Start at the cursor, or where the last search for these kinds ended. Then leave out finished and skipped
+        # messages.
         offset = max(self.cursor, offset, 0 if numbers is None else self.kinds.searched.get(numbers, 0))
         for start, end in self.ended.gaps(offset, next_offset):
             if numbers is None:
@@ -433,6 +469,8 @@ class Group:
         messages are returned instead.
         """
         if only:
+            # Split each chosen range into its waiting parts, and those by extent. Fresh messages have 0 attempts and
+            # failures.
             return [
                 (extent, Span(start, stop, 0, 0) if item is None else Span(start, stop, item.attempt, item.failures))
                 for first, range_count in only
@@ -454,13 +492,16 @@ class Group:
     ) -> list[Span]:
         """Return the next `count` ranges of ready messages or more, roughly in delivery order.
 
-        Failed and other messages are counted separately. With `all_fresh`, `numbers` restricts only pending messages.
+        There may be more because `count` applies separately to fresh messages and to each class of pending messages,
+        such as failed ones. With `all_fresh`, `numbers` restricts only pending messages.
         """
         fresh = list(islice(self.fresh(next_offset, 0, None if all_fresh else numbers), count))
-        first = fresh[0][0] if fresh else next_offset
+        first_fresh = fresh[0][0] if fresh else next_offset
         pending = self.pending
         ready = pending.first_ready(now_ms, count, self.kinds.numbers if numbers is None else numbers)
-        ranked = [(delivery_order(item, first, pending.clock), item.span) for item in ready]
+        # Sort pending and fresh ranges together. (0, 2, 0, start) is the key that `delivery_order` gives fresh
+        # messages.
+        ranked = [(delivery_order(item, first_fresh, pending.clock), item.span) for item in ready]
         ranked += [((0, 2, 0, start), Span(start, end, 0, 0)) for start, end in fresh]
         return [span for _, span in sorted(ranked)]
 
@@ -513,11 +554,13 @@ class Group:
 
         Returns whether other messages became ready because their ordering key is no longer in use.
         """
+        # Update the index of a fair queue and the counts by kind, if they exist.
         if self.pending.shares is not None:
             self.pending.shares.on_finished(first, end)
         if self.kinds.unfinished is not None:
             self.kinds.unfinished.subtract(self.kinds.count([(first, end)]))
 
+        # Record the messages as finished, and raise the floor if they adjoin it.
         ended = self.ended
         if first == self.floor and not ended.total:
             self.floor = end
@@ -539,6 +582,10 @@ class Group:
             self.suspects = None
 
     def _unblock(self, keys: KeyOrder, first: int, end: int) -> bool:
+        """Free the ordering keys of the finished messages [first, end), and pass each on to the next blocked message.
+
+        That message becomes ready. Returns whether messages were waiting for any of the keys.
+        """
         freed = keys.finish(first, end)
         for key in freed:
             while (offset := keys.next_blocked(key, self._next_unfinished)) is not None:
@@ -559,6 +606,7 @@ class Group:
 
         The caller must add them to `pending`, so that they are delivered again.
         """
+        # The finished messages are those that are not unfinished, so take the gaps twice.
         unfinished = RangeSet(self.ended.gaps(max(first, self.floor), end))
         reopened = list(unfinished.gaps(first, end))
         for start, stop in reopened:
@@ -566,6 +614,8 @@ class Group:
             if start >= self.floor:
                 self.ended.cut(start, stop)
                 continue
+            # The range is below the floor, so lower the floor. The messages between the range and the old floor stay
+            # finished.
             if stop < self.floor:
                 self.ended.add(stop, self.floor)
             self.floor = start
@@ -601,9 +651,10 @@ class Group:
         `leased` lists the ranges of leased messages in offset order.
         """
         count = self.count_unfinished(next_offset) - self.leased
-        self.kinds.unfinished = None
+        self.kinds.unfinished = None  # The counts by kind are computed again when they are needed.
         self.pending.clear()
         self.skipped = RangeSet()
+        # Everything between the floor and the end of the queue is now finished, except the leased ranges.
         self.ended = RangeSet(RangeSet((span.first, span.end) for span in leased).gaps(self.floor, next_offset))
         self.cursor = next_offset
 
@@ -622,8 +673,9 @@ class Group:
         """
         if offset <= self.floor:
             return
-        first = self.floor
+        old_floor = self.floor
 
+        # Remove the messages from all sets of ranges. The floor also passes a finished range that starts at `offset`.
         for item in list(takewhile(lambda item: item.first < offset, self.pending.ranges())):
             self.pending.cut(item, item.first, min(item.end, offset))
         self.ended.cut_below(offset)
@@ -636,4 +688,4 @@ class Group:
         if self.suspects is not None:
             self._forget_suspects(self.suspects, [(0, self.floor)])
         if self.keys is not None:
-            self._unblock(self.keys, first, offset)
+            self._unblock(self.keys, old_floor, offset)

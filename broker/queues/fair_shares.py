@@ -7,7 +7,9 @@ Each tenant has an account of the worker time that it has used, and the tenant w
 tenant starts at `level`, the account of the tenant that was served last, so waiting idle earns no credit.
 
 The waiting jobs of a tenant are kept as *hints*: ranges of offsets that may be ready. A hint is checked against the
-group before it is used, and dropped if it is stale. The group gives a new hint whenever a job is put back.
+group before it is used, and dropped if it is stale. The group gives a new hint whenever a job is put back. A tenant's
+hints are divided into *lanes*, one for each priority and kind of job. `numbers` identifies the kinds of jobs that a
+pull accepts, and is None for all kinds.
 """
 
 from __future__ import annotations
@@ -74,16 +76,16 @@ class FairShares:
         self.tenants: dict[Key, Tenant] = {}
         self.work = 0
         self._queue = queue
-        self._group = queue.groups[""]
+        self._group = queue.groups[""]  # A queue has a single consumer group, whose name is "".
         self._examined_end = self._group.floor  # Jobs from this offset on have not been examined yet.
         self._has_leases = False  # Whether the leased jobs have been counted.
-        self._level_ms = 0.0
-        self._job_ms = FIRST_JOB_MS
+        self._level_ms = 0.0  # The account at which a new tenant starts.
+        self._job_ms = FIRST_JOB_MS  # The recent mean time of a job, over all tenants.
         # Tenants with hints and no leased job are in the heap `_turns`, as (account, number, tenant). Those with leased
         # jobs are in `_busy`, because their accounts grow as time passes.
         self._turns: list[Turn] = []
         self._busy: dict[Key, Tenant] = {}
-        self._last_turn = 0
+        self._last_turn = 0  # The number of the latest entry in `_turns`.
         # Heaps of (due time, first, end) of delayed jobs, in log time and in wall-clock time.
         self._delayed: tuple[list[tuple[int, int, int]], ...] = [], []
         self._settled_ms: dict[int, int] = {}  # When jobs last left each lease that still has others.
@@ -92,10 +94,15 @@ class FairShares:
     # -- building ----------------------------------------------------------------------------------------------------
 
     def catch_up(self, leases: Iterable[Lease], now_ms: int) -> bool:
-        """Examine some new jobs, and return whether all have been examined. `leases` may include other queues'."""
+        """Add some of the jobs that are not in the index yet, and return whether the index is complete.
+
+        The first time that it is complete, the leased jobs are counted too. `leases` may include leases of other
+        queues.
+        """
         queue = self._queue
         group = self._group
         budget = SCAN_MAX
+        # Count the unfinished jobs of each tenant and add their hints, until the budget is used up.
         for start, stop in group.ended.gaps(max(self._examined_end, group.floor), queue.next):
             for key, first, end in self._split_by_key(start, stop):
                 if budget <= 0:
@@ -138,20 +145,25 @@ class FairShares:
             yield self.tenants[key], start, stop
 
     def _add_hints(self, tenant: Tenant, first: int, end: int, now_ms: int) -> int:
-        """Add hints for the jobs [first, end) of a tenant that are ready or delayed. Return how many were added."""
-        added = 0
+        """Add hints for a tenant's ready jobs in [first, end), and remember its delayed jobs for later.
+
+        Returns the number of waiting ranges that were examined.
+        """
+        range_count = 0
         for start, stop, item in self._group.waiting_between(first, end):
-            added += 1
+            range_count += 1
             if item is not None and item.due_ms != READY and not self._group.pending.is_ready(item, now_ms):
                 self._delay(item, start, stop)
             else:
                 self._add_hint(tenant, 0 if item is None else item.priority, start, stop)
-        self.work += 1 + added
-        return added
+        self.work += 1 + range_count
+        return range_count
 
     def _add_hint(self, tenant: Tenant, priority: int, first: int, end: int) -> None:
+        """Add the ready jobs [first, end) to a tenant's lanes. A tenant that had no hints joins the turns again."""
         kinds = self._group.kinds
         was_empty = not tenant.lanes
+        # Split the range wherever the kind of job changes.
         while first < end:
             number = kinds.number_at(first)
             stop = end if len(kinds.names) == 1 else next(kinds.within(first, end, (number,)))[1]
@@ -162,14 +174,20 @@ class FairShares:
                 heappush(hints, (first, stop))
             first = stop
         if was_empty:
+            # The tenant earns no credit for the time in which it had no ready jobs.
             tenant.used_ms = max(tenant.used_ms, self._level_ms)
             self._enqueue(tenant)
 
     def _delay(self, item: PendingRange, first: int, end: int) -> None:
+        """Remember the jobs [first, end) of `item` if they have a due time.
+
+        They go into the first heap if it is in log time, and into the second if it is in wall-clock time.
+        """
         if item.due_ms > READY:
             heappush(self._delayed[item.due_ms >= MOMENT], (item.due_ms, first, end))
 
     def _enqueue(self, tenant: Tenant) -> None:
+        """Give a tenant a new turn, which makes its earlier entry in `_turns` stale."""
         self._last_turn += 1
         tenant.turn = self._last_turn
         if tenant.lanes and not tenant.leased:
@@ -185,6 +203,7 @@ class FairShares:
 
     def on_pending(self, item: PendingRange) -> None:
         """Record that jobs were put back, or that they no longer wait for their parents."""
+        # Ignore jobs that `catch_up` will still find, and jobs that wait for their parents or their key (below READY).
         if item.first >= self._examined_end or item.due_ms < READY:
             return
         self._new_hint_count += 1
@@ -203,17 +222,21 @@ class FairShares:
                 self._busy[tenant.key] = tenant
 
     def on_returned(self, lease: Lease, spans: Sequence[Span], now_ms: int, runs: Sequence[RunFields] | None) -> None:
-        """Charge the tenants for jobs that leave a lease. `runs` is None if the consumer has not worked on the jobs.
+        """Charge the tenants for the jobs `spans` that leave a lease, and stop counting these jobs as leased.
 
-        Without a run record, the jobs share the time since the lease was granted or jobs last left it.
+        `runs` has the run times that the consumer has measured, or is None if it has not worked on the jobs. Jobs
+        without a measured time share the time since the lease was granted or jobs last left it.
         """
         if not self._has_leases:
             return
 
         count = sum([span.end - span.first for span in spans])
         elapsed_ms = now_ms - self._settled_ms.pop(lease.id, lease.since_ms)
+        # If the lease keeps other jobs, remember from when their time counts. Time that nobody was charged for carries
+        # over.
         if lease.spans and lease.spans is not spans:
             self._settled_ms[lease.id] = now_ms - (elapsed_ms if runs is None else 0)
+        # Sort the runs in descending order, so that those before the current jobs can be popped from the end.
         records = sorted([Run(*fields) for fields in runs or ()], key=lambda run: -run.first)
 
         for span in sorted(spans):
@@ -238,10 +261,12 @@ class FairShares:
         self._job_ms += (job_ms - self._job_ms) / 8
 
     def on_finished(self, first: int, end: int) -> None:
+        """Record that the jobs [first, end) have finished, and forget the tenants that have no unfinished jobs left."""
         for tenant, start, stop in self._split_by_tenant(first, end):
             tenant.unfinished -= stop - start
             if not tenant.unfinished:
-                # Without this, a stream of new tenants with one job each would keep all others waiting.
+                # Raise the account at which new tenants start. Without this, a stream of new tenants with one job each
+                # would keep all others waiting.
                 self._level_ms += (tenant.job_ms or 0) / len(self.tenants)
                 del self.tenants[tenant.key]
                 tenant.turn = 0
@@ -277,14 +302,16 @@ class FairShares:
         leased_max = self._queue.options.max_leased_per_tenant
         if leased_max is None:
             leased_max = NO_LIMIT
-        portion = max(1, count // max(1, len(self.tenants)))
+        portion = max(1, count // max(1, len(self.tenants)))  # The most jobs per turn while other tenants compete.
+        # The rivals are the tenants that have leased jobs, or that have already got jobs in this call.
         rivals = self._rank_busy_tenants(now_ms)
 
         picks: list[Pick] = []
         popped_turns: list[Turn] = []
         chosen_counts: dict[Key, int] = {}
-        pass_counts: dict[Key, int] = {}
+        pass_counts: dict[Key, int] = {}  # How many picks of each tenant `admits` has refused.
         while count > 0 and len(picks) < ranges_max:
+            # Take the tenant with the lowest account from either heap. The account is the first field of an entry.
             is_rival_next = rivals and (not self._turns or rivals[0][0] < self._turns[0][0])
             if is_rival_next:
                 tenant = heappop(rivals)[-1]
@@ -296,6 +323,7 @@ class FairShares:
             else:
                 break
 
+            # Pick the tenant's next jobs.
             self.work += 1
             key = tenant.key
             chosen_count = chosen_counts.get(key, 0)
@@ -304,6 +332,7 @@ class FairShares:
             pick = self._pick(tenant, min(count, share, leased_max - job_count), numbers, now_ms)
 
             if pick is not None:
+                # Put the tenant back among the rivals, with an account that includes the jobs that it has got.
                 picks.append(pick)
                 admitted_count = pick.end - pick.first if admits is None or admits(pick) else 0
                 count -= admitted_count
@@ -355,11 +384,13 @@ class FairShares:
 
     def _promote_due_jobs(self, now_ms: int) -> None:
         """Turn the delayed jobs that have become due into hints."""
+        # There is one heap for due times in log time, and one for those in wall-clock time.
         for heap, present_ms in zip(self._delayed, (now_ms, self._queue.clock.moment(now_ms)), strict=True):
             for _ in range(SCAN_MAX):
                 if not heap or heap[0][0] > present_ms:
                     break
                 due_ms, first, end = heappop(heap)
+                # Ignore jobs that have been leased, finished or given another due time since.
                 for start, stop, item in [*self._group.waiting_between(first, end)]:
                     if item is not None and item.due_ms == due_ms:
                         for tenant, *part in self._split_by_tenant(start, stop):
@@ -367,10 +398,14 @@ class FairShares:
                 self.work += 1
 
     def _pick(self, tenant: Tenant, count: int, numbers: Numbers | None, now_ms: int) -> Pick | None:
-        """Take a tenant's next ready jobs out of its hints: the highest priority first, and then the lowest offset."""
+        """Take up to `count` of a tenant's next ready jobs out of its hints, or return None if it has none.
+
+        The highest priority comes first, and then the lowest offset. Stale hints are dropped on the way.
+        """
         if count <= 0:
             return None
 
+        # List each accepted lane as (negated priority, first hint, lane), so that the minimum is the next lane.
         while lanes := [
             (lane[0], lane_hints[0], lane)
             for lane, lane_hints in tenant.lanes.items()
@@ -379,6 +414,7 @@ class FairShares:
             lane = min(lanes)[2]
             hints = tenant.lanes[lane]
             first, end = heappop(hints)
+            # Find the first jobs in the hint that still wait. `rest_start` is where the unused rest of the hint begins.
             start, stop, item = next(self._group.waiting_between(first, end), (end, end, None))
             is_ready = start < stop and (item is None or self._group.pending.is_ready(item, now_ms))
             # If the hint started with stale jobs, another hint may be next.
@@ -415,6 +451,7 @@ class FairShares:
         self._promote_due_jobs(now_ms)
         leased_max = self._queue.options.max_leased_per_tenant
         self.work += len(self.tenants)
+        # Rank this tenant, and the tenants that have waiting jobs and are below the limit, by account and then by turn.
         ranks = {
             tenant.key: (self._account_ms(tenant, tenant.leased, now_ms), tenant.turn)
             for tenant in self.tenants.values()
@@ -428,8 +465,11 @@ class FairShares:
         item = self._group.pending.at(offset)
         count = 0
         budget = SCAN_MAX
+        # A rank is a negated priority, so a lower rank is delivered earlier.
         job_rank = 0 if item is None else -item.priority
 
+        # Count all waiting jobs of lanes with a higher priority, and those before `offset` in lanes with the same
+        # priority. `counted_end` keeps overlapping hints from being counted twice.
         for (rank, _), hints in self.tenants[self.key_at(offset)].lanes.items():
             counted_end = 0
             if rank <= job_rank:
@@ -442,6 +482,7 @@ class FairShares:
                         budget = budget - 1
                         if budget <= 0:
                             return count, False
+            # The count is incomplete if the lane had more hints than were examined.
             budget = 0 if rank <= job_rank and len(hints) > SCAN_MAX else budget
         return count, budget > 0
 

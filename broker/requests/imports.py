@@ -48,23 +48,28 @@ CODE_OPTIONS: Final = {"default": Text(), "modules": Text(DIGESTS_MAX), "number"
 def _propose_restore(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
     """Build a `Restore` command. The payload holds the messages, then results and errors, then saved values."""
     check_protocol(bounds.state, "can restore jobs")
+    # Each row of `messages` is a batch, and starts with its first offset and its count.
     message_count = sum([row[1] for row in args["messages"]])
     ended = [cmd.EndedJobs(*row) for row in args["ended"]]
     details = _check_details(args, bounds.state)
     _check_ended_jobs(ended, dict(args["kept"]))
+    # `retry` is the field `again` of a job record. Its queue is None if the job was run again without being dead.
     if any(retry is not None and retry[0] is None for *_, retry, _, _, _ in args["records"]):
         check_protocol(bounds.state, "can restore finished jobs that were run again", TASKS_PROTOCOL)
 
+    # Unpack the payload, and check its size and its headers.
     total = message_count + sum([jobs.bodies for jobs in ended]) + len(args["saved"])
     raw, bodies, headers = unpack_within_limits(payload, total, bounds)
     if headers is not None:
         _check_payload_headers(args["queue"], headers, message_count, ended)
 
+    # Limit the number of ranges: those of parent jobs, and the finished and tried ranges of consumer groups.
     messages, parent_count = _build_stored_messages(args, bodies, headers, bounds.state)
     range_count = parent_count + sum([len(done) + len(tried) for *_, done, tried in args["groups"]])
     if range_count > PARENTS_MAX:
         raise TooLarge(f"there are {range_count} parents and ranges of groups", f"give at most {PARENTS_MAX}")
 
+    # The remaining arguments become fields of the command as they are.
     fields = {name: value for name, value in args.items() if name not in (*DETAILS, INCARNATION)}
     fields |= {"messages": tuple(messages), "ended": tuple(ended), "details": details}
     command = cmd.Restore(**fields, total=total, plain=headers is None)
@@ -72,11 +77,15 @@ def _propose_restore(args: Args, payload: bytes | None, bounds: Bounds) -> Propo
 
 
 def _check_ended_jobs(ended: Sequence[cmd.EndedJobs], kept_properties: Mapping[int, Any]) -> None:
-    """Check that the bodies, dead letters and kept properties of finished jobs agree with their statuses."""
+    """Raise InvalidArgument unless the bodies, dead letters and kept properties of finished jobs fit their statuses.
+
+    `kept_properties` maps the offset of each cancelled job whose message was kept to that message's properties.
+    """
     for jobs in ended:
         if jobs.first in kept_properties and (jobs.status, jobs.count, jobs.bodies) != (JobStatus.CANCELLED, 1, 1):
             raise InvalidArgument(f"kept has the finished job {jobs.first}", "name one cancelled job that has a body")
 
+        # Jobs that are done have one result each. Other jobs share one body, and jobs with an unknown status have none.
         body_count = jobs.count if jobs.status == JobStatus.DONE else int(jobs.status is not None)
         if jobs.bodies not in (0, body_count):
             raise InvalidArgument(
@@ -92,7 +101,10 @@ def _check_ended_jobs(ended: Sequence[cmd.EndedJobs], kept_properties: Mapping[i
 def _check_payload_headers(
     queue: str, headers: list[dict[str, Any] | None], message_count: int, ended: Sequence[cmd.EndedJobs]
 ) -> None:
-    """Check the headers of the messages, of the results and errors, and of the saved values."""
+    """Check the headers of the messages, of the results and errors, and of the saved values, which come in this order.
+
+    Raises InvalidArgument. The header of a result may contain a copy of its job, which needs a separate check.
+    """
     remaining = iter(headers)
     unchecked = [*islice(remaining, message_count)]
     for jobs in ended:
@@ -101,7 +113,7 @@ def _check_payload_headers(
                 unchecked += _check_result_header(queue, header)
             else:
                 unchecked.append(header)
-    check_headers([*unchecked, *remaining], None)
+    check_headers([*unchecked, *remaining], None)  # None allows the headers to name any parent jobs.
 
 
 def _build_stored_messages(
@@ -114,9 +126,10 @@ def _build_stored_messages(
     queue = state.queues.get(args["queue"])
 
     for row in args["messages"]:
+        # A row starts with the batch's first offset and count, and ends with the broker's headers and the properties.
         count = row[1]
-        added, properties = row[-2:]
-        check_added_headers(added)
+        added_headers, properties = row[-2:]
+        check_added_headers(added_headers)
         if relative_times := {"ttl_ms", "delay_ms"} & properties.keys():
             raise InvalidArgument(
                 f"{min(relative_times)} is given for a stored message", "use absolute times: expires_ms, due_ms"
@@ -129,6 +142,7 @@ def _build_stored_messages(
             check_protocol(state, "has tenants", TASKS_PROTOCOL)
         parent_count += len((checked_properties or {}).get("after", ()))
 
+        # `position` is the index of the batch's first message in the payload.
         size = sum(map(len, bodies[position : position + count]))
         batch_headers = headers and headers[position : position + count]
         keys, kinds = keys_and_kinds(state, queue, batch_headers)
@@ -146,7 +160,11 @@ def _propose_restore_answers(args: Args, payload: bytes | None, bounds: Bounds) 
 
 
 def _check_details(args: Args, state: State) -> tuple[Any, ...]:
-    """Check and return the field `details` of a `Restore` command."""
+    """Check and return the field `details` of a `Restore` command, which is empty if the request has no details.
+
+    The details are the arguments in DETAILS, followed by the queue's incarnation if it is given. An incarnation is a
+    string that tells a queue from an earlier queue with the same name. Raises InvalidArgument.
+    """
     runs, attempts, kept_properties, acked = details = tuple([args.get(name, ()) for name in DETAILS])
     if INCARNATION in args:
         check_protocol(state, "can restore references to queues", LONG_LIFE_PROTOCOL)
@@ -155,6 +173,7 @@ def _check_details(args: Args, state: State) -> tuple[Any, ...]:
         return ()
 
     check_protocol(state, "can restore the arguments and records of finished jobs", RESULTS_PROTOCOL)
+    # Each run starts with its first offset and its count.
     if any(run[0] + run[1] > next_run[0] for run, next_run in pairwise(runs)):
         raise InvalidArgument("runs overlap, or are not sorted", "give at most one run for each job, in order")
     if any(len(job_runs) != len(holders) for _, _, job_runs, holders in attempts):
@@ -180,6 +199,7 @@ def _check_kept_properties(queue: str, properties: Mapping[str, Any]) -> None:
 def _check_result_header(queue: str, header: dict[str, Any] | None) -> list[dict[str, Any] | None]:
     """Check the copy of a job's message in the header of its result. Return the headers that are left to check."""
     result_header = {**(header or {})}
+    # The copy consists of the job's whole body or its small values, and of the pair [properties, headers].
     match (
         result_header.pop(ARGUMENTS, b""),
         result_header.pop(SOME_ARGUMENTS, None),
@@ -189,27 +209,36 @@ def _check_result_header(queue: str, header: dict[str, Any] | None) -> list[dict
             type(name) is str for name in job_header or ()
         ):
             if properties:
+                # Packing and unpacking turns lists into tuples, as they are in the arguments of a request.
                 _check_kept_properties(queue, unpackb(packb(properties), use_list=False, strict_map_key=False))
             return [result_header, job_header]
     raise InvalidArgument("a result has an invalid copy of its job", "repeat the export")
 
 
 def _propose_restore_other(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
-    """Build the command for the options of a queue's tasks, a watch, an unsent notice or a period of a pool."""
-    check_protocol(state := bounds.state, "can restore notices, tasks and pools", RESULTS_PROTOCOL)
+    """Build the command that imports an unsent notice, a period of a pool, a watch, or the options of a queue's tasks.
+
+    A watch is a user's request to be sent a notice when jobs finish or die. A period is a time during which a pool ran.
+    The request must have exactly one of the four. Raises InvalidArgument.
+    """
+    state = bounds.state
+    check_protocol(state, "can restore notices, tasks and pools", RESULTS_PROTOCOL)
     parts = [name for name in ("tasks", "watch", "notice", "pool") if args.get(name)]
     if len(parts) != 1 or ("queue" in args) != (parts[0] in ("tasks", "watch")):
         raise InvalidArgument("the arguments do not go together", "give notice, pool, or queue with tasks or watch")
 
     if "notice" in args:
+        # A notice is a (key, value) pair. `SetWatch` stores it, because notices and watches share a table.
         return Proposal(cmd.SetWatch(args["notice"][0], True), pack_payload([args["notice"][1]]))
 
     if "pool" in args:
+        # The last field of a period has the pool's default tasks. Replace their queue names by this broker's ids.
         *period, defaults = args["pool"]
         by_id = tuple([(job_queue(state, name).id, task) for name, task in defaults])
         return Proposal(cmd.RestorePool((*period, by_id)), NO_PAYLOAD)
 
     if "watch" in args:
+        # Build the command as for a new watch of the user `name`, but store the exported fields as its value.
         (name, fields), queue = args["watch"], job_queue(state, args["queue"])
         watch_args = {"queue": queue.name, **{key: fields[key] for key in ("to", "jobs") if key in fields}}
         watch_args = OPERATIONS["job_notify" if "jobs" in fields else "queue_notify"].check(watch_args)
@@ -218,6 +247,7 @@ def _propose_restore_other(args: Args, payload: bytes | None, bounds: Bounds) ->
         return notices.watch(state, watch_args, user, [watch_args["to"]])._replace(payload=pack_payload([packb(value)]))
 
     for task, properties in args["tasks"]:
+        # What a pool has declared about its code is stored among the task options, and has other options.
         is_code = task.startswith(DECLARED_CODE) and properties.keys() == CODE_OPTIONS.keys()
         check_task_options(properties, CODE_OPTIONS if is_code else TASK_PROPERTIES)
     return Proposal(cmd.DeclareTasks(args["queue"], args["tasks"]), NO_PAYLOAD)

@@ -1,4 +1,9 @@
-"""The `job_info` request, which returns all details of one job and its history."""
+"""The `job_info` request, which returns all details of one job and its history.
+
+A job's *outcome* says how it finished. Its *record* has its failures, progress, log lines and saved values. The
+*location* of its message is a pair: the extent (the message's batch in a log entry), and the index of the body in that
+entry. `queue.groups[""]` is the queue's only consumer group. `State.work` adds up the cost of the request.
+"""
 
 from __future__ import annotations
 
@@ -74,6 +79,7 @@ def describe_job(state: State, queue: Queue, offset: int, now_ms: int, payloads:
     info["runs"] = attempts_of(jobs, offset, offset + 1, outcome, record)
     info |= _describe_output(outcome, record, payloads)
 
+    # Add what was submitted: the code version, the description of an executor's call, the schedule, and the message.
     location = locate_message(payloads, queue, offset, info.get("dead_offset"))
     info["code"] = code_of(outcome, offset, location, payloads)
     if pool_option(info["task"]) and (called := KeptOptions(payloads).describe_call(offset, location, outcome)):
@@ -83,6 +89,7 @@ def describe_job(state: State, queue: Queue, offset: int, now_ms: int, payloads:
         info["scheduled"] = scheduled.format_header()
     info |= _describe_submission(offset, location, outcome, payloads)
 
+    # If parents of the job were retried, list the jobs that a retry of this job would wait for.
     if info["status"] in (JobStatus.DEAD, JobStatus.CANCELLED):
         with suppress(InvalidArgument, NotFound):  # A retry would be refused, and would say why.
             if find_retried(state, info["parents"]):
@@ -103,8 +110,9 @@ def _describe_output(outcome: Outcome | None, record: JobRecord | None, payloads
         if record.saved is not None:
             details["saved"] = list(record.saved.names)
 
+    # A dead job's error is in the log entry that finished it, at the position `start` (-1 if there is none).
     if outcome is not None and outcome.status == JobStatus.DEAD and outcome.start >= 0:
-        error = payloads.messages(outcome.entry_index, outcome.start, 1)[0][0]
+        error = payloads.messages(outcome.entry_index, outcome.start, 1)[0][0]  # This is the first body.
         details["error"] = error if len(error) <= ERROR_KEPT_MAX else None
     return details
 
@@ -112,11 +120,16 @@ def _describe_output(outcome: Outcome | None, record: JobRecord | None, payloads
 def _describe_submission(
     offset: int, location: tuple[Extent, int] | None, outcome: Outcome | None, payloads: PayloadReader
 ) -> dict[str, Any]:
-    """Return what was submitted, from the job's message, or else from a kept copy, or else from its kept arguments."""
+    """Return what was submitted, from the job's message, or else from a kept copy, or else from its kept arguments.
+
+    The broker may keep these copies when a job finishes (see `kept_messages.py`). The result is empty if nothing is
+    left.
+    """
     if location is not None:
         extent, body_index = location
         details = _describe_message(next(read_messages(payloads, extent.entry_index, body_index, 1, extent.properties)))
         ids = (extent.properties or {}).get("ids", ())
+        # `own_id` is the deduplication id that the producer gave the message.
         details["own_id"] = ids[body_index - extent.start] if len(ids) == extent.count else None
         return details
 
@@ -148,6 +161,7 @@ def dependents_of(state: State, queue: Queue, offset: int, caller: Caller | None
             )
         ]
 
+    # The children are the batches that wait for this job, as (queue id, first offset). Skip those that have finished.
     children = (
         queue.dependents.waiting_for(offset) if queue.dependents and not queue.groups[""].has_ended(offset) else []
     )
@@ -169,13 +183,18 @@ def dependents_of(state: State, queue: Queue, offset: int, caller: Caller | None
 
 
 def _find_cancelled(state: State, reason: str, parent: Outcome) -> Iterator[tuple[str, int, int]]:
-    """Yield the jobs with this reason. Only the outcomes that closely follow the parent's death are searched."""
+    """Yield (queue, first, count) for the jobs that were cancelled with this reason and have not been retried.
+
+    `parent` is the outcome of the dead parent job. Only the outcomes that closely follow its death are searched.
+    """
     queues = state.queues
+    # An idle queue exists only on disk. Load it only if it may have jobs with parents.
     ids = (id for id in queues.ids() if id not in queues.idle or queues.idle[id].may_have_children)
     candidates = (
         queue for queue in map(queues.with_id, ids) if queue and queue.outcomes.counts.totals.get(JobStatus.CANCELLED)
     )
     for child_queue in islice(candidates, DEPENDENTS_MAX):
+        # A step has the outcomes that one log entry has produced. `record.again` is set if the job was retried.
         for _, step in islice(child_queue.outcomes.after(parent.entry_index - 1), STEPS_MAX):
             state.work += len(step)
             for outcome in step:
@@ -192,7 +211,8 @@ def describe_run(jobs: Jobs, info: dict[str, Any], outcome: Outcome | None, reco
     queue = jobs.queue
     offset = info["offset"]
     status = info["status"]
-    details: dict[str, Any] = {"task": queue.submitters.run_at(offset)[0].task}
+    origin = queue.submitters.run_at(offset)[0]
+    details: dict[str, Any] = {"task": origin.task}
     if outcome is not None:
         details |= {
             "submitted_ms": outcome.submitted_ms, "leased_ms": outcome.leased_ms, "ended_ms": outcome.stamp_ms,
@@ -207,6 +227,7 @@ def describe_run(jobs: Jobs, info: dict[str, Any], outcome: Outcome | None, reco
 
     if record is None:
         return details
+    # `progress` is (fraction, text, time), and `start` is (attempt, time).
     if record.progress is not None:
         details |= {"progress": record.progress[0], "text": record.progress[1]}
     if record.failures and status == JobStatus.FAILED:
@@ -227,7 +248,9 @@ def locate_message(
 ) -> tuple[Extent, int] | None:
     """Return where in the log a job's message, or else its dead letter, is stored, as (extent, index of the body).
 
-    Returns None if both are gone. A finished message stays with the rest of its batch until the batch is thinned.
+    Returns None if both are gone. A finished message stays with the rest of its batch until the batch is *thinned*,
+    which removes the bodies that are no longer needed. `dead_offset` is the job's offset in the dead-letter queue, if
+    any.
     """
     location = _locate_in_queue(queue, offset)
     if location is not None and (
@@ -238,6 +261,7 @@ def locate_message(
     location = _locate_dead_letter(payloads.state, queue, offset, dead_offset)
     if location is None or dead_offset is None or has_dead_letter(payloads.state, queue, offset, dead_offset):
         return location
+    # The dead letter has finished, so its body may have been thinned out.
     return location if payloads.has_body(location[0].entry_index, location[1]) else None
 
 
@@ -264,6 +288,7 @@ def _locate_dead_letter(state: State, queue: Queue, offset: int, dead_offset: in
     if location is None:
         return None
 
+    # Check that the dead letter at this offset comes from this job. ORIGIN_OFFSET is that of the batch's first letter.
     extent, body_index = location
     headers = extent.extra_headers or {}
     is_from_job = (
@@ -273,7 +298,10 @@ def _locate_dead_letter(state: State, queue: Queue, offset: int, dead_offset: in
 
 
 def read_whole_message(state: State, queue: Queue, info: dict[str, Any], payloads: PayloadReader) -> bytes | None:
-    """Return a payload with the body and all headers of the job that `info` describes, or None if they are gone."""
+    """Return a payload with the body and all headers of the job that `info` describes, or None if they are gone.
+
+    The job's message is read if it still exists, and otherwise the copy that was kept when the job finished.
+    """
     offset = info["offset"]
     message = None
     entry_index = 0
@@ -281,6 +309,8 @@ def read_whole_message(state: State, queue: Queue, info: dict[str, Any], payload
         entry_index = location[0].entry_index
         message = next(read_messages(payloads, entry_index, location[1], 1, None))
     elif (outcome := queue.outcomes.at(offset)) is not None:
+        # A cancelled job's outcome points to the log entry with its message. Otherwise the copy is in the result's
+        # entry.
         entry_index = outcome.entry_index if outcome.message is None else outcome.message[0]
         message = next(read_kept_messages(outcome.part(offset, offset + 1), payloads))
     if message is None:
@@ -298,6 +328,8 @@ def _describe_message(message: Message) -> dict[str, Any]:
     header = unpackb(message.headers, strict_map_key=False) or {}
     properties = message.properties or {}
     header.pop(SCHEDULED, None)  # Clients before 0.10.0 would show it as a header of the user.
+    # The body is left out if it is too large, or if it is a stub, which only refers to large values. Incarnations tell
+    # the queues of the job's parents from later queues with the same names.
     return {
         "parents": client_header(header, AFTER) or [], "key": client_header(header, KEY),
         "task": client_header(header, TASK), "time_limit_ms": client_header(header, TIME_LIMIT),
@@ -319,8 +351,10 @@ def _build_history(info: dict[str, Any], record: JobRecord | None) -> list[dict[
     history: list[dict[str, Any]] = []
 
     def add_attempt(attempt: int, owner: str, leased_ms: int) -> dict[str, Any]:
+        """Add the events "leased" and, if known, "running". Return the fields that all events of the attempt share."""
         attempt_fields = {"attempt": attempt, "by": owner}
         history.append({"at_ms": leased_ms, "what": "leased", **attempt_fields})
+        # `record.start` is the (attempt, time) at which a consumer last reported starting the job.
         if record is not None and record.start is not None and record.start[0] == attempt:
             history.append({"at_ms": record.start[1], "what": "running", **attempt_fields})
         return attempt_fields
@@ -334,6 +368,7 @@ def _build_history(info: dict[str, Any], record: JobRecord | None) -> list[dict[
             attempt_fields = add_attempt(failure.attempt, failure.owner, failure.leased_ms)
             history.append({"at_ms": failure.at_ms, "what": failure.how, **attempt_fields, "reason": failure.reason})
 
+    # Add the current or last attempt, unless it has failed and so was added above.
     is_attempt_listed = record is not None and record.failures and record.failures[-1].attempt == info["attempt"]
     if info["leased_ms"] and not is_attempt_listed:
         add_attempt(info["attempt"], info["owner"], info["leased_ms"])

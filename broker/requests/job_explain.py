@@ -1,4 +1,9 @@
-"""The `job_explain` request, which explains in plain words why a job is not running."""
+"""The `job_explain` request, which explains in plain words why a job is not running.
+
+A *reason* is a dictionary with a `code` and a `text`. A job's *kind* is its task together with its resource needs, and
+each kind in a queue has a number. A `JobFilter` says which kinds a consumer accepts. In a *fair* queue, users or
+tenants take turns. `queue.groups[""]` is the queue's only consumer group.
+"""
 
 from __future__ import annotations
 
@@ -62,6 +67,7 @@ def explain(state: State, name: str, offset: int, now_ms: int, consumers: Consum
     if status == JobStatus.UNKNOWN:
         return [_reason("unknown", f"there is no job {name}/{offset}: the next one will be {name}/{queue.next}")]
 
+    # Find out whether the broker refuses results for lack of room. `refusal` is the error code for this job, if any.
     refused = [*consumers.refused.of_queue(state, queue.id)] if consumers.refused else []
     refusal = next((code for offsets, code in refused if offset in offsets), None)
     full_reasons = (
@@ -72,7 +78,7 @@ def explain(state: State, name: str, offset: int, now_ms: int, consumers: Consum
     if queue.options.result_queue and any(code == "QueueFull" for _, code in refused):
         full_reasons.append(_reason("result_queue_full", RESULT_QUEUE_FULL))
 
-    if status in IN_HAND:
+    if status in IN_HAND:  # The job is leased or running.
         return [*full_reasons, _explain_leased(jobs, offset, status, refusal)]
     if status not in UNFINISHED:
         reason_text = f": {info['reason']}" if info.get("reason") else ""
@@ -80,7 +86,8 @@ def explain(state: State, name: str, offset: int, now_ms: int, consumers: Consum
         return [_reason("ended", f"it has ended: {status_in(info)}{reason_text}{retry_text}")]
 
     reasons = [*full_reasons, *_explain_waiting(state, queue, jobs, offset, consumers)]
-    # These remarks get no code of their own, because a pool lends a waiting job's rank only if it knows all codes.
+    # Append these remarks to the reason about the job's position. They get no code of their own, because a pool lends a
+    # waiting job's rank only if it knows all codes.
     if reasons and reasons[-1]["code"] in ("next", "behind", "turn"):
         if consumers.busy_ranks:
             reasons[-1]["text"] += f"; all ranks of its pools are busy ({consumers.busy_ranks})"
@@ -92,7 +99,7 @@ def explain(state: State, name: str, offset: int, now_ms: int, consumers: Consum
 def find_first_unaccepted(state: State, name: str, ranges: Ranges, consumers: Consumers) -> int | None:
     """Return the first waiting job in `ranges` whose task or needs no consumer accepts, or None.
 
-    The result is also None if the queue has no consumer at all.
+    The result is also None if the queue has no consumer at all, or if the search has used up `UNACCEPTED_WORK`.
     """
     queue = job_queue(state, name)
     group = queue.groups[""]
@@ -101,6 +108,7 @@ def find_first_unaccepted(state: State, name: str, ranges: Ranges, consumers: Co
     work_max = state.work + UNACCEPTED_WORK
     if consumers.present and unaccepted:
         for first, count in ranges:
+            # Search the unfinished parts of the range. Every 4,096 jobs cost one unit of work.
             for start, stop in group.ended.gaps(max(first, group.floor), min(first + count, queue.next)):
                 state.work += 1 + ((stop - start) >> 12)
                 offset = next(
@@ -126,6 +134,7 @@ def _reason(code: str, text: str) -> dict[str, Any]:
 
 
 def _explain_leased(jobs: Jobs, offset: int, status: JobStatus, refusal: str | None) -> dict[str, Any]:
+    """Say which client holds a leased job. `refusal` is the error code if the broker has had no room for its result."""
     lease = jobs.lease_at(offset)
     assert lease is not None, (jobs.queue.name, offset)
     owner = holder_of(jobs.state, lease).owner or "a client"
@@ -151,6 +160,7 @@ def _explain_waiting(
     if is_delayed:
         yield _explain_delay(state, queue, offset, due_ms, now_ms)
 
+    # First report what blocks the job or its queue, and then whether any consumer accepts the job.
     blockers = list(_explain_blockers(state, queue, offset, now_ms, consumers))
     yield from blockers
     yield from (_reason("pool_waiting", text) for text in consumers.waiting[:NAMED_MAX])
@@ -169,6 +179,7 @@ def _explain_waiting(
         yield _explain_unaccepted(queue.name, kind, consumers.present)
         return
 
+    # Finally report the job's position, unless so many jobs wait for their keys that no new job is delivered.
     if any(reason["code"] == "jammed" for reason in blockers):
         return
 
@@ -224,6 +235,7 @@ def _explain_position(
 ) -> Iterator[dict[str, Any]]:
     """Yield what comes before a job in a queue that is not fair. `acceptors` are the consumers that accept the job."""
     kinds = jobs.queue.groups[""].kinds
+    # Count only the jobs of kinds that these consumers accept. `all_seen` is false if the count was cut short.
     numbers = {number for selector in acceptors for number in kinds.numbers_of(selector) or kinds.numbers}
     ahead, all_seen = jobs.count_ahead(offset, tuple(sorted(numbers)) or None)
     if ahead:
@@ -235,7 +247,11 @@ def _explain_position(
 def _explain_turn(
     state: State, queue: Queue, offset: int, now_ms: int, may_read: bool, may_run: bool
 ) -> Iterator[dict[str, Any]]:
-    """Yield what comes before a ready job in a fair queue."""
+    """Yield what comes before a ready job in a fair queue: other tenants, and other jobs of its own tenant.
+
+    `may_read` says whether the caller may see the names of other tenants. `may_run` is false if the queue is paused or
+    no consumer accepts the job.
+    """
     tenant_noun = queue.options.fair_by
     shares = shares_of(state, queue, now_ms)
     if shares is None:
@@ -245,8 +261,9 @@ def _explain_turn(
     key = shares.key_at(offset)
     leased_max = queue.options.max_leased_per_tenant
     earlier_tenants = shares.find_tenants_before(key, now_ms)
-    (ahead, all_seen) = shares.count_jobs_ahead(offset)
-    if is_limited := leased_max is not None and shares.tenants[key].leased >= leased_max:
+    ahead, all_seen = shares.count_jobs_ahead(offset)
+    is_limited = leased_max is not None and shares.tenants[key].leased >= leased_max
+    if is_limited:
         yield _reason("max_leased", f"its {tenant_noun} has reached max_leased_per_tenant, which is {leased_max}")
     if earlier_tenants:
         names = _join_names(
@@ -275,8 +292,10 @@ def _explain_no_taker(name: str, kind: JobKinds, present: AbstractSet[JobFilter]
             "start a pool that has this task, and enough ranks for it, with MPI if it runs on several; "
             f"if you have renamed its function, write @task(name={task!r}) above it"
         )
+        # A built-in task needs an option of `penstock pool start`. A suffix in its name means that it also needs MPI.
         if option := pool_option(task):
             advice = f"start a pool with `penstock pool start {option}`" + ", with MPI" * (without_suffix(task) != task)
+        # The task of a function call names the Python version with which the call was submitted.
         if task.startswith(f"{CALL}."):
             advice += f" on the Python of the submitter, {without_suffix(task).removeprefix(f'{CALL}.')}"
     return f"it {job}, and the consumers of {name} take only {_join_names(iter(task_names))}: {advice}"
@@ -287,6 +306,8 @@ def _explain_no_room(name: str, kind: JobKinds, rooms: Sequence[Room]) -> str:
     _, needs, time_ms = _parse_kind(kind)
     needed = []
     missing = []
+    # For each resource, compare the job's need with the offers of all consumers. An offer of None is unlimited.
+    # `zip(*rooms)` regroups the offers by resource.
     for need, (format_amount, suffix), offers in zip(
         (*needs, time_ms), RESOURCE_FORMATS, zip(*rooms, strict=True), strict=True
     ):
@@ -320,6 +341,7 @@ def _explain_blockers(
     if item is not None and item.due_ms == AWAITING_PARENTS:
         yield _reason("parents", f"it waits for {_join_names(_unfinished_parents(state, queue, offset))}")
 
+    # In a queue that is ordered by key, the job may wait for its own key, or behind too many jobs that wait for theirs.
     key = queue.extents.at(offset).key_of(offset) if options.ordered_by else None
     owner = group.keys.owner_of(key) if group.keys is not None and key is not None else None
     if owner is not None and owner != offset:
@@ -336,6 +358,7 @@ def _explain_blockers(
             f"most wait for {key_text}",
         )
 
+    # Check the limits on leased jobs and on the rate.
     if options.max_leased is not None and group.leased >= options.max_leased:
         yield _reason(
             "max_leased", f"{group.leased} jobs are leased, and max_leased of {queue.name} is {options.max_leased}"
@@ -350,6 +373,7 @@ def _explain_blockers(
         messages, period_ms = options.rate
         yield _reason("rate", f"the rate of {queue.name} is used up: {messages} in {_format_duration(period_ms)}")
 
+    # A job that is suspected of crashing consumers is delivered alone.
     extent_span = queue.extents.at(offset), Span(offset, offset + 1, 0, 0)
     if is_isolated(queue, group, extent_span):
         yield _reason(

@@ -1,4 +1,8 @@
-"""Finds the jobs that a retry waits for: the latest retries of its parents."""
+"""Finds the jobs that a retry waits for: the latest retries of its parents.
+
+A retry is a new job with a higher offset. The *distance* is the retry's offset minus the offset of the job that it
+repeats. A `Range` is (queue, first offset, count).
+"""
 
 from __future__ import annotations
 
@@ -17,11 +21,13 @@ from .message_properties import Range
 def list_latest_parents(state: State, parents: Iterable[Range]) -> tuple[Range, ...]:
     """Replace each parent that was retried in its own queue by its latest retry, keeping the order.
 
-    If that retry was cancelled by hand, the parent's last successful run counts instead.
+    If that retry was cancelled by hand, the parent's last successful run counts instead. Raises InvalidArgument if the
+    result has too many ranges.
     """
     ranges: list[Range] = []
     for name, first, count in parents:
         for start, stop in _follow_retries(state, state.queue(name), first, first + count):
+            # Extend the previous range if it is in the same queue and ends at `start`.
             if ranges and (ranges[-1][0], ranges[-1][1] + ranges[-1][2]) == (name, start):
                 ranges[-1] = name, ranges[-1][1], ranges[-1][2] + stop - start
             elif len(ranges) < PARENTS_MAX:
@@ -45,20 +51,23 @@ def find_retried(state: State, parents: Iterable[Range]) -> str | None:
 
 
 def _distance_to_retry(queue: Queue, record: JobRecord | None) -> int:
+    """Return the distance to a job's retry, or 0 if the job with this record was not retried in the same queue."""
     retry = None if record is None else record.again
     return retry[1] if retry is not None and retry[0] in (None, queue.name) else 0
 
 
 def _follow_retries(state: State, queue: Queue, first: int, end: int) -> Iterator[tuple[int, int]]:
-    """Yield the ranges of jobs that stand for the jobs [first, end), in their order, as (first, end)."""
+    """Yield the jobs [first, end) as (first, end) ranges in their order, with the latest retry for each retried job."""
     stack = [(first, end, 0)]  # The last number is the distance from the original jobs.
     while stack:
         first, end, total_distance = stack.pop()
+        # Take the first part of the range whose jobs share a record, and put the rest back.
         start, stop, record = next(queue.job_records.along(first, end))
         if stop < end:
             stack.append((stop, end, total_distance))
         state.work += 1
 
+        # Follow a retry, which may itself have been retried. Otherwise these jobs are the latest retries, or originals.
         if distance := _distance_to_retry(queue, record):
             stack.append((start + distance, stop + distance, total_distance + distance))
         elif total_distance:
@@ -77,6 +86,7 @@ def _replace_cancelled_retries(
     for outcome in queue.outcomes.between(start, stop):
         if outcome.status != JobStatus.CANCELLED or outcome.reason != CANCELLED:
             continue
+        # Yield the retries before the cancelled ones as they are, and then a replacement for each cancelled one.
         if start < outcome.first:
             yield start, outcome.first
 

@@ -1,4 +1,9 @@
-"""Reads messages from the log entries that hold them, and builds the payloads of deliveries."""
+"""Reads messages from the log entries that hold them, and builds the payloads of deliveries.
+
+An *extent* is a batch of messages in one log entry, and a *piece* is an extent together with a range of its offsets. A
+*stub* is a body that refers to large values, and its *inline form* is the body with these values filled in. A *thinned*
+entry has lost the bodies that are no longer needed.
+"""
 
 from __future__ import annotations
 
@@ -60,14 +65,15 @@ class PayloadReader:
         self, raft: Raft, stored: Callable[[int], bytes], state: State, max_message: int = 0,
         read_file: FileReader | None = None,
     ) -> None:  # fmt: skip
+        """Create a reader that takes recent entries from `raft`, and older payloads from the function `stored`."""
         self._raft = raft
         self._read_stored = stored
         self.state = state
         self.max_message = max_message
         self.read_file = read_file
-        self._bounds: dict[int, Bounds] = {}
-        self._weight = 0
-        self._entry: Entry | None = None
+        self._bounds: dict[int, Bounds] = {}  # The cached message boundaries of payloads, by log index.
+        self._weight = 0  # The size of that cache, in message positions.
+        self._entry: Entry | None = None  # The entry that `read_entry` has read last.
         # Cached payloads by log index, newest last. A batch's messages may be requested one at a time.
         self._cache: dict[int, bytes] = {}
         self._cache_bytes = 0
@@ -75,6 +81,7 @@ class PayloadReader:
         self.large: dict[int, tuple[bytes, int | None]] = {}
 
     def __call__(self, index: int) -> bytes:
+        """Return the payload of the log entry `index`, and cache it if it had to be read from disk."""
         entry = self._raft.log.recent(index)
         if entry is not None:
             return entry.payload
@@ -88,6 +95,7 @@ class PayloadReader:
             payload = self._read_stored(index)
             self.state.work += 1 + len(payload) // BYTES_OF_WORK
 
+        # Very large payloads have a cache of their own. Both caches drop their oldest payloads, which come first.
         if len(payload) > CACHE_BYTES // 2:
             while (
                 self.large
@@ -111,7 +119,7 @@ class PayloadReader:
         return self._entry
 
     def read_scheduled(self, extent: Extent) -> Scheduled | None:
-        """Return the schedule, due time and zone of a job that a schedule has created, and None for other jobs."""
+        """Return the schedule, due time and time zone of a job that a schedule has created, and None for other jobs."""
         headers = extent.extra_headers
         if headers is None or SCHEDULE not in headers or DUE not in headers:
             return None
@@ -139,6 +147,7 @@ class PayloadReader:
         """
         bounds = self._bounds.get(index)
         if bounds is None:
+            # When the cache is full, simply start again with an empty one.
             if self._weight > WEIGHT_MAX:
                 self._bounds = {}
                 self._weight = 0
@@ -176,6 +185,8 @@ class PayloadReader:
         if value is None or value.stored < value.size:
             raise make_missing_error(id)
 
+        # A value is stored in parts, each in its own log entry. `stop` is the position at which a part ends in the
+        # value.
         chunks = list[bytes]()
         end = min(start + count, value.size)
         for stop, index in self.state.values.parts_after(id, start):
@@ -186,8 +197,10 @@ class PayloadReader:
             if stop >= end:
                 break
 
+        # A private broker may keep the value in a file instead.
         if not chunks and start < end and self.read_file is not None and id.startswith(f"{FILES}/"):
             chunks.append(self.read_file(name_of(id), start, end - start))
+
         if len(data := b"".join(chunks)) < end - start:
             raise make_missing_error(id)
         self.state.work += 4 * len(data) // BYTES_OF_WORK
@@ -198,6 +211,7 @@ class PayloadReader:
 
         A stub stays if its inline form is larger than `inline_max` or `max_message`, or if one of its values is lost.
         """
+        # There is nothing to do if inlining is off, or if the payload lacks the bytes that mark a stub.
         if inline_max == 0 or not self.state.values.count or MARK not in payload:
             return payload
 
@@ -208,6 +222,7 @@ class PayloadReader:
         remaining_bytes = size_max + DELIVERY_BYTES
 
         for index, body in enumerate(bodies):
+            # Inline a stub only if it really refers to large values (the sizes differ), and its inline form fits.
             if is_stub(body) and len(body) != (size := inline_size(body)) <= min(size_max, remaining_bytes):
                 pieces = pieces_of(body)
                 remaining_bytes = remaining_bytes - size
@@ -233,6 +248,8 @@ def build_delivery(
 ) -> tuple[list[list[int]], bytes | None]:
     """Build the list of offset ranges and the payload that deliver the messages in `pieces` to a client.
 
+    Each range is [first offset, count, attempt, time of publishing, failures]. The payload is None without messages.
+
     The messages were chosen by their batch's average size. If they turn out to be larger, the delivery is cut short,
     but it always includes the first message. See `PayloadReader.inline_values` for `inline_max`.
     """
@@ -254,12 +271,15 @@ def build_delivery(
             raw = raws[entry_index] = payloads(entry_index)
             readable_bytes -= len(raw)
 
+        # Find the headers that the broker adds. A consumer also gets some of the batch's properties as headers.
         extra = extent.extra_headers
         properties = extent.properties
         has_lease_properties = properties is not None and ("tenant" in properties or INCARNATIONS in properties)
         if is_leased and (extra is not None or has_lease_properties):
             extra = _build_lease_headers(extent, payloads)
 
+        # The payload must be cut into messages if only some are delivered, if they get headers, or if it is too large.
+        # An extent that is larger than its payload may have large values, which count too.
         count = end - start
         body_index = extent.start + start - extent.first
         must_cut = count < extent.total or extra is not None or len(raw) > remaining_bytes
@@ -287,6 +307,7 @@ def _build_lease_headers(extent: Extent, payloads: PayloadReader) -> dict[str, A
     properties = extent.properties or {}
     if "tenant" in properties:
         headers = {**(headers or {}), TENANT: properties["tenant"]}
+    # The incarnations tell the queues of the job's parents from later queues with the same names.
     if INCARNATIONS in properties:
         headers = {**(headers or {}), PARENT_QUEUES: properties[INCARNATIONS]}
     return headers
@@ -301,13 +322,13 @@ def _append_fitting(
     """
     raw, start, end, is_headerless, bounds, extra = part
     count = end - start
-    # The size of the messages includes their large values. Without any, the payload is smaller if it was thinned.
+    # An extent that is larger than its payload either has large values or was thinned. Charge the large values.
     if extent.size > len(raw) and payloads.state.values.get_held(extent.entry_index).ids:
         if parts and extent.size * count > remaining_bytes * extent.count:
             return 0, remaining_bytes
         remaining_bytes -= extent.size * count // extent.count
 
-    if bounds is None:
+    if bounds is None:  # The whole payload is delivered uncut.
         parts.append(part)
         return count, remaining_bytes - len(raw)
 

@@ -65,6 +65,7 @@ def find_reusable(
     if len(ids) > LOOKUPS_MAX:
         raise InvalidArgument(f"ids has {len(ids)} items", f"with reuse_ms, give at most {LOOKUPS_MAX}")
     state.work += len(ids)
+    # The holder of a deduplication id is the offset of the job that has it, or None.
     offsets = [holder_of(state, queue, id) for id in ids]
     holders = sorted({holder for holder in offsets if holder is not None})
     findings = _examine_jobs(state, queue, holders, now_ms - age_ms, now_ms, payloads, caller)
@@ -91,10 +92,13 @@ def _examine_jobs(
     payloads: PayloadReader,
     caller: Caller | None,
 ) -> _Findings:
-    """Find out what is stored of the caller's jobs among the sorted `offsets`. Anything before `since_ms` is old."""
+    """Return the `Stored` state of each of the caller's jobs among the sorted `offsets`, and the lists for the reply.
+
+    Results and saved values from before `since_ms` count as too old.
+    """
     findings = _Findings({}, [], [], [])
     states = findings.states
-    group = queue.groups[""]
+    group = queue.groups[""]  # A queue has a single consumer group, whose name is "".
     work_max = state.work + WORK_MAX
     outcome = None
     outcome_state = Stored.GONE
@@ -104,16 +108,20 @@ def _examine_jobs(
             continue
         if not group.has_ended(offset):
             states[offset] = Stored.UNFINISHED
+            # Once the budget of work is used up, describe the job without reading the log.
             findings.terms.append(_terms_of(state, queue, offset, now_ms, payloads if state.work < work_max else None))
             continue
 
         if outcome is None or offset >= outcome.first + outcome.count:  # Adjacent jobs usually share one outcome.
             outcome = queue.outcomes.at(offset)
             outcome_state = _state_of(outcome, since_ms)
+        # A retained outcome was forgotten by a user, and stays only for unfinished dependent jobs.
         if queue.outcomes.retained.total and queue.outcomes.retained.end_at(offset) is not None:
             states[offset] = Stored.GONE
             continue
 
+        # A failed job may have left saved values. A job that is done may have been run again, or have saved notes on
+        # its code and inputs.
         states[offset] = outcome_state
         if outcome_state == Stored.FAILED and (saved := find_leftover_values(queue, offset)):
             findings.add_leftovers(offset, saved, since_ms)
@@ -128,16 +136,19 @@ def _examine_jobs(
 def _terms_of(state: State, queue: Queue, offset: int, now_ms: int, payloads: PayloadReader | None) -> list[Any]:
     """Return an unfinished job's offset, needs and limits, priority, and the milliseconds until it may start.
 
-    The index of kinds has rounded values. The exact ones are in the log, which is read only with `payloads`.
+    The client decides from these terms whether to join the job. The queue's index of job kinds has only rounded needs
+    and time limits. The exact values are in the log, which is read only if `payloads` is given.
     """
     group = queue.groups[""]
     extent = queue.extents.at(offset)
     _, needs, limit_ms = kind_of(group.kinds.between(offset, offset + 1) or None)
     if payloads is not None and (limit_ms or needs.memory_bytes):
+        # Read the job's header. The list of headers is None if no message in the entry has any.
         (header,) = payloads.messages(extent.entry_index, extent.start + offset - extent.first, 1)[1] or [None]
         needs = client_header(header, NEEDS) or needs
         limit_ms = client_header(header, TIME_LIMIT) or 0
 
+    # Only a delay before the first attempt counts as waiting time. `ttl_ms` is 0 if the job never expires.
     item = group.pending.at(offset)
     wait_ms = state.clock.stamp_ms(item.due_ms) - now_ms if item and item.due_ms > 0 and not item.attempt else 0
     properties = extent.properties or {}

@@ -3,6 +3,10 @@
 `Dependents` knows a child only until its parents have finished. This index knows it until the child itself has
 finished, because it needs their results for that long. The index is derived from the extents, and is not replicated.
 So commands keep it up to date, but never read it.
+
+A `Child` is a batch of such jobs, as (queue id, first offset). An *incarnation* is a string that tells a queue from an
+earlier queue with the same name. It is empty for queues from before protocol 6. A *retained* outcome belongs to a job
+that a user has forgotten, and stays only until no child needs it.
 """
 
 from __future__ import annotations
@@ -45,8 +49,8 @@ class Children:
         self.released: defaultdict[int, RangeSet] = defaultdict(RangeSet)
         self.orphans: dict[Child, None] = {}
         self._queues = queues
-        self._families: dict[str, dict[str, _Family]] = {}
-        self._search: Iterator[None] | None = None
+        self._families: dict[str, dict[str, _Family]] = {}  # By the name of the parents' queue, then its incarnation.
+        self._search: Iterator[None] | None = None  # The generator `_index_all`, once indexing has started.
 
     def continue_indexing(self) -> bool:
         """Index the next few batches that are older than the index, and return whether it is complete."""
@@ -56,25 +60,36 @@ class Children:
         return self.is_complete
 
     def _index_all(self) -> Iterator[None]:
+        """Index the unfinished batches of all queues.
+
+        This yields after each small step, so that the caller can pause.
+        """
         queues = self._queues
+        # An idle queue exists only on disk. Load it only if it may have jobs with parents.
         for queue_id in [*queues.loaded, *(id for id, idle in queues.idle.items() if idle.may_have_children)]:
             if (queue := queues.with_id(queue_id)) is None or queue.kind == TOPIC:
                 continue
             if queue.outcomes.retained:
+                # Have all retained outcomes of this queue checked again.
                 self.released[queue.id].include(0, queue.next)
 
+            # Skip each finished range, and index each other batch. The floor may rise while the generator is paused.
             offset = 0
             group = queue.groups[""]
             while queue.has_properties and not queue.deleted and (offset := max(offset, group.floor)) < queue.next:
                 if (end := group.ended.end_at(offset)) is None:
-                    self.add(queue, extent := queue.extents.at(offset))
+                    extent = queue.extents.at(offset)
+                    self.add(queue, extent)
                     end = extent.end
                 offset = end
                 yield
             yield
 
     def add(self, queue: Queue, extent: Extent) -> None:
-        """Index a batch, unless it has no parents or is indexed already."""
+        """Index a batch, unless it has no parents or is indexed already, and note whether it may be an orphan.
+
+        Does nothing before indexing has started.
+        """
         child = queue.id, extent.first
         if self._search:
             for (name, incarnation), ranges in parents_in(extent.properties).items():
@@ -87,14 +102,19 @@ class Children:
                         family.index.add(jobs)
 
                 parent = self._queues.find(name, incarnation)
-                # A dead letter or retry is younger than its job, and an imported job is older than its queues.
+                # The batch is an orphan if its parents' queue is gone. Without an incarnation, it may also be one if
+                # that queue is younger than the batch. The times say nothing about a batch with the broker's headers:
+                # a dead letter or retry is younger than its job, and an imported job is older than its queues.
                 if parent is None or (
                     not incarnation and (parent.created_ms > extent.stamp_ms or extent.extra_headers)
                 ):
                     self.orphans[child] = None
 
     def remove(self, queue: Queue, extent: Extent) -> None:
-        """Remove a batch whose jobs have all finished."""
+        """Remove a batch whose jobs have all finished.
+
+        Retained parents that lose their last child go into `released`.
+        """
         if not self._families:
             return
 
@@ -127,7 +147,11 @@ class Children:
             self.orphans |= family.batches
 
     def find_needed(self, queue: Queue, first: int, end: int) -> RangeSet:
-        """Return the jobs in [first, end) that have an unfinished child. While that is unknown, return all of them."""
+        """Return the jobs in [first, end) that have an unfinished child.
+
+        While the index is incomplete, return all of them, and add them to `released` so that they are checked again
+        later.
+        """
         if not self.is_complete:
             self.released[queue.id].include(first, end)
             return RangeSet([(first, end)])

@@ -106,9 +106,8 @@ class Store:
         self._lock = FolderLock(directory)
         try:
             clear(directory)  # Delete any unfinished snapshot that the previous process left.
-            (directory / "incarnation").unlink(
-                missing_ok=True
-            )  # Versions up to 0.1.0 counted their starts in this file.
+            # Versions up to 0.1.0 counted their starts in this file.
+            (directory / "incarnation").unlink(missing_ok=True)
             if (directory / DATA).exists():
                 check_readable(directory)
             else:
@@ -122,6 +121,7 @@ class Store:
             self._lock.close()
             raise
 
+        # Recover the entries that a crash has left in the journal.
         try:
             self._empty_journal()
         except BaseException:
@@ -133,6 +133,7 @@ class Store:
         self.opened = self.write_number
 
     def _open(self, map_size_bytes: int) -> None:
+        """Open the LMDB file and its tables, check the disk format, and preallocate space. Raises StartError."""
         try:
             # The file is sparse, so it uses only as much disk space as has been written.
             self._env = lmdb.open(
@@ -142,8 +143,8 @@ class Store:
         except lmdb.Error as error:
             raise cannot_open(self.directory, error) from error
 
-        self._inode = self._data_file.stat().st_ino
-        self._env.reader_check()
+        self._inode = self._data_file.stat().st_ino  # `check_in_place` uses this to detect a replaced file.
+        self._env.reader_check()  # Clear out the readers of processes that have died.
         self._dbs = Tables(*[self._env.open_db(table) for table in TABLES])
         self._log = self._dbs.log
         self._state = self._dbs.state
@@ -159,6 +160,7 @@ class Store:
             with self._env.begin(write=True) as txn:
                 rows.check_format(txn, self._state, self.directory)
                 row = txn.get(b"writes", db=self._state)
+                # This is the correction that turns LMDB's transaction id into `write_number`; see `_count_writes`.
                 self._earlier_writes: int = 0 if row is None else msgpack.unpackb(unseal(b"writes", row, "state"))
         except BaseException:
             self._env.close()
@@ -175,15 +177,18 @@ class Store:
             ahead.preallocate(file_bytes - ahead.margin_bytes // 4)  # Leave some of the freed space for other files.
 
     def _empty_journal(self) -> None:
-        """After a crash, copy the journal's entries into LMDB. Raises StartError."""
+        """After a crash, copy the journal's entries into LMDB. Then remove the journal. Raises StartError."""
         self.grow()
         with self.transaction() as (txn, _):
+            # The row RUN identifies the journal in use, and a clean shutdown deletes it.
             if txn.get(RUN, db=self._state) is not None:
                 journal = read_journal(txn, self._state, self.directory, content_of(self.directory))
                 take_over(txn, self._state, self._log, journal)
+                # Each record was one write. Subtract 1, because LMDB counts this transaction, which adds nothing new.
                 self._count_writes(txn, journal.records - 1)
                 logger.info("the broker was not stopped cleanly: log entries in its journal: %d", len(journal.entries))
             else:
+                # If there is a journal, it belongs to another data file, so rename it instead of deleting it.
                 self._journal_file.set_aside()
         self._journal_file.remove()
 
@@ -272,6 +277,7 @@ class Store:
         """
         if self._read_txn is not None:
             self._end_read()
+        # The journal can hold only log entries. Any other change needs an LMDB commit.
         may_journal = has_only_entries(writes)
         is_empty = may_journal and not writes.entries
         may_keep_flushing = is_empty and may_flush_later
@@ -280,6 +286,7 @@ class Store:
         if is_empty:
             return not self._is_flushing
 
+        # Add the changes to the open LMDB transaction.
         txn = self._write_txn = self._write_txn or self._env.begin(write=True)
         try:
             if writes.truncate_from is not None:
@@ -295,12 +302,14 @@ class Store:
                     rows.raise_protocol(txn, self._state, command.protocol)
                     may_journal = False
                 elif type(command) is SaveValue or (type(command) is Transact and command.puts):
-                    self._owed_bytes += len(raw)
+                    self._owed_bytes += len(raw)  # The next checkpoint writes this payload again, as rows.
 
             if self._reports or not may_journal:
                 self._put_rare_writes(txn, writes)
                 may_journal = False
 
+            # Make the changes durable: through the journal, in the background or right now, or else with an LMDB
+            # commit. With durability "interval", that commit waits unless the transaction has grown large.
             journal = self._journal
             is_journaled = may_journal and journal is not None and journal.add(writes.entries[0].index, encoded)
             if is_journaled and may_flush_later and self._flusher is not None and self.commits.favours_overlap:
@@ -320,7 +329,10 @@ class Store:
         return not self._is_flushing
 
     def _put_rare_writes(self, txn: Any, writes: Writes) -> None:
-        """Write Raft's term and vote, the disk reports, a checkpoint and thinned entries, if there are any."""
+        """Write Raft's term and vote, the disk reports, a checkpoint and thinned entries, if there are any.
+
+        A thinned entry replaces an old log entry, and lacks the message bodies that are no longer needed.
+        """
         if writes.hard is not None:
             put(txn, self._state, b"hard", msgpack.packb(writes.hard))
         if self._reports:
@@ -360,12 +372,17 @@ class Store:
             raise
 
     def _commit_open(self, has_news: bool) -> None:
-        """Commit the open LMDB transaction. `has_news` says whether it contains changes that are not in the journal."""
+        """Commit the open LMDB transaction, which empties the journal.
+
+        `has_news` says whether the transaction contains changes that are not in the journal.
+        """
         txn = self._write_txn
         journal = self._journal
         if journal is not None and journal.records:
+            # Count each journal record as a write. LMDB counts this commit too, so subtract 1 if it adds nothing new.
             self._count_writes(txn, journal.records - (not has_news))
             journal = None
+        # Start the journal again from its beginning. This becomes valid with the commit.
         if journal is None and self.durability != "interval":
             journal = self._journal_file.begin_run(txn, self._state)
         self.commits.commit(txn)
@@ -408,6 +425,7 @@ class Store:
                 "make sure that only one broker uses the directory, and run `penstock check` before you start it again",
             )
 
+        # The data file is still the same if its path leads to the inode that was opened.
         try:
             is_data_in_place = self._data_file.stat().st_ino == self._inode
         except FileNotFoundError:
@@ -522,6 +540,7 @@ class Store:
         self._end_read()
         self._end_export()
 
+        # Carry over the local rows, and the count of writes, which must never decrease.
         with self._env.begin() as txn:
             local_rows = {key: row for key in LOCAL_ROWS if (row := txn.get(key, db=self._state)) is not None}
         local_rows[b"writes"] = seal(b"writes", msgpack.packb(self.write_number))
@@ -563,8 +582,10 @@ class Store:
         """
         is_preallocated = self._preallocate(next_bytes)
         free_bytes, end_bytes, reserve_bytes = self._measure_space()
-        # A write may take only half of the last space at the end, so that smaller writes can go on in the free pages.
+        # A write may take only half of the last space at the end of the file, so that smaller writes can go on in the
+        # free pages.
         in_one_piece = max(end_bytes - reserve_bytes, self._usable_bytes(end_bytes) // 2)
+        # The room is the least of what the configured limit, the disk, and the space for a single write allow.
         available_bytes = max(
             0,
             min(
@@ -573,6 +594,7 @@ class Store:
                 in_one_piece,
             ),
         )
+        # If not all of `next_bytes` could be preallocated, try again with only what is available.
         if not is_preallocated:
             self._preallocate(min(available_bytes, next_bytes))
         return available_bytes
@@ -604,19 +626,19 @@ class Store:
         log (`had_room` is false), three quarters of that space must be free before it resumes.
         """
         free_bytes, end_bytes, reserve_bytes = self._measure_space()
-        return free_bytes - size > (
-            reserve_bytes // 2 if had_room else reserve_bytes * 3 // 4
-        ) and size <= self._usable_bytes(end_bytes)
+        min_free_bytes = reserve_bytes // 2 if had_room else reserve_bytes * 3 // 4
+        return free_bytes - size > min_free_bytes and size <= self._usable_bytes(end_bytes)
 
     def _measure_space(self) -> tuple[int, int, int]:
-        """Return the bytes that LMDB can still write, those at the end of the file, and the reserve for deletes.
+        """Return the sizes of all free space, of the free space at the end of the file, and of the reserve for deletes.
 
         The end has the preallocated space and the free space on the disk. The first value adds the file's free pages.
         An entry needs adjacent pages, and LMDB does not tell whether it has any, so only the end is certain to take it.
         """
         file_bytes = self._file_bytes()
-        end_bytes = max(self._ahead.end_bytes, file_bytes)
+        end_bytes = max(self._ahead.end_bytes, file_bytes)  # Where the preallocated space ends.
         free_in_file = max(0, end_bytes - self.measure_used_bytes())
+        # The open transaction and the next checkpoint will take some of the space at the end.
         free_at_end = end_bytes - file_bytes - self._open_bytes - self._owed_bytes
 
         if self._ahead.is_refused:  # The disk's free space is beyond the user's quota.
@@ -641,7 +663,7 @@ class Store:
         return {**sizes, "room_bytes": available_bytes, "full": available_bytes < FULL_BELOW_BYTES}
 
     def grow(self) -> None:
-        """Enlarge LMDB's memory map if the next write might run out of free pages.
+        """Enlarge LMDB's memory map if the next write might run out of free pages, and keep disk space preallocated.
 
         Call this between iterations of the main loop. The configured storage limit does not change.
         """
@@ -654,6 +676,8 @@ class Store:
         if file_bytes > self._ahead.enough_bytes:
             self._keep_margin(file_bytes)
         if file_bytes + self._owed_bytes + HEADROOM_BYTES + self.turn_bytes_max > info["map_size"]:
+            # LMDB can resize the map only while no transaction is open, so end the reads and the snapshot that is being
+            # sent.
             self._end_read()
             self._end_export()
             self._env.set_mapsize(info["map_size"] + max(self._headroom_bytes, info["map_size"] // 4))
@@ -686,6 +710,7 @@ class Store:
             self.reserve.shrink(file_bytes)
 
     def _end_journal(self) -> None:
+        """Commit the journal's entries to LMDB, and remove the journal."""
         self.flush()
         if self._journal is not None:
             self._journal = None
