@@ -382,7 +382,7 @@ class Node:
             self.requests.transfer_target = context.cluster_room.successor
 
         # No lease may expire before a new primary's first commit, because clients could not extend their leases while
-        # there was no primary. The tests call this "rule 10".
+        # there was no primary (rule 10).
         if may_propose and raft.has_committed and not self._awaits_commit:
             try:
                 self._propose_due(now_ms)
