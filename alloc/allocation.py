@@ -1,4 +1,8 @@
-"""The record of one allocation, and how its state follows the reports of the batch manager and the pools."""
+"""The record of one allocation, and how its state follows the reports of the batch manager and the pools.
+
+An allocation is a job of the batch manager (Slurm or PBS) in which pools run. Setting the `reason` of an allocation
+that has not ended yet asks the agent, the process that submits allocations, to cancel it.
+"""
 
 from __future__ import annotations
 
@@ -128,6 +132,7 @@ def update_allocation(
     """
     listed = None if listing is None else listing.get(previous.tag)
     current = previous
+    # An ended allocation stays as it is, unless the batch manager or its pools show that it is still alive.
     if previous.state == ENDED:
         if listed is None:
             has_reappeared = bool(pools) and previous.reason == UNKNOWN
@@ -138,11 +143,13 @@ def update_allocation(
         if previous.reason == UNKNOWN:
             current = replace(previous, reason="")  # The allocation was presumed lost, but it has reappeared.
 
+    # Remember whether a pool has ever been ready, and has ever had jobs.
     if not previous.was_ready and any(pool.phase == "ready" for pool in pools):
         current = replace(current, was_ready=True)
     if not previous.was_busy and any(pool.busy or pool.done or pool.failed for pool in pools):
         current = replace(current, was_busy=True)
 
+    # Without an answer from the batch manager, only the pools can tell the state.
     if listing is None:
         return _enter_state(current, _infer_state(pools, current), now_ms) if pools else current
     if listed is None:
@@ -151,7 +158,10 @@ def update_allocation(
 
 
 def _update_listed(allocation: Allocation, listed: Listed, pools: Sequence[PoolInfo], now_ms: int) -> Allocation:
-    """Update an allocation that the batch manager lists."""
+    """Return the updated record of an allocation that the batch manager lists.
+
+    The allocation gets a reason to be cancelled if it would wait forever, or if no pool became ready in time.
+    """
     note = listed.note or allocation.note
     if allocation.reason and listed.state == ENDED:
         # Keep our reason for cancelling, which is more informative than the manager's "cancelled".
@@ -199,13 +209,16 @@ def _update_missing(allocation: Allocation, pools: Sequence[PoolInfo], now_ms: i
 
     It keeps counting as alive until its end is certain. Otherwise the agent would keep submitting replacements.
     """
+    # A pool that is still running shows that the allocation exists.
     if any(pool.phase != "stopping" for pool in pools):
         allocation = replace(allocation, missing_ms=0) if allocation.missing_ms else allocation
         return _enter_state(allocation, _infer_state(pools, allocation), now_ms)
+    # A submission that was never confirmed is given up if it is being cancelled or is overdue.
     if allocation.state == SUBMITTING:
         is_lost = bool(allocation.reason) or now_ms - allocation.made_ms > SUBMIT_MS
         return _mark_ended(allocation, UNKNOWN, now_ms) if is_lost else allocation
 
+    # Note when it went missing. After LOST_MS it is cancelled, and once it is cancelled, it ends after MISSING_MS.
     if not allocation.missing_ms:
         return replace(allocation, missing_ms=now_ms)
     lost_ms = now_ms - allocation.missing_ms

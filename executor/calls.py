@@ -7,6 +7,15 @@
 | pickled, and no such pool is known | `PICKLED` | the old format, followed by the body of `CALL` |
 
 Older pools ignore what follows the pickle. A call that they cannot run is always sent as `CALL`.
+
+These terms are used below:
+
+- The "bundle" is the program's modules, which are stored in the broker so that the pools run the same code.
+- The "state" is the globals of these modules that a call can reach. The "roots" are the functions, classes and modules
+  in a call, from which the state is reached. "Findings" are what pickling has learned about a call, such as its roots.
+- A "stored value" is a large value that is stored once, and that calls refer to by its hash.
+- An "offer" is a pool's announcement of the tasks that it runs.
+- A "study" is a directory in which an executor keeps results for later runs of the program.
 """
 
 from __future__ import annotations
@@ -57,9 +66,8 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("penstock")
 
-POOL_QUERY_INTERVAL_S: Final = (
-    2.0  # the seconds between requests for the list of pools, until a pool can run this Python's pickles
-)
+# the seconds between requests for the list of pools, until a pool can run this Python's pickles
+POOL_QUERY_INTERVAL_S: Final = 2.0
 CLOSE_TIMEOUT_S: Final = 5.0
 HEADER_REUSE_S: Final = 0.02  # how long the calls of one `map` share a header
 # The broker keeps this many bytes of arguments for a call that is done, unless its whole body is much larger.
@@ -115,47 +123,45 @@ class CallMaker:
     """Makes the jobs for the calls of one executor. Thread-safe."""
 
     def __init__(self, connection: Connection, queue: str, options: CallOptions, may_wait: Callable[[], bool]) -> None:
-        """`may_wait` returns whether earlier calls will finish while the calling thread waits for disk space."""
+        """Prepare to make jobs for `queue`.
+
+        `may_wait` returns whether earlier calls will finish while the calling thread waits for disk space.
+        """
         self._connection = connection
         self._queue = queue
         self.options = options
-        self._wishes = options.wishes or BundleSettings()
+        self._wishes = options.wishes or BundleSettings()  # what goes into the bundle, and how pools run it
         self.program = Program(connection, queue, self._wishes)
         self._namespace = options.namespace or os.urandom(6).hex()
         self._values = SharedValues(connection, self.program.code_store, options.delay_s, may_wait)
         self._state_values: dict[str, list[str]] = {}  # for each stored part of the state, the parts that it names
-        self._values_header_cache: tuple[object, list[str], Mapping[str, str]] = (
-            None,
-            [],
-            NO_HEADER,
-        )  # the cache of `_add_value_list`
+        # The cache of `_add_value_list`: its two arguments and its result.
+        self._values_header_cache: tuple[object, list[str], Mapping[str, str]] = None, [], NO_HEADER
         self._lock = threading.RLock()
+
         self._offers: list[PoolOffer] = []
         # what the offers say about the pools
         self._has_only_old_pools = False
-        self._may_take_code = True
+        self._may_take_code = True  # whether a pool may run code that is sent with jobs
         self._are_pools_here = options.is_local  # whether all known pools run on this host
         self._offered_tasks: set[str] = {CALL, VERSIONED_CALL} if options.is_local else set()
         self._next_pool_query_s = self._next_variable_check_s = 0.0
-        self._has_warned = False
+        self._has_warned = False  # whether the user has been warned of old pools
+
         self.latest_roots: Mapping[object, Any] = {}  # the functions and classes that the latest call has sent
         self._copies_generator = False  # whether the latest call has sent a copy of a random generator
-        self._last_mpi_check: object = (
-            None  # the roots of the latest MPI call, and the number of notebook cells before it
-        )
+        # The roots of the latest MPI call, and the number of notebook cells before it.
+        self._last_mpi_check: object = None
         self.state = StateSender(self._store_state_part, self._wishes.sends_state, self._wishes.inherited)
-        self._evaluators = EvaluatorSearch()
+        self._evaluators = EvaluatorSearch()  # finds out whether a function may evaluate type annotations
+
         # The findings of the latest call, the time until which its header may be used again, and that header.
         self._map_header_cache: tuple[object, float, Mapping[str, str]] = None, 0.0, NO_HEADER
         self._header_reuse_s = 0.0 if self._wishes.env or self._wishes.files else HEADER_REUSE_S
-        self._state_header_cache: tuple[object, str, Mapping[str, str]] = (
-            None,
-            "",
-            NO_HEADER,
-        )  # the cache of `_add_state`
-        self._initializer_findings: Findings | None = (
-            None  # the modules and code that were found while pickling the initializer
-        )
+        # The cache of `_add_state`: its argument, the digest of the state, and its result.
+        self._state_header_cache: tuple[object, str, Mapping[str, str]] = None, "", NO_HEADER
+        # The findings of the initializer, or None until it has been pickled.
+        self._initializer_findings: Findings | None = None
         # The cache of `_get_cached_pickle`: the size of `sys.modules`, the objects that the function depends on, and
         # its pickle.
         self._function_cache: tuple[int, list[object], Prepared | None] = 0, [], None
@@ -163,13 +169,18 @@ class CallMaker:
         self._template_cache: tuple[JobSpec, str, Mapping[str, str], PackedJob] | None = None
         # Nobody can look at the jobs of a temporary broker.
         self._describer = Describer() if options.is_study or not options.is_local else None
-        self._name_header_cache: tuple[object, bytes, Any] = None, b"", None  # the cache of `with_name`
+        # The cache of `with_name`: the given headers, the description of the function, and the result.
+        self._name_header_cache: tuple[object, bytes, Any] = None, b"", None
 
     def make(
         self, spec: JobSpec, function: Any, prepared: Prepared | None, args: Sequence[Any], kwargs: Mapping[str, Any],
         inputs: Inputs | None = None,
     ) -> JobAndCallback:  # fmt: skip
-        """Return the job for a call. Raises InvalidArgument if the call cannot be sent."""
+        """Return the job for a call, and a callback that releases its stored values, or None if it has none.
+
+        `inputs` names the jobs whose results the call takes as arguments. Raises InvalidArgument if the call cannot be
+        sent.
+        """
         used_values: list[str] = []
         user_kwargs = kwargs
         if inputs is not None:
@@ -178,12 +189,15 @@ class CallMaker:
                 kwargs = {**kwargs, CLASSES: [*classes]}
 
         body, template = self.body_of(spec, function, prepared, args, kwargs, used_values)
+        # `values.pack` counts each value that loses its named time zone. Warn if that happens to an argument.
         zone_count = values.lost_zones.count
         packed = values.pack(body)
         header = template.header
         if values.lost_zones.count != zone_count and not self.options.is_pickled:
             values.lost_zones.warn_since(zone_count, f"an argument of {body['function']}")
 
+        # Describe the call in a header, for people who look at the job. The broker keeps small arguments, so if these
+        # are plain scalars, the header only has to name the function.
         if self._describer is not None:
             is_small = len(body["arguments"][0] if "arguments" in body else packed) <= KEPT_BYTES and "call" not in body
             is_kept = is_small and not used_values and len(packed) <= KEPT_BODY_BYTES
@@ -191,6 +205,7 @@ class CallMaker:
                 header = self.with_name(header, spec, function, prepared)
             else:
                 header = {**(header or {}), CALLED: describe(function, args, user_kwargs, count_supplied(spec))}
+        # The second item is the callback, or None.
         return PackedJob(packed, header, template.args), partial(
             self.on_call_done, used_values
         ) if used_values else None
@@ -202,6 +217,7 @@ class CallMaker:
         description = self._describer.describe_function(
             function, prepared and prepared.used, self.options.is_pickled, count_supplied(spec)
         )
+        # Reuse the previous result if it was made from the same headers and description.
         if (cached := self._name_header_cache)[0] is not header or cached[1] != description:
             cached = self._name_header_cache = header, description, {**header, CALLED: description}
         return cached[2]
@@ -214,13 +230,15 @@ class CallMaker:
         options = self.options
         may_send_code = options.wishes is not None
         is_by_name = not options.is_pickled
-        is_final = "max_failures" not in spec.options
+        is_final = "max_failures" not in spec.options  # Without this option, a call that raises is not retried.
 
         with self._lock:
             try:
                 if may_send_code:
                     self._refresh()
 
+                # Pickle the call together with the program's code if possible. Otherwise use the format of all
+                # releases.
                 if may_send_code and options.is_pickled and not self.program.is_refused:
                     task, body, header = self._pickle_call(function, args, kwargs, prepared, is_final, used_values)
                 else:
@@ -234,6 +252,8 @@ class CallMaker:
                     if is_by_name and may_send_code:
                         module_name = body["function"].partition(":")[0]
                         header = self._make_header([module_name], False)
+                    # The job runs with the bundle, so it also needs the state that the function, or a partial's
+                    # function, can reach.
                     if header:
                         wrapped = getattr(function, "func", function)
                         self.state.update({id(wrapped): wrapped})
@@ -245,6 +265,7 @@ class CallMaker:
                 self.release(used_values)
                 raise
 
+            # Let the header refer to the state and to the stored values.
             if self.state.digest and header:
                 header = self._add_state(header)
             if used_values:
@@ -252,6 +273,7 @@ class CallMaker:
             if spec.headers.get(AS_TASK) and spec.uses_mpi:  # Only calls with equal targets share a batch.
                 header = {**header, TARGET: digest_of(values.pack([body["function"], self.state.digest]))}
 
+            # The last item of the cache is the template. Make a new one only if the spec, task or header differs.
             cached = self._template_cache
             if cached is None or cached[0] is not spec or cached[1] != task or cached[2] is not header:
                 cached = self._template_cache = spec, task, header, self._make_template(spec, task, header)
@@ -273,6 +295,11 @@ class CallMaker:
                 self._check_ranks(spec, findings.roots)
 
     def _check_ranks(self, spec: JobSpec, roots: Mapping[object, Any]) -> None:
+        """Raise InvalidArgument or warn if an MPI call would behave differently on its ranks than under `mpiexec`.
+
+        This also adds what the ranks need to know to the state.
+        """
+        # Repeat the check only if the call has other roots than the last one, or if the notebook has a new cell.
         if (signature := (roots.keys(), len(script_texts()))) != self._last_mpi_check:
             check_mpi_call(roots.values(), self._wishes.sends_state and not spec.headers.get(AS_TASK))
             self._last_mpi_check = signature
@@ -290,6 +317,10 @@ class CallMaker:
         return self._values_header_cache[2]
 
     def _add_state(self, header: Mapping[str, str]) -> Mapping[str, str]:
+        """Return `header` with the path of the current state, and with the stored values that make up that state.
+
+        The result is cached until the header or the state changes.
+        """
         if self._state_header_cache[0] is not header or self._state_header_cache[1] != self.state.digest:
             state_path = os.path.join(self._wishes.secrets, self.state.digest)
             parts = self._state_values.get(self.state.digest, [])
@@ -326,11 +357,14 @@ class CallMaker:
             self._refresh()
             findings = self._new_findings()
             used_values = list[str]()
+            # The third argument is None for a function, and the keyword arguments otherwise.
             pickled = self._dump(function, findings, None)
+            # This stores the bundle, which shows whether the broker refuses it.
             self._make_header(findings.modules, findings.has_code)
             if self.program.is_refused or self._has_only_old_pools:
                 return None
 
+            # Send the state that the function and the initializer can reach once, for all calls of the `map`.
             self.state.update(
                 findings.roots | (self._initializer_findings.roots if self._initializer_findings else {}),
                 is_forced=True,
@@ -393,12 +427,19 @@ class CallMaker:
         """
         offers = self._connection.run(list_pool_offers(self._queue))
         tasks = {without_suffix(task) for offer in offers for queue, task in offer.runs if queue == self._queue}
+        # A task that runs bytecode is named CALL, a dot and the Python version. VERSIONED_CALL is the name for this
+        # Python.
         other_versions = sorted(task.removeprefix(f"{CALL}.") for task in tasks if task.startswith(f"{CALL}."))
         return (
             make_python_mismatch_error(None, other_versions) if other_versions and VERSIONED_CALL not in tasks else None
         )
 
     def _refresh(self) -> None:
+        """Bring up to date what a new call depends on. The caller holds the lock.
+
+        This claims the stored values again after a new session, warns of environment variables that are not sent, asks
+        what the pools offer, and pickles the initializer once.
+        """
         now_s = time.monotonic()
         if not self.program.code_store.is_claimed:
             self._claim_again()
@@ -413,7 +454,7 @@ class CallMaker:
                     within(Deadline(POOL_QUERY_INTERVAL_S), list_pool_offers(self._queue))
                 )
             self._offered_tasks = {task for offer in self._offers for queue, task in offer.runs if queue == self._queue}
-            are_old = bool(self._offers) and not any(offer.runs for offer in self._offers)
+            are_old = bool(self._offers) and not any(offer.runs for offer in self._offers)  # They announce no tasks.
             self._has_only_old_pools = are_old and not self._wishes.is_isolated
             self._may_take_code = may_take_code(self._offers, self._queue)
             self._are_pools_here = {offer.info.host for offer in self._offers} == {socket.gethostname()}
@@ -444,12 +485,16 @@ class CallMaker:
         return findings
 
     def _dump(self, value: Any, findings: Findings, kwargs: Mapping[str, Any] | None) -> Pickled:
-        """Pickle `value`, which is a function or, if `kwargs` is given, the positional arguments of a call."""
+        """Pickle `value`, which is a function or, if `kwargs` is given, the positional arguments of a call.
+
+        What pickling finds is added to `findings`. Raises InvalidArgument if the value cannot be pickled.
+        """
         from ..capture.objects.pickling import dump_arguments, dump_function
 
         if kwargs is None and not callable(value):
             raise InvalidArgument(f"{value!r} is no function", "give a function, followed by its arguments")
         if kwargs is None:
+            # The pickler can later ask this whether the function may evaluate type annotations.
             findings.evaluates_hints = self._evaluators.prepare(value, findings.roots)
         try:
             return dump_function(value, findings) if kwargs is None else dump_arguments(value, kwargs, findings)
@@ -457,10 +502,14 @@ class CallMaker:
             raise make_pickling_error(error) from error
 
     def _get_cached_pickle(self, function: Callable[..., Any]) -> Prepared | None:
-        """Return the cached pickle of a function that depends only on immutable values, or None for other functions."""
+        """Return the cached pickle of a function that depends only on immutable values, or None for other functions.
+
+        The result is also None if the pickle is large.
+        """
         constants = constants_of(function)
         if constants is None:
             return None
+        # Pickle the function again if a module has been imported, or if one of its constants is another object now.
         module_count, cached_constants, prepared = self._function_cache
         if (
             module_count != len(sys.modules)
@@ -485,10 +534,11 @@ class CallMaker:
         """Return the task, body and header of a pickled call. `used_values` gets the hashes of its stored values."""
         options = self.options
         is_map_call = prepared is not None
-        # This also imports cloudpickle, which `_get_cached_pickle` needs.
+        # This gives None unless the arguments are a few numbers. It also imports cloudpickle for `_get_cached_pickle`.
         arguments = _import_pickling().dump_atoms(args, kwargs)
         prepared = prepared or self._get_cached_pickle(function)
 
+        # Pickle whatever has not been pickled yet.
         if prepared is not None and arguments is not None and self._initializer_findings is None:
             pickled = prepared.pickled
             findings = prepared.findings  # Nothing new can be found.
@@ -504,9 +554,11 @@ class CallMaker:
             header = self._make_header(findings.modules, findings.has_code)
             self._map_header_cache = findings, expiry_s, header
 
+        # Without the bundle, only the old format can be used. The argument True means that the call is pickled.
         if self.program.is_refused or self._has_only_old_pools:
             return *function_job(function, args, kwargs, True, is_final, options.pickled_results), header
 
+        # Update the state, and keep the function's stored values for as long as this call needs them.
         self.latest_roots = findings.roots
         self._copies_generator = findings.copies_generator
         if roots or not is_map_call:
@@ -523,6 +575,7 @@ class CallMaker:
         if self._wishes.sends_state and not options.is_local:
             body["state"] = True  # A pool of 0.4.0 would ignore the header, but it refuses this argument.
 
+        # Use the new format if a pool offers it or the call needs it. Otherwise append it to the old format.
         task = VERSIONED_CALL if findings.has_code or self.state.has_code else CALL
         needs_new_pool = pickled.is_large or arguments.is_large or findings.has_cache
         if task in self._offered_tasks or self._wishes.is_isolated or needs_new_pool:
@@ -542,6 +595,7 @@ class CallMaker:
             findings.evaluates_hints = prepared.findings.evaluates_hints
         arguments = arguments or self._dump(args, findings, kwargs)
 
+        # The call also depends on what was found earlier, in the prepared function and in the initializer.
         for earlier in filter(None, (prepared and prepared.findings, self._initializer_findings)):
             findings.modules |= earlier.modules
             findings.has_code |= earlier.has_code
@@ -552,6 +606,12 @@ class CallMaker:
         return pickled, arguments, findings
 
     def _make_header(self, modules: Any, has_code: bool) -> Mapping[str, str]:
+        """Return the header that refers to the program's bundle, after storing the bundle if that is necessary.
+
+        `modules` are the modules that a call refers to, and `has_code` says whether it contains bytecode. Return
+        NO_HEADER for a call by name if the program has no modules to send. Warn once if the pools are too old for
+        bundles.
+        """
         program = self.program
         options = self.options
         bundle = program.refresh_bundle(modules, has_code)
@@ -567,5 +627,5 @@ class CallMaker:
             )
 
         has_sources = options.is_pickled or self._may_take_code
-        header = program.header(bundle, has_sources, options.delay_s)
+        header = program.header(bundle, has_sources, options.delay_s)  # This is None until the bundle is stored.
         return self._connection.run(program.store(bundle, has_sources, options.delay_s)) if header is None else header

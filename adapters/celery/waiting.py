@@ -1,4 +1,8 @@
-"""Waits for the results of tasks, and runs the callbacks of `AsyncResult.then`."""
+"""Waits for the results of tasks, and runs the callbacks of `AsyncResult.then`.
+
+Each task's state is a row in a table. In Celery, `_cache` has the metadata of a result whose task has finished, and
+`_maybe_set_cache` stores that metadata and runs the result's callbacks.
+"""
 
 from __future__ import annotations
 
@@ -34,12 +38,13 @@ class Rows:
 
     def __init__(self, keys: Iterable[str]) -> None:
         self.versions = dict.fromkeys(map(check_key, keys), 0)  # The last reported version of each followed row.
-        self.unread = [*self.versions]
+        self.unread = [*self.versions]  # The keys whose current rows have yet to be read.
         self._prefix = os.path.commonprefix(self.unread)  # noqa: RUF071 - These are keys, not paths.
-        self._position = 0
+        self._position = 0  # The log position after which changes are requested, or 0 before the first read.
 
     def read_changes(self, table: Table, wait_ms: int) -> Steps[list[PackedRow]]:
         """Return the next rows that exist or have changed. Each call sends one request, so an error loses nothing."""
+        # First read the current rows, one page at a time. After that, wait for changes.
         if self.unread:
             keys = self.unread[:ROWS_MAX]
             request = Request("rows_get", {"rows": [[table.name, key] for key in keys]})
@@ -58,6 +63,7 @@ class Rows:
             self._position = reply.body["next"]
             entries = [(key, row) for key, _, row in reply.body["changes"]]
 
+        # Keep only the rows that are followed and have a newer version. Other rows may have the same prefix.
         rows = rows_of([None if row is None else (key, *row) for key, row in entries], reply.data)
         changed_rows = [
             row for row in rows if row is not None and self.versions.get(row.key, row.version) < row.version
@@ -75,14 +81,15 @@ class Callbacks:
 
     def __init__(self, fetch: Callable[[list[str]], Iterable[tuple[str, Any]]]) -> None:
         self._fetch = fetch
+        # The results that have callbacks, by `id`.
         self._results: WeakValueDictionary[int, Any] = WeakValueDictionary()
-        self._strong_results: dict[
-            int, Any
-        ] = {}  # The results whose callbacks run even if the application drops the result.
+        # The results whose callbacks run even if the application drops the result.
+        self._strong_results: dict[int, Any] = {}
+        # The result that was added last, with its flag `weak`, until its callbacks have been looked at.
         self._latest: list[tuple[Any, bool]] = []
         self._lock = threading.RLock()
-        self._due_s = 0.0
-        self._greenlet: Any = None
+        self._due_s = 0.0  # The monotonic time of the next poll.
+        self._greenlet: Any = None  # Under gevent, this polls in the background.
 
     def add(self, result: Any, weak: bool) -> None:
         with self._lock:
@@ -96,9 +103,10 @@ class Callbacks:
         self._results.pop(id(result), None)
 
     def _register_latest(self) -> None:
-        """Look at the callbacks of the latest result, which Celery attaches only after it has called `add`.
+        """Register the latest result if it has callbacks, which Celery attaches only after it has called `add`.
 
-        Every group attaches a barrier to its results. Keeping them for that reason would leak each unread group.
+        Every group attaches a barrier to its results. A result with only such callbacks gets a weak reference, because
+        a strong one would leak each unread group.
         """
         while self._latest:
             result, weak = self._latest.pop()
@@ -145,10 +153,13 @@ class _Wait:
         self._rows = rows
         self._has_timeout = timeout is not None
         self._interval_s = interval_s
-        self._tick = Deadline(interval_s)
+        self._tick = Deadline(interval_s)  # The time at which periodic work is due next.
 
     def read_changes(self) -> tuple[list[PackedRow], Unreachable | None]:
-        """Wait until the next tick at most, and return the changed rows and the outage, if there is one."""
+        """Wait until periodic work is due at most, and return the changed rows and the outage, if there is one.
+
+        An outage is the error for an unreachable broker. Without a timeout, it is raised instead.
+        """
         try:
             # Reading what is already there does not count as waiting, so each page gets its own short grace.
             with limit_wait(self.deadline.remaining_s), as_operational_error():
@@ -163,13 +174,16 @@ class _Wait:
     def run_periodic_work(
         self, on_interval: Callable[[], object] | None, outage: Unreachable | None
     ) -> Unreachable | None:
-        """Do the work that is due between two reads, and return the latest outage, which may be the given one."""
+        """Do the work that is due between two reads, and return the latest outage, which may be the given one.
+
+        The work is to run callbacks, to store results for tasks that no worker will report, and to call `on_interval`.
+        """
         rows = self._rows
         try:
             with limit_wait(self.deadline.remaining_s):
                 if outage is None:
                     self._backend._callbacks.poll()
-                if rows.versions and self._tick.over:
+                if rows.versions and self._tick.over:  # `versions` has the rows that are still awaited.
                     self._tick = Deadline(self._interval_s)
                     with as_operational_error():
                         self._backend._report_ended()
@@ -213,7 +227,7 @@ class Waiting:
         """Yield the results of a group as they arrive, and run their callbacks."""
         members: dict[str, list[Any]] = {}
         for member in result.results:
-            if isinstance(member, ResultSet):
+            if isinstance(member, ResultSet):  # A nested group is yielded at once, with its unresolved results.
                 yield member.id, member.results
             else:
                 members.setdefault(member.id, []).append(member)
@@ -242,7 +256,7 @@ class Waiting:
         rows = Rows(ids)
         wait = _Wait(self, rows, timeout, interval or INTERVAL_S)
 
-        while rows.versions:
+        while rows.versions:  # A task's row is removed from `versions` once its result has been yielded.
             changed_rows, outage = wait.read_changes()
             for row in changed_rows:
                 meta = self.decode_result(row.unpacked().value)
@@ -251,6 +265,7 @@ class Waiting:
                 if meta["status"] in READY_STATES and rows.versions.pop(row.key, 0):
                     yield ids[row.key], meta
 
+            # Read all current rows before giving up or doing anything else.
             if rows.unread and outage is None:
                 continue
             if max_iterations and outage is None:

@@ -1,4 +1,10 @@
-"""Checks whether the recorded inputs of stored results and checkpoints are still the same."""
+"""Checks whether the recorded inputs of stored results and checkpoints are still the same.
+
+A "record" lists what a call has used. Each input is a tuple of kind, name and state. The kind says whether it is a file
+that was read or WRITTEN, a directory listing, a VARIABLE or a LIBRARY. The state is a pair of a file's stamp (its size,
+times and inode) and a digest. In the name of a listing, a null character separates the directory from the pattern.
+The "setup" is the shell commands that prepare the nodes of a cluster.
+"""
 
 from __future__ import annotations
 
@@ -68,15 +74,17 @@ class InputCheck:
         self._check_setup = cache(self._find_changed_setup_file)
 
     def check_records(self, packed: Sequence[bytes]) -> list[Verdict]:
-        """Check the records of results.
+        """Return a verdict for each of the packed records of some results.
 
         If several calls of one lookup have written the same file, only one call's version can be left. So it is enough
         that the file matches one record, and otherwise only the last of these calls runs again.
         """
+        # Check what the calls have read. Equal records are checked only once.
         records = {data: Record.unpack(data) for data in {*packed}}
         changes = {data: self._find_changed_read(record) for data, record in records.items()}
         verdicts = [Verdict(changes[data]) for data in packed]
 
+        # For each output file, list the index of each call that wrote it, and whether the file is still as it left it.
         writers = dict[str, list[tuple[int, bool]]]()
         written = {
             data: [recorded_input for recorded_input in record.inputs if recorded_input[0] == WRITTEN]
@@ -89,9 +97,10 @@ class InputCheck:
                 for path, output in zip(paths, written[data], strict=True):
                     writers.setdefault(path, []).append((index, self._is_unchanged(records[data], *output)))
 
+        # Run a file's last writer again, unless the file matches a record or is going to be written anyway.
         for path, calls in writers.items():
             is_being_written = path in self._writers and not self._writers[path].done()
-            if not is_being_written and not any(holds or verdicts[index].changed for index, holds in calls):
+            if not is_being_written and not any(is_intact or verdicts[index].changed for index, is_intact in calls):
                 verdicts[calls[-1][0]] = verdicts[calls[-1][0]]._replace(changed=self._label(WRITTEN, path))
         return verdicts
 
@@ -105,6 +114,7 @@ class InputCheck:
 
     def _find_changed_read(self, record: Record) -> str:
         """Return the label of the first changed input, or else "" after giving the warnings that apply to reuse."""
+        # Look for a change: in the setup commands, in the files that they use, and then in the call's own inputs.
         if record.setup and self._view.setup not in ("", record.setup):
             return self._label(VARIABLE, SETUP)
         if self._view.setup and record.of_setup and (changed := self._check_setup(record.of_setup, record.directory)):
@@ -113,6 +123,7 @@ class InputCheck:
             if kind != WRITTEN and not self._is_unchanged(record, kind, name, state):
                 return self._label(kind, name)
 
+        # Nothing has changed, so the result is reused. Tell the user what could not be checked.
         if record.setup != (self._view.setup or os.environ.get(SETUP, "")):
             self._warn(setup_warning(self._view.name, bool(record.setup)))
         if record.is_incomplete:
@@ -134,12 +145,17 @@ class InputCheck:
         elif name.startswith(inputs.WARNED):
             self._warn(_REPEATED + name.removeprefix(inputs.WARNED))
         elif name.startswith(inputs.DRAWN):
+            # The call has drawn random numbers from `package`. `when` is when its worker seeded that generator: never,
+            # on import or later. Warn if the program seeds it at a later stage, because the call has not seen that.
             package, when = name.removeprefix(inputs.DRAWN).split()
             if seeds_of_program().get(package, NEVER) > int(when):
                 self._warn(seed_warning(self._view.name, package))
 
     def _find_changed_setup_file(self, packed: bytes, directory: str) -> str:
-        """Check the files that a `setup` has used. Unlike the files of calls, they may exist only on the nodes."""
+        """Return the label of the first changed file in the packed record of a `setup`, or "" if there is none.
+
+        Unlike the files of calls, these files may exist only on the nodes.
+        """
         check = InputCheck(self._view._replace(is_local=False), self._warn, {})
         record = Record.unpack(packed)._replace(directory=directory)  # The project may have been copied from there.
         return next(
@@ -153,9 +169,11 @@ class InputCheck:
 
     def _is_unchanged(self, record: Record, kind: int, name: str, state: State) -> bool:
         """Return whether an input is unchanged. An input that this program cannot see passes with a warning."""
+        # Variables and libraries, which are the kinds in _LABELS, have names instead of paths.
         candidates = [name] if kind in _LABELS else self._list_candidate_paths(record, name)
         if all(self._is_same(kind, candidate, state) for candidate in candidates):
             return True
+        # The input differs. That is a change, unless the pool is elsewhere and this program cannot see the input.
         if self._view.is_local or state == inputs.UNKNOWN or not self._is_hidden(record, kind, candidates[0], state):
             return False
 
@@ -167,11 +185,17 @@ class InputCheck:
         return True
 
     def _is_hidden(self, record: Record, kind: int, name: str, state: State) -> bool:
+        """Return whether an input that differs from its record may only be invisible to this program.
+
+        This applies to a variable that is not set here, a library of another Python environment, an unreadable file,
+        and a file of another host whose directory does not exist here.
+        """
         is_other_host = record.host != socket.gethostname()
         if kind == VARIABLE:
             return name not in os.environ
         if kind == LIBRARY:
             return record.prefix != sys.prefix or name not in self._distributions
+
         if self._is_same(kind, name, (None, inputs.UNREADABLE)):
             return True
         directory = name.partition("\0")[0] if kind == inputs.LISTED else os.path.dirname(name)
@@ -186,33 +210,42 @@ class InputCheck:
         recorded_directory = record.directory
         if not os.path.isabs(name):
             return [os.path.join(our_directory, name)]
+        # A path outside the recorded directory, or in a project that has not moved, stands only for itself.
         if (
             not recorded_directory
             or recorded_directory == our_directory
             or not name.startswith((recorded_directory + os.sep, recorded_directory + "\0"))
         ):
             return [name]
+        # The project has been copied or moved. Try the path in the copy, and the original if that still exists.
         return [
             our_directory + name.removeprefix(recorded_directory),
             *([name] if os.path.isdir(recorded_directory) else []),
         ]
 
     def _compare(self, kind: int, name: str, state: State) -> bool:
+        """Return whether an input, as this program sees it now, matches its recorded `state`.
+
+        A VARIABLE whose name has a special prefix stands for something else. `state[1]` is the recorded digest.
+        """
         if kind == VARIABLE and name == SETUP and self._view.setup:
             return digest_of_variable(name, self._view.setup) == state[1]
-        if kind == VARIABLE and name.startswith(inputs.FROM_SETUP):
+        if kind == VARIABLE and name.startswith(inputs.FROM_SETUP):  # `setup` sets it, unless the program overrides it.
             return name.removeprefix(inputs.FROM_SETUP) not in self._view.overridden
-        if kind == VARIABLE and name.startswith(inputs.IN_PATH):
+        if kind == VARIABLE and name.startswith(inputs.IN_PATH):  # Where PATH leads for a program.
             return inputs.digest_of_program(name.removeprefix(inputs.IN_PATH), None) == state[1]
-        if kind == VARIABLE and name.startswith(inputs.IN_LIBRARY_PATH):
+        if kind == VARIABLE and name.startswith(inputs.IN_LIBRARY_PATH):  # Where LD_LIBRARY_PATH leads for a library.
             return digest_of_text(inputs.find_library_file(name.removeprefix(inputs.IN_LIBRARY_PATH))) == state[1]
-        if kind == VARIABLE and name.endswith("*"):
+        if kind == VARIABLE and name.endswith("*"):  # All variables with a prefix.
             return inputs.digest_of_variables(name[:-1], os.environ) == state[1]
         if kind == VARIABLE:
             return digest_of_variable(name, os.environ.get(name)) == state[1]
+
         if kind == LIBRARY:
             return name in self._distributions and inputs.read_version(self._distributions[name]) == state[1]
-        self._refresh(os.path.dirname(path := name.partition("\0")[0]))  # NFS also remembers missing names.
+
+        # This is a path. Refresh its cached status, and its directory too, since NFS also remembers missing names.
+        self._refresh(os.path.dirname(path := name.partition("\0")[0]))
         self._refresh(path)
         return inputs.is_unchanged(kind, name, state)
 

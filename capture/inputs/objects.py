@@ -30,17 +30,18 @@ class Findings:
     """
 
     def __init__(self, values: Iterable[Any], follows_code: bool) -> None:
+        """Search `values` and the objects that they refer to, breadth first, up to OBJECTS_MAX objects."""
         self.strings: set[str] = set()
         self.modules: set[str] = set()
         self.mapped: set[str] = set()  # the files that arrays can write to
         self.code: list[Any] = []  # the user's functions and classes that were not followed
 
         pending = deque(values)
-        seen = dict[int, object]()
+        seen = dict[int, object]()  # This keeps the objects alive, so that their ids are not used again.
         while pending and len(seen) < OBJECTS_MAX:
             value = pending.popleft()
             if issubclass(cls := type(value), str):
-                self.strings.add(str.__str__(value))
+                self.strings.add(str.__str__(value))  # This gives a plain string without running code of a subclass.
             elif cls not in NUMBERS and id(value) not in seen:
                 seen[id(value)] = value
                 pending += [child for child in self._visit(value, follows_code) if type(child) not in NUMBERS]
@@ -66,6 +67,7 @@ class Findings:
                 self.code.append(value)
             return _attached_values(value) if cls is FunctionType else ()
 
+        # Penstock's objects and loggers are not searched. Only the function of a task is the user's.
         if _is_opaque(cls):
             return [value.function] if cls.__name__ == "Task" else ()
         if cls.__module__.startswith("pathlib"):
@@ -76,16 +78,21 @@ class Findings:
 
     def _visit_array(self, array: Any) -> list[Any]:
         """Record the file that a NumPy array can write to, and return the array's class, file name and strings."""
+        # A view can write to the file of any `numpy.memmap` in its chain of base arrays.
         base = array
         while array.flags.writeable and type(base).__module__ == "numpy":
             if getattr(base, "mode", "") in ("r+", "w+") and base.filename:
                 self.mapped.add(os.fspath(base.filename))
             base = base.base
 
-        has_strings = array.dtype.kind in "OU" and array.size <= OBJECTS_MAX
+        has_strings = array.dtype.kind in "OU" and array.size <= OBJECTS_MAX  # "O" is for objects, "U" for strings.
         return [type(array), getattr(array, "filename", None), array.tolist() if has_strings else None]
 
     def _visit_function(self, function: FunctionType) -> Iterator[Any]:
+        """Record the modules that a function imports, and yield the values that it may use.
+
+        These are its closure, defaults, attributes and constants, and the globals that its code names.
+        """
         codes = [*codes_in(function.__code__)]
         imported = imports_of(function.__code__)
         names = {name for code in codes for name in code.co_names if not name.startswith("__")}
@@ -94,6 +101,7 @@ class Findings:
         yield from _attached_values(function)
         yield from (constant for code in codes for constant in code.co_consts if type(constant) is not CodeType)
 
+        # Look up each name in the function's globals, and in the user's modules that it imports.
         namespaces = [
             function.__globals__,
             *filter(is_user_namespace, map(attributes_of, map(sys.modules.get, imported))),
@@ -113,6 +121,7 @@ def hash_user_state() -> int:
     pending = deque(
         value for namespace in namespaces if is_user_namespace(namespace) for value in _values_in(namespace)
     )
+    # The hash covers the ids of the globals, and of the children of each object that they lead to.
     parts = [hash((*map(id, pending),))]
     seen = {*map(id, namespaces)}
 
@@ -123,8 +132,8 @@ def hash_user_state() -> int:
         seen.add(id(value))
 
         if cls in _CONTAINERS and len(value) > OBJECTS_MAX:
-            parts.append(len(value))
-        elif not issubclass(cls, type) or _is_users_code(value):
+            parts.append(len(value))  # For a huge container, only a change of its length is noticed.
+        elif not issubclass(cls, type) or _is_users_code(value):  # The classes of libraries are skipped.
             get_children: Callable[[Any], list[Any]]
             if cls is FunctionType:
                 get_children = _attached_values

@@ -1,4 +1,10 @@
-"""Records audit events, calls of `os.stat` and reads of `os.environ` in the footprints of running calls."""
+"""Records audit events, calls of `os.stat` and reads of `os.environ` in the footprints of running calls.
+
+A "footprint" lists the files and variables that one call has used, so that its result is reused only while they stay
+the same. An input is "inheritable" if later calls may depend on it without reading it, as after a cached function. A
+"named" path is one that C code or a command may have read or written unseen. `frame` is the code that caused an event.
+`setup` is the shell commands that prepare the nodes of a cluster.
+"""
 
 from __future__ import annotations
 
@@ -73,13 +79,16 @@ class Observer:
     """
 
     def __init__(self, footprints: Callable[[bool], Sequence[Footprint]]) -> None:
+        """Install the audit hook, and wrap `os.environ`, the functions that examine paths, and `MPI.File`."""
         self.compiled: set[str] = set()
         self.searched: set[str] = set()  # the names that `ctypes` has loaded without a directory
         self._get_footprints = footprints
         # The program's values cover what a module reads on import, but only as the first MPI rank sees it.
         self._origins = (Origin.CALL, Origin.KEPT, *[Origin.IMPORT] * is_on_ranks())
-        self._assignments: dict[str, tuple[str | None, str | None]] = {}  # what calls have set variables to, and from
+        # For each variable that a call has set, its new value and its original value.
+        self._assignments: dict[str, tuple[str | None, str | None]] = {}
         self._copying: tuple[int, int] | None = None  # the frame and instruction that copy the whole environment
+        # This reads a variable with the original class of `os.environ`, so that the read is not recorded.
         self._read_variable = functools.partial(type(os.environ).__getitem__, os.environ)
 
         listen(
@@ -107,6 +116,7 @@ class Observer:
         original_class = mpi.File
 
         def Open(cls: Any, comm: Any, filename: Any, amode: int = mpi.MODE_RDONLY, info: Any = mpi.INFO_NULL) -> Any:
+            """Record the file as `open` would, unless it is temporary, and then open it with the original method."""
             if amode & mpi.MODE_WRONLY:
                 flags = os.O_WRONLY
             elif amode & mpi.MODE_RDWR:
@@ -117,8 +127,10 @@ class Observer:
             name = _FILE_SYSTEM.sub("", os.fsdecode(filename))
             if not (amode & mpi.MODE_DELETE_ON_CLOSE and amode & mpi.MODE_CREATE):
                 _call_handler(self._on_open, sys._getframe(1), name, flags)
+            # Bind the original class method to `cls`, so that it returns an instance of the subclass.
             return vars(original_class)["Open"].__get__(None, cls)(comm, filename, amode, info)
 
+        # The subclass gets a metaclass with which `isinstance` also accepts the objects of the original class.
         checks = {"__instancecheck__": lambda _, value: isinstance(value, original_class)}
         methods = {"Open": classmethod(Open), "__module__": original_class.__module__, "__slots__": ()}
         mpi.File = type("type", (type,), checks)(original_class.__name__, (original_class,), methods)
@@ -130,11 +142,12 @@ class Observer:
                 yield footprint, origin is not Origin.CALL
 
     def _on_audit_event(self, frame: FrameType, event: str, event_args: tuple[Any, ...]) -> None:
-        if event_args and isinstance(event_args[0], int):
+        """Pass an audit event to the method that records it. Python's table of audit events lists `event_args`."""
+        if event_args and isinstance(event_args[0], int):  # This is a file descriptor, and not a path.
             return
 
         if event == "open":
-            self._on_open(frame, event_args[0], event_args[2])
+            self._on_open(frame, event_args[0], event_args[2])  # The arguments are the path, the mode and the flags.
         elif event == "os.fork":
             self._record_variables(frame, [IN_SUBPROCESS])
         elif event == "ctypes.dlopen":
@@ -144,6 +157,7 @@ class Observer:
         elif event.startswith("tempfile.") or event == "shutil.rmtree":
             self._ignore_path(event_args[0])
         elif event in ("os.remove", "os.rmdir"):
+            # With a directory descriptor, the path is not relative to the working directory.
             has_dir_fd = event_args[1] not in (None, -1)
             if not has_dir_fd:
                 self._ignore_path(event_args[0])
@@ -178,7 +192,9 @@ class Observer:
             footprint.ignored.add(resolve_path(footprint, name))
 
     def _on_open(self, frame: FrameType, name: Any, flags: int) -> None:
+        """Record that a file is opened with the `flags` of `os.open`: for appending, as an output or as an input."""
         access = flags & os.O_ACCMODE
+        # The old contents matter only if the file can be read, and is neither emptied nor newly created.
         is_input = access != os.O_WRONLY and not flags & (os.O_TRUNC | os.O_EXCL)
         for footprint, is_inheritable in self._find_footprints(frame, is_input):
             path = resolve_path(footprint, name)
@@ -194,17 +210,19 @@ class Observer:
                     footprint.updated.add(path)
 
     def _on_listing(self, frame: FrameType, event: str, event_args: tuple[Any, ...]) -> None:
-        if event == "glob.glob/2":
+        """Record that a directory is listed, together with the glob pattern that selects the entries."""
+        if event == "glob.glob/2":  # The arguments are pathname, recursive, root_dir and dir_fd.
             directory = event_args[2]
             pattern = os.fsdecode(event_args[0]).rstrip("/")
             if event_args[3] is not None:
                 directory = os.path.join(os.path.realpath(f"/dev/fd/{event_args[3]}"), os.fsdecode(directory or ""))
-        elif "glob" in event:
+        elif "glob" in event:  # This is `Path.glob` or `Path.rglob`, whose arguments are the path and the pattern.
             directory = event_args[0]
             pattern = ("**/" if event.endswith("rglob") else "") + os.fspath(event_args[1]).rstrip("/")
+            # Patterns are checked with their case later, so widen this one to match all names.
             if frame.f_locals.get("case_sensitive") is False:
                 pattern = "/".join(part if part in ("**", ".", "..") else "*" for part in pattern.split("/"))
-        elif _is_globbing(frame):
+        elif _is_globbing(frame):  # The pattern that causes this listing has been recorded already.
             return
         else:
             directory = event_args[0]
@@ -215,6 +233,7 @@ class Observer:
 
     def _on_action(self, frame: FrameType, event: str, event_args: tuple[Any, ...]) -> None:
         """Record a change to a directory, the use of a database, or the start of a command."""
+        # `event_args` starts with the path, or with the source and the destination.
         for footprint, is_inheritable in self._find_footprints(frame):
             if event == "os.rename":
                 footprint.move(resolve_path(footprint, event_args[0]), resolve_path(footprint, event_args[1]))
@@ -231,6 +250,8 @@ class Observer:
         self, frame: FrameType, footprint: Footprint, event: str, event_args: tuple[Any, ...], is_inheritable: bool
     ) -> None:
         """Record the variables and files that a subprocess may use."""
+        # No hook sees what a subprocess reads and writes, so its inputs are guessed from its command line and scripts.
+        # `tested_paths` are the places where a new library would take effect.
         footprint.hides_reads = footprint.may_write = True
         names, tested_paths, variables = find_command_inputs(event, event_args)
         self._record_variables(frame, [IN_SUBPROCESS, *variables])
@@ -241,7 +262,7 @@ class Observer:
         for name in names:
             path = resolve_path(footprint, name)
             footprint.add_named(path, is_inheritable)
-            footprint.guessed.add(path)
+            footprint.guessed.add(path)  # A word of a command may not be a path at all.
             if path not in footprint.opened:
                 footprint.named_by_command.add(path)
 
@@ -261,20 +282,22 @@ class Observer:
             footprint.add(LINK, resolve_path(footprint, name), is_inheritable)
 
     def _on_path_prepared(self, frame: FrameType, name: Any) -> None:
+        """Record a path that a library passes to `os.fsencode` or `os.path.expanduser`, since it may open it in C."""
         library = str(frame.f_globals.get("__name__")).partition(".")[0]
         if library in sys.stdlib_module_names:
             return
 
         for footprint, is_inheritable in self._find_footprints(frame):
             name = os.path.expanduser(os.fsdecode(name))
-            is_mapping = library in _MAPPING_LIBRARIES
-            footprint.hides_reads = footprint.hides_reads or is_mapping
+            is_mapping_library = library in _MAPPING_LIBRARIES
+            footprint.hides_reads = footprint.hides_reads or is_mapping_library
             footprint.may_write = True
 
-            if is_mapping and glob.has_magic(name):
+            if is_mapping_library and glob.has_magic(name):
                 footprint.add(LISTED, _make_listing_name(footprint, ".", name), is_inheritable)
 
-            if is_mapping:
+            # Also record the files that match a pattern, and the files to which an HDF5 file links.
+            if is_mapping_library:
                 related_names = glob.glob(name, recursive=True)
             elif library == "h5py":
                 related_names = _find_hdf5_links(name)
@@ -284,6 +307,7 @@ class Observer:
                 footprint.add_named(resolve_path(footprint, file_name), is_inheritable)
 
     def _watch_variables(self) -> None:
+        """Give `os.environ` and `os.environb` a subclass that reports each read of a variable and each iteration."""
         observer = self
         original_class = type(os.environ)
 
@@ -305,10 +329,12 @@ class Observer:
 
         In that case, the uppercase strings in the code are recorded, both as names and as prefixes of names.
         """
+        # Go up to the code that uses `os.environ`. Ignore a read for an operation that is not a lookup, such as a copy.
         while frame.f_back is not None and frame.f_globals.get("__name__") in ("os", "collections.abc", "posixpath"):
             if name is not None and frame.f_code.co_name not in _GETTERS:
                 return
             frame = frame.f_back
+        # Ignore the reads of libraries, and the single reads of a copy that has been recorded as a whole.
         if not is_user_namespace(frame.f_globals) or (name is not None and self._copying == (id(frame), frame.f_lasti)):
             return
 
@@ -330,19 +356,28 @@ class Observer:
                 footprint.inheritable.update([key] if is_inheritable else [])
 
     def describe_variables(self, names: Sequence[str | None]) -> Inputs:
-        """Return the inputs for some variables, as the program would see them."""
+        """Return the inputs for some variables, as the program would see them.
+
+        Each input maps (VARIABLE, name) to (None, digest). A name with a special prefix stands for the place of a
+        program or a library, and a name that ends in "*" for all variables with that prefix. Variables that differ in
+        every session are left out.
+        """
         stable_names = [name for name in names if isinstance(name, str) and not VOLATILE.match(name)]
         inputs = Inputs()
+        # For the size of the batch job, record only that the call has asked for it.
         if any(_JOB_SIZE_VARIABLES.match(str(name)) for name in names):
             inputs[VARIABLE, JOB_SIZE] = None, MISSING
 
         if stable_names:
             for name in [SETUP, *stable_names]:
                 digest = digest_of_variable(name, self._get_original_value(name))
+                # OF_SETUP has the digests of the variables that `setup` has set. The program lacks them, so record no
+                # value.
                 if digest.hex() in (self._get_original_value(OF_SETUP) or ""):
                     inputs[VARIABLE, FROM_SETUP + name] = None, MISSING
                     continue
 
+                # Search for programs and libraries in the paths from before `setup`, which are the program's paths.
                 if name.startswith(IN_PATH):
                     path = self._get_original_value(PATH_BEFORE) or self._get_original_value("PATH")
                     digest = digest_of_program(name.removeprefix(IN_PATH), path)
@@ -408,7 +443,7 @@ def _record_link(footprint: Footprint, event: str, event_args: tuple[Any, ...], 
 def _record_database(footprint: Footprint, name: str, is_inheritable: bool) -> None:
     """Record the files of an SQLite database, if it has any. `name` is a path or a URI."""
     if name.startswith("file:"):
-        name = unquote(re.sub(r"^file:(//(?=/))?|\?.*", "", name))
+        name = unquote(re.sub(r"^file:(//(?=/))?|\?.*", "", name))  # Remove the scheme and the query.
     if name in ("", ":memory:"):
         return
 
@@ -420,6 +455,7 @@ def _record_database(footprint: Footprint, name: str, is_inheritable: bool) -> N
 def _find_hdf5_links(name: str) -> list[str]:
     """Return the files behind the external links and virtual datasets near the start of an HDF5 file."""
     with suppress(OSError), open(name, "rb", buffering=0) as file:
+        # Instead of parsing the format, look for null-terminated strings that name existing files next to this one.
         strings = (
             string
             for string in file.read(HDF5_BYTES).split(b"\0")
@@ -432,6 +468,10 @@ def _find_hdf5_links(name: str) -> list[str]:
 
 
 def _make_listing_name(footprint: Footprint, directory: Any, pattern: str) -> str:
+    """Return the name under which a listing is recorded: a directory, a null character and a glob pattern.
+
+    The leading directories of `pattern` that have no wildcards are moved into the directory.
+    """
     fixed = re.split(r"[*?[]", pattern)[0].rpartition("/")
     start = os.path.join(os.fsdecode(directory), fixed[0] + fixed[1])
     return f"{resolve_path(footprint, start)}\0{pattern.removeprefix(fixed[0] + fixed[1])}"
@@ -451,9 +491,12 @@ def _is_globbing(frame: FrameType | None) -> bool:
 def _install_watchers(watchers: dict[Any, Callable[[FrameType, Any], None]]) -> None:
     """Replace functions that take a path, wherever a module has imported them, so that they call their watchers."""
     wrappers = {id(function): _wrap_function(function, watcher) for function, watcher in watchers.items()}
+
+    # Code such as `shutil` looks a function up in these sets to learn which arguments it supports.
     for supported in (os.supports_fd, os.supports_dir_fd, os.supports_follow_symlinks, os.supports_effective_ids):
         supported.update([wrappers[id(function)] for function in supported if id(function) in wrappers])
 
+    # Replace the functions in all modules, except in `posix`, which keeps the originals.
     for module_name, module in sys.modules.copy().items():
         namespace = attributes_of(module)
         if module_name != "posix":
@@ -463,10 +506,15 @@ def _install_watchers(watchers: dict[Any, Callable[[FrameType, Any], None]]) -> 
 
 
 def _wrap_function(function: Callable[..., Any], watcher: Callable[[FrameType, Any], None]) -> Callable[..., Any]:
+    """Return a wrapper of `function` that calls `watcher` with the caller's frame and the path.
+
+    For `os.scandir`, the watcher is instead called when the user's code calls `stat` on one of the entries.
+    """
     is_scandir = function.__name__ == "scandir"
 
     @functools.wraps(function)
     def wrapper(*args: Any, **kwargs: Any) -> Any:
+        """Report the path, unless it depends on a file descriptor or Penstock is the caller, and call the function."""
         frame = sys._getframe(0).f_back
         if is_scandir:  # The listing itself raises an event.
             is_user_call = (

@@ -5,6 +5,10 @@ travels with a fingerprint, so that the worker sets it only when the program has
 apart from the rest of the pickle, so that they can be stored once for many calls.
 
 The code relies on the tuples that cloudpickle's reducers return for functions and classes, which are not public.
+
+"The script" is the module `__main__`. A "stand-in" is a `Reduced(function, arguments)`, which unpickles as the result
+of that call. The "key" of an imported object is its module and the attributes that lead to it. The "state" is the
+globals of the program's own modules, which is sent apart from calls, starting at the "roots" that pickling has found.
 """
 
 from __future__ import annotations
@@ -85,21 +89,23 @@ class Findings:
         self.reseeded: set[int] = set()  # the ids of the generators that workers seed again
         self.evaluates_hints: Callable[[], bool] = lambda: False  # whether the function may evaluate annotations
         self._sent: set[str] = set()  # the globals that travel with the call, or that `collect_hinted` has tried
-        self.has_code = False
+        self.has_code = False  # true if the pickle contains bytecode
         self.copies_generator = False  # true if the call has a random generator, except an argument with a known seed
         self.has_cache = False  # true if the call uses a `functools.cache`, which pools before 0.4.0 cannot load
-        self.modules: set[str] = set()
-        self.main = vars(sys.modules["__main__"])
+        self.modules: set[str] = set()  # the names of the modules that the call refers to
+        self.main = vars(sys.modules["__main__"])  # the globals of the script
         # maps the `id` of a value to the mutable globals nested in that value, by name
         self._inside: dict[int, dict[str, Any]] = {}
+        # maps the `id` of a value to the value, which is thus kept alive, and its fingerprint
         self._fingerprints: dict[int, tuple[object, bytes]] = {}
-        self._is_trying = False
-        self._imported: dict[int, Reduced] = {}
+        self._is_trying = False  # true for the trial of `_looked_up`, which must not start another trial
+        self._imported: dict[int, Reduced] = {}  # the results of `imported`, by the `id` of the value
 
     def fingerprint(self, value: object) -> bytes:
         """Return a hash or other short bytes that change whenever `value` changes.
 
-        A function's globals are not included.
+        A function's globals are not included. This also records in `_inside` which mutable globals of the script are
+        nested in the value.
         """
         if type(value) in _ATOMS and (type(value) is not int or value.bit_length() < 64):
             return repr(value).encode()
@@ -110,7 +116,7 @@ class Findings:
             pickler = _Fingerprinter(self)
             self._fingerprints[id(value)] = value, pickler.digest(value)
             if not isinstance(value, _UNCHANGING) or isinstance(value, tuple):
-                memo = pickler.memo.copy()
+                memo = pickler.memo.copy()  # The memo has the id of every object that was pickled as part of the value.
                 nested = (
                     (name, nested_value) for name, nested_value in self.main.copy().items() if id(nested_value) in memo
                 )
@@ -125,6 +131,7 @@ class Findings:
         The result has the globals in `used`. It also has globals that are nested inside them, whose identity must be
         preserved, and globals that are named in a string, as in `frame.query("x > @LIMIT")`.
         """
+        # Add the globals that cloudpickle misses: those of class bodies, of strings and of computed names.
         variables = dict(used) | {
             name: self.main[name] for name in _names_in_classes(function.__code__) if name in self.main
         }
@@ -134,6 +141,7 @@ class Findings:
                 variables[name] = self.main[name]
         variables |= self._looked_up(function.__code__)
 
+        # Replace imported objects and NumPy views with stand-ins, and add the globals that are nested in the values.
         self.reseeded.update(id(variable) for variable in variables.values() if self.reseeds(variable))
         bases = [*self.main.values()]
         variables = {name: self.imported(as_view(value, bases)) for name, value in variables.items()}
@@ -147,6 +155,7 @@ class Findings:
                 name: self.imported(nested_value) for name, nested_value in self._inside.get(id(value), {}).items()
             }
 
+        # Unseeded random generators are wrapped, so that each worker seeds its copy.
         fingerprints = {name: self.fingerprint(value) for name, value in variables.items()}
         reseeded = {name: _reseed_on_load(variable) for name, variable in variables.items() if self.reseeds(variable)}
         self._sent.update(variables)
@@ -159,6 +168,7 @@ class Findings:
         if not names or not self.evaluates_hints():
             return stand_ins
 
+        # A global that is sent may have annotations of its own, which name further globals.
         while names:
             self._sent.add(name := min(names))
             # The call may never evaluate this annotation. If it does, the worker raises a NameError.
@@ -179,11 +189,16 @@ class Findings:
         return is_generator(value) and id(value) not in self.given and is_unseeded(value)
 
     def _looked_up(self, code: CodeType) -> dict[str, Any]:
-        """Return the script's definitions and constants if a function may look them up by a computed name."""
+        """Return the script's definitions and constants if a function may look them up by a computed name.
+
+        Such a function uses `globals()` or `sys.modules[__name__]`. The result is empty for any other function, and if
+        the state is not sent.
+        """
         names = {name for inner_code in codes_in(code) for name in inner_code.co_names}
         if not self.sends_state or self._is_trying or not ("globals" in names or {"modules", "__name__"} <= names):
             return {}
 
+        # Take the public globals that a copy can replace, and that pass a trial pickling.
         variables = {}
         trial = Findings(sends_state=True)
         trial._is_trying = True
@@ -199,10 +214,13 @@ class Findings:
 
         Otherwise return `value`. Without `sends_state`, the worker uses a copy if its own object differs.
         """
+        # Only an object that a copy cannot replace needs a stand-in. `home_key` says from where it was imported.
         if not has_identity(value) or (home_key := home_of(value)) is None:
             return value
 
         if id(value) not in self._imported:
+            # With a digest, a copy travels too, and the worker compares. Without one, the key becomes a root of the
+            # state.
             digest = None
             if not self.sends_state and home_key[0] != "sys":
                 with suppress(Exception):  # An object that cannot be pickled can only be the worker's own.
@@ -223,6 +241,7 @@ def as_view(value: Any, candidates: Iterable[Any]) -> Any:
         return value
     if type(base := value.base) is not numpy.ndarray or base.dtype.hasobject or not base.flags.c_contiguous:
         return value
+    # The arguments are those of `numpy.ndarray`: shape, dtype, buffer, offset in bytes, and strides.
     return Reduced(numpy.ndarray, (value.shape, value.dtype, base, value.ctypes.data - base.ctypes.data, value.strides))
 
 
@@ -242,10 +261,16 @@ def _imported_task(function: Any, findings: Findings) -> tuple[Any, ...] | None:
     """
     module = str(function.__module__)
     name = str(getattr(function, "__qualname__", ""))
-    home = attributes_of(sys.modules.get(module))
-    if home is findings.main or not is_task(home.get(name)) or getattr(home[name], "function", None) is not function:
+    module_globals = attributes_of(sys.modules.get(module))
+    # Continue only if the function's name in an imported module belongs to a task that wraps this function.
+    if (
+        module_globals is findings.main
+        or not is_task(module_globals.get(name))
+        or getattr(module_globals[name], "function", None) is not function
+    ):
         return None
 
+    # Without the module's state, importing is only the second attempt, after a copy of the globals has failed.
     if not (findings.sends_state and is_importable(module)):
         if not findings.imports_tasks:
             return None
@@ -263,22 +288,22 @@ def _dump_function(function: Any, findings: Findings) -> Pickled:
     # Behave like a forked worker: writes to a global `numpy.memmap` reach its file, but writes to a memmap that is
     # passed as an argument do not.
     inner = function
-    bound = []
+    bound_arguments = []
     if isinstance(function, functools.partial):
         inner = function.func
-        bound = [*function.args, *function.keywords.values()]
+        bound_arguments = [*function.args, *function.keywords.values()]
 
-    findings.given = [*map(id, bound)]
-    wrote_mapped = findings.writes_mapped
+    findings.given = [*map(id, bound_arguments)]
+    previous_writes_mapped = findings.writes_mapped
     findings.is_of_globals = True
-    findings.writes_mapped |= isinstance(inner, FunctionType) and not any(map(_is_mapped, bound))
+    findings.writes_mapped |= isinstance(inner, FunctionType) and not any(map(_is_mapped, bound_arguments))
     try:
         name = getattr(function, "__qualname__", None)
         if isinstance(name, str) and findings.main.get(name) is function:
             function = Reduced(unpickling.keep, (name, findings.fingerprint(function), function))
         return _dump_with_hints(function, findings)
     finally:
-        findings.writes_mapped = wrote_mapped
+        findings.writes_mapped = previous_writes_mapped
         findings.is_of_globals = False
 
 
@@ -321,10 +346,12 @@ def dump(value: object, findings: Findings, apart: Collection[object] = ()) -> P
 
     Each large container in it is pickled separately, and so is each large object listed in `apart`.
     """
+    # Most values are small, so try a plain pickle first. It stops as soon as it gets too long.
     try:
         return _Pickler(findings, _SmallFile()).pickled(value)
     except _TooLong:
         pass
+    # Split off the large parts. If they share mutable objects with the rest, make one large pickle instead.
     try:
         return _Splitter(findings, {*map(id, apart)}).pickled(value)
     except _Entangled:
@@ -339,6 +366,7 @@ def dump_result(value: object) -> list[Any]:
     """
     pieces: list[Any] = []
     _ResultPickler(_Writer(pieces.append)).dump(value)
+    # The pickler writes a large array as a separate piece, a `PickleBuffer`. `raw` gives a view of its bytes.
     return (
         pieces
         if len(pieces) == 1
@@ -393,6 +421,10 @@ class _Pickler(reducers.Pickler):
         return Pickled(self._file.getvalue(), self._buffers, self._parts)
 
     def reducer_override(self, obj: Any) -> Any:
+        """Return how to pickle `obj`, as `__reduce__` does, and record in the findings what the call refers to.
+
+        The pickler calls this for each object, except for those of basic types. NotImplemented means the usual way.
+        """
         kind = type(obj)
         findings = self._findings
         if kind is FunctionType:
@@ -418,16 +450,19 @@ class _Pickler(reducers.Pickler):
             findings.modules |= imports_of(obj)
             return marshal.loads, (_marshalled(obj, obj.co_filename),)
 
+        # The handle or future of another call cannot be pickled.
         if issubclass(kind, BaseHandle):
             raise pickle.PicklingError(MISPLACED)
         if kind is Future:
             raise pickle.PicklingError("a future of another kind of executor cannot be sent: pass its result")
 
+        # Record random generators and compiled functions, which are then pickled as usual.
         if is_generator(obj):
             self._record_generator(obj)
         elif kind.__name__ == "CPUDispatcher":  # Numba pickles the function itself.
             findings.roots[id(obj.py_func.__code__)] = obj.py_func
 
+        # The remaining special cases are cached properties, sentinels made with `object()`, and NumPy arrays.
         if kind is functools.cached_property:  # Before Python 3.12, it has a lock, which cannot be pickled.
             return kind, (obj.func,), {"attrname": obj.attrname}
         if kind is object:
@@ -439,7 +474,10 @@ class _Pickler(reducers.Pickler):
         return super().reducer_override(obj)
 
     def _reduce_cached_function(self, cache: Any) -> Any:
-        """Reduce a `functools.cache`. That of a function of the script travels by value."""
+        """Return how to pickle a function that is wrapped in `functools.cache`.
+
+        A function of the script travels by value, and gets a new, empty cache in the worker.
+        """
         findings = self._findings
         findings.roots[id(cache)] = cache
         if reduced := _imported_task(cache, findings):
@@ -484,11 +522,14 @@ class _Pickler(reducers.Pickler):
         return make, (code, _GLOBALS, *other_arguments), state, None, None, unpickling.set_function
 
     def _class(self, cls: type) -> Any:
+        """Return how to pickle a class. A class that travels by value is created only once in each worker."""
         reduced = super().reducer_override(cls)
+        # NotImplemented means that the class is pickled by its name. Only a class that travels by value has six items.
         if reduced is NotImplemented:
             self._findings.modules.add(cls.__module__)
         if reduced is NotImplemented or len(reduced) < 6:
             return reduced
+        # `state[0]` has the attributes of the class, and `arguments[3]` the namespace with which it is created.
         make, arguments, state, _, _, set_state = reduced
 
         if issubclass(cls, Enum):  # cloudpickle drops the attributes that `__init__` has given the members.
@@ -508,6 +549,7 @@ class _Pickler(reducers.Pickler):
                 {name: value for name, value in state[0].items() if type(value) in ATOMS and name[0] != "_"}
             )
 
+        # The key identifies the class in the worker, and the fingerprint tells it whether the attributes have changed.
         key = unpickling.key_of(cls)
         state = set_state, state, key, self._findings.fingerprint(cls)
         return unpickling.make_class, (key, make, arguments), state, None, None, unpickling.set_class
@@ -535,11 +577,13 @@ class _Splitter(_Pickler):
         return result
 
     def persistent_id(self, obj: Any) -> int | None:
+        """Pickle a large object separately and return its index in `_parts`, or return None to pickle it in place."""
         kind = type(obj)
         is_long = len(obj) >= LONG if kind in _CONTAINERS else kind in (bytes, str) and len(obj) >= LARGE_BYTES
         if not is_long and id(obj) not in self._apart:
             return None
 
+        # Only pickling an object shows its size. Each candidate is tried once.
         if id(obj) not in self._tried and len(self._tried) < TRIES_MAX:
             pickler = _Pickler(self._findings, io.BytesIO())
             part = pickler.pickled(obj)
@@ -660,10 +704,11 @@ def _marshalled(code: CodeType, filename: str) -> bytes:
 @functools.lru_cache(maxsize=1_000)
 def _names_in_classes(code: CodeType) -> frozenset[str]:
     """Return the names that class bodies inside a function read. cloudpickle does not send them as globals."""
-    inner = (
+    # A class body is an inner code object that sets `__qualname__`.
+    class_bodies = (
         inner_code for inner_code in codes_in(code) if inner_code is not code and "__qualname__" in inner_code.co_names
     )
-    instructions = [instruction for body in inner for instruction in dis.get_instructions(body)]
+    instructions = [instruction for body in class_bodies for instruction in dis.get_instructions(body)]
     loaded, stored = (
         {instruction.argval for instruction in instructions if instruction.opname == name}
         for name in ("LOAD_NAME", "STORE_NAME")
@@ -673,12 +718,17 @@ def _names_in_classes(code: CodeType) -> frozenset[str]:
 
 def _as_writable(value: Any) -> Any:
     """Return how to pickle a read-only NumPy array so that it arrives writable. Return None for anything else."""
+    # Compare the name first, because that is faster and NumPy may not be imported.
     if type(value).__name__ != "ndarray" or type(value) is not getattr(numpy := sys.modules.get("numpy"), "ndarray", 0):
         return None
-    if value.flags.writeable or not value.flags.forc or not value.nbytes:
+    if value.flags.writeable or not value.flags.forc or not value.nbytes:  # `forc` is "Fortran or C contiguous".
         return None  # NumPy pickles a copy of an array that is not contiguous.
+
+    # Copy a small array, or one whose items are not booleans or numbers. "K" keeps the memory layout.
     if value.nbytes < LARGE_BYTES or value.dtype.kind not in "biufc":
         return value.copy("K").__reduce_ex__(pickle.HIGHEST_PROTOCOL)
+
+    # Avoid copying a large array: make a second array on the same memory, with the read-only flag set to False.
     interface = {**value.__array_interface__, "data": (value.ctypes.data, False)}
     alias = numpy.asarray(SimpleNamespace(__array_interface__=interface, base=value))  # type: ignore[union-attr]
     return alias.__reduce_ex__(pickle.HIGHEST_PROTOCOL)
@@ -689,19 +739,24 @@ def _is_mapped(value: object) -> bool:
 
 
 def _mapped(array: Any, findings: Findings) -> tuple[Any, ...]:
-    """Pickle a `numpy.memmap` as a position in its file, plus its contents for pools that cannot see the file."""
+    """Return how to pickle a `numpy.memmap`: as a plain array, or as a position in its file.
+
+    A position comes with the contents if they are small enough and the pool may not see the file.
+    """
     numpy = sys.modules["numpy"]
     base_array = array
     while isinstance(base_array.base, numpy.memmap):
         base_array = base_array.base
 
     view = array.view(numpy.ndarray)
+    # The file cannot stand in for the array if it is missing, or if the array is empty or copy-on-write (mode "c").
     if array.filename is None or array.mode == "c" or not array.size or not os.path.isfile(array.filename):
         return numpy.asarray, (view,)
-    is_shared = findings.writes_mapped and array.flags.writeable
+    is_shared = findings.writes_mapped and array.flags.writeable  # whether the call's writes should reach the file
     if array.flags.writeable and not is_shared and array.nbytes <= MAPPED_BYTES_MAX:
         return numpy.asarray, (view,)  # send a copy of the array, since the file may change before the call runs
 
+    # Describe where the array is in the file. The inode lets the worker check that it sees the same file.
     start = base_array.offset + array.ctypes.data - base_array.ctypes.data
     path = os.fspath(array.filename)
     # A pool before 0.7.0 lacks `own_inode`. It calls `{}.get` instead, which returns the inode unchanged.

@@ -6,6 +6,10 @@ own values. No rank runs the script, so a call that reads such a global of the s
 Reading the source proves only the common cases. So everything else that a module touches on import is a *suspect* if
 the module uses a communicator then. If the rank and the program disagree about a suspect, the user gets a warning.
 The same holds for any other value that a rank replaces although the script does not visibly change it.
+
+A *key* is a tuple of a module's name and the attributes that lead to a value, and `value_at` returns that value. Within
+one `_RankAnalysis`, keys lack the module. The *roots* of a call are the functions, classes, modules and keys that it
+uses directly, and their `Reach` is everything that they can reach. A value *has identity* if a copy cannot replace it.
 """
 
 from __future__ import annotations
@@ -60,19 +64,23 @@ class _RankAnalysis:
         self.example = ""  # The first expressions at the top level that may use a communicator.
 
     def find_suspects(self, tree: ast.Module) -> None:
+        """Add the names that a module touches on import to `suspects`, if it uses a communicator on import."""
+        # Find what runs on import: the top level, the class bodies and the default arguments.
         nodes = [*top_level(tree)]
         nodes += [
             node for statement in tree.body if isinstance(statement, ast.ClassDef) for node in top_level(statement)
         ]
-        defaults = [
+        functions_with_mpi_defaults = [
             node
             for node in ast.walk(tree)
             if isinstance(node, ast.FunctionDef) and self._uses_communicator(ast.walk(node.args))
         ]
-        if not defaults and not self._uses_communicator(nodes):
+        if not functions_with_mpi_defaults and not self._uses_communicator(nodes):
             return
 
         self.example = self._format_examples(nodes) or "a default argument"
+
+        # A global that is assigned a literal cannot depend on the rank through that assignment.
         assignments = (node for node in nodes if isinstance(node, ast.Assign) and node in tree.body)
         pairs = (
             pair
@@ -83,16 +91,17 @@ class _RankAnalysis:
         literal_targets = (
             target for target, value in pairs if not any(isinstance(part, ast.Name) for part in ast.walk(value))
         )
-        constants = {target for target in literal_targets if isinstance(target, ast.Name)}
+        constant_targets = {target for target in literal_targets if isinstance(target, ast.Name)}
 
+        # The suspects are the names in the code that is called, all other names, and the functions with such defaults.
         callees = (
             value_at((self._module, *split_dotted_name(node.func))) for node in nodes if isinstance(node, ast.Call)
         )
         self.suspects |= Reach(
             [callee for callee in callees if isinstance(callee, type | FunctionType)], (), True
         ).names
-        self.suspects |= {name for node in nodes if node not in constants for name in split_dotted_name(node)}
-        self.suspects |= {function.name for function in defaults}
+        self.suspects |= {name for node in nodes if node not in constant_targets for name in split_dotted_name(node)}
+        self.suspects |= {function.name for function in functions_with_mpi_defaults}
 
     def _format_examples(self, nodes: list[ast.AST]) -> str:
         texts = dict.fromkeys(ast.unparse(node) for node in nodes if self._uses_communicator([node]))
@@ -112,7 +121,10 @@ class _RankAnalysis:
         return any(map(self._depends_on_rank, candidates))
 
     def read(self, statements: Iterable[ast.AST], is_derived: bool = False, owner: Key = ()) -> None:
-        """Follow some statements. `is_derived` says that only some ranks run them, and `owner` names their class."""
+        """Record the values, functions and environment variables that some statements derive from the rank.
+
+        `is_derived` says that only some ranks run the statements, and `owner` names their class.
+        """
         for node in statements:
             if isinstance(node, ast.Assign | ast.Expr) and self._depends_on_rank(node):
                 self.variables.update(_SETS_VARIABLE.findall(ast.unparse(node)))
@@ -125,11 +137,13 @@ class _RankAnalysis:
                     self._read_assignment(targets, value, is_derived, owner)
                 case ast.AugAssign(target, _, value) | ast.AnnAssign(target, _, ast.expr() as value):
                     self._store(target, owner, is_derived or self._depends_on_rank(value))
+                # A method call may change its object.
                 case ast.Expr(ast.Call(ast.Attribute(target, method), arguments)):
                     self._store(target, owner, is_derived or self._depends_on_rank(node))
                     if method[0].isupper():
                         for argument in arguments:  # `Bcast` and the like fill their buffers.
                             self._store(argument, owner, self._depends_on_rank(target))
+                # If a condition depends on the rank, so does everything that is assigned under it.
                 case (
                     ast.If(test)
                     | ast.While(test)
@@ -148,6 +162,7 @@ class _RankAnalysis:
             self.read(node.body, False, (*owner, node.name))
             return
 
+        # Read the body, and then drop the new values that are not declared `global`.
         earlier_values = {*self.values}
         self.read(node.body)
         global_keys = {(name,) for child in ast.walk(node) if isinstance(child, ast.Global) for name in child.names}
@@ -155,6 +170,7 @@ class _RankAnalysis:
 
     def _read_import(self, node: ast.ImportFrom) -> None:
         """Adopt the imported values and functions that depend on the rank, under their names in this module."""
+        # Resolve a relative import: each dot after the first removes one level from the name of this module's package.
         parents = str(value_at((self._module, "__package__"))).rsplit(".", node.level - 1)[:1] if node.level else []
         source = _analyze_module(".".join([*parents, *filter(None, [node.module])]))
 
@@ -163,6 +179,7 @@ class _RankAnalysis:
         else:
             local_names = {alias.name: alias.asname or alias.name for alias in node.names}
 
+        # The first item of a key is the name of the global.
         self.values |= {(local_names[key[0]], *key[1:]) for key in source.values if key[0] in local_names}
         self.functions |= {local_names[function] for function in source.functions & local_names.keys()}
 
@@ -173,6 +190,7 @@ class _RankAnalysis:
                 self._store(target, owner, is_derived or self._depends_on_rank(assigned))
 
     def _store(self, target: ast.expr, owner: Key, is_derived: bool) -> None:
+        """Record that the names in an assignment's target depend on the rank, if `is_derived` is true."""
         match target:
             case ast.Name(name) if is_derived and not isinstance(value_at((self._module, name)), ModuleType | Logger):
                 self.values.add((*owner, name))
@@ -183,7 +201,9 @@ class _RankAnalysis:
                 self._store(inner, owner, is_derived)
 
     def _depends_on_rank(self, node: ast.AST) -> bool:
+        """Return whether a node uses a communicator, a value that depends on the rank, or calls such a function."""
         for child in (node, *top_level(node)) if isinstance(node, ast.Call) else ast.walk(node):
+            # Split a name such as `a.b.c`, and follow its leading modules to the module that has the value.
             names = split_dotted_name(child.func if isinstance(child, ast.Call) else child)
             module = self._module
             while len(names) > 1 and isinstance(inner := value_at((module, names[0])), ModuleType):
@@ -206,7 +226,9 @@ def _is_communicator(value: object) -> bool:
 
 
 def _analyze_module(module: str) -> _RankAnalysis:
+    """Return the cached analysis of a module. It is empty unless the module is the script or the user's own."""
     loaded = sys.modules.get(module)
+    # A reload gives the module a new spec, and a new notebook cell adds to the script. Both need a new analysis.
     cache_key = module, id(getattr(loaded, "__spec__", None)), len(script_texts())
     if cache_key not in _analyses:
         analysis = _analyses[cache_key] = _RankAnalysis(module)  # Modules may import each other.
@@ -225,15 +247,20 @@ def is_of_rank(key: Key) -> bool:
 
 
 def find_rank_keys(keys: Iterable[Key]) -> dict[Key, bool]:
-    """Return the keys whose values a rank does not take from the program, each with whether that is certainly right."""
+    """Return the keys whose values a rank does not take from the program, each with whether that is certainly right.
+
+    It is certain if the value provably depends on the rank, and the script has no way to change it.
+    """
     if "mpi4py.MPI" not in sys.modules:
         return {}
 
     suspects = _find_suspects()
     changed = _find_changed_objects()
     assigned = list_assigned_keys()
+    # If the script assigns a plain value, such as a number, the ranks take it from the program.
     user_keys = (key for key in keys if is_own_module(key[0]) and (has_identity(value_at(key)) or key not in assigned))
 
+    # Collect the names that the script may touch: its words other than calls, and the names in the code that it calls.
     text = "\n".join(map(os.fsdecode, script_texts()))
     called = Reach(
         [callee for callee in map(value_at, list_called_keys()) if isinstance(callee, type | FunctionType)], (), True
@@ -255,7 +282,12 @@ def find_script_changes(keys: Iterable[Key]) -> list[Key]:
 
 
 def surroundings_of_ranks() -> dict[str, Any]:
-    """Describe which environment variables and settings of libraries a rank may set for itself on import."""
+    """Describe which environment variables and settings of libraries a rank may set for itself on import.
+
+    The result is empty if no module uses a communicator on import. "variables" are derived from the rank. "has_logging"
+    and "script_has_logging" say whether such a module and the script configure logging. "configured" has the packages
+    whose settings the script visibly changes.
+    """
     if not (suspects := _find_suspects()):
         return {}
     return {
@@ -282,7 +314,11 @@ def _find_changed_objects() -> set[Key]:
 
 
 def check_mpi_call(roots: Collection[Any], are_draws_watched: bool) -> None:
-    """Raise InvalidArgument or warn if a call would see other values on its ranks than under `mpiexec`."""
+    """Raise InvalidArgument or warn if a call would see other values on its ranks than under `mpiexec`.
+
+    `are_draws_watched` means that the workers themselves notice draws of random numbers without a seed.
+    """
+    # Refuse a call that reads a global of the script, or one of its attributes, that depends on the rank.
     reach = Reach([root[:2] if type(root) is tuple else root for root in roots], (), is_rough=True)
     read_keys: set[Key] = {("__main__", name) for name in reach.script_globals}
     for key in sorted(filter(is_of_rank, read_keys | {(*key, name) for key in read_keys for name in reach.names})):
@@ -293,6 +329,7 @@ def check_mpi_call(roots: Collection[Any], are_draws_watched: bool) -> None:
                 "compute it inside the function, as in `rank = MPI.COMM_WORLD.rank`, or move both into a module",
             )
 
+    # Everything else is only a warning.
     if "mpi4py.MPI" in sys.modules and (example := _analyze_module("__main__").example):
         warn_once(
             f"the script uses MPI as a single rank, and the ranks of a call do not repeat that: if {example} "
@@ -316,6 +353,7 @@ def _warn_of_script_changes() -> None:
     """Warn if the script changes values that the ranks keep for themselves or use on import."""
     suspects = _find_suspects()
     changed = {key for key in _find_changed_objects() if not _is_communicator(value_at(key))}
+    # `key[:2]` is the module and the name of the global.
     for key in changed | {key[:2] for key in list_assigned_keys()}:
         name = ".".join(key)
         if key in changed and is_of_rank(key):
@@ -348,6 +386,7 @@ def _warn_of_rank_variables_in_modules(reach: Reach) -> None:
             "the same on all ranks, so compute that inside the call"
         )
 
+        # The script may have imported a value from this module, and then sends its own copy to all ranks.
         data_names = sorted(name for name in reach.script_globals if not callable(value_at(("__main__", name))))
         for name in data_names:
             value = value_at((module, name))
@@ -367,6 +406,8 @@ def _list_other_statements(used: set[str]) -> Iterator[str]:
 
 
 def _check_generators(reach: Reach, are_draws_watched: bool) -> None:
+    """Warn if the ranks would all draw the same random numbers, or would miss a seed that the script has set."""
+    # Look for generators in the user's modules that may have been seeded on import, and so equally on each rank.
     for key, contents in reach.values.items():
         generators = (
             value
@@ -376,6 +417,7 @@ def _check_generators(reach: Reach, are_draws_watched: bool) -> None:
         if digest_of_generators(generators) and may_seed_own_generators(ON_IMPORT):
             warn_once(repetition_warning(f"the random generator in {'.'.join(key)}"))
 
+    # Unless the workers watch the draws, guess from the names in the code whether the call draws without seeding.
     may_draw = not are_draws_watched and reach.names & {"random", "torch"} and not reach.names & {"seed", "manual_seed"}
     if may_draw and seeds_of_program():
         warn_once("MPI ranks do not repeat how the script seeds its random numbers: seed them inside the function")

@@ -1,4 +1,14 @@
-"""Compares the description of a program's state with a worker's own values, and takes those that differ."""
+"""Compares the description of a program's state with a worker's own values, and takes those that differ.
+
+The *state* consists of the values in the user's modules, and of the *changes* that the script has made to libraries:
+settings, assignments and calls of setters. `sending.py` writes its *description*. To *take* a value is to replace or
+update the worker's version with the program's. `Contents(...).result` is the digest of a value.
+
+A *key* is a tuple of a module's name and the attributes that lead to a value. If several keys lead to one object, the
+first is its *home*. An *orphan* is an object of the program that its module does not hold in the worker. A *gap* stands
+for a part that cannot be pickled, such as a lock. `setup` is the shell commands that prepare the nodes of a cluster,
+and the variable OF_SETUP has the digests of the environment variables that they have set.
+"""
 
 from __future__ import annotations
 
@@ -41,10 +51,10 @@ class _Value(NamedTuple):
     key: Key
     digest: bytes
     location: Any  # the hash of a list of pickles and an index in it, or the reason why there is no pickle
-    references: tuple[Key, ...] = ()
-    is_replaced: bool = False
-    is_seeded: bool = False
-    is_cache: bool = False
+    references: tuple[Key, ...] = ()  # the keys of the other values that this value refers to
+    is_replaced: bool = False  # whether the script assigns to this key
+    is_seeded: bool = False  # whether it has a random generator of a package that the script seeds
+    is_cache: bool = False  # whether the code of the calls writes to it too
 
 
 class _Unfilled(Exception):
@@ -58,12 +68,18 @@ def is_on_ranks() -> bool:
 
 
 def _warnings_of_setup(keys: Iterable[Key]) -> Iterator[str]:
-    """Say where the `setup` of a cluster cannot apply. This node is about to replace the values with these keys."""
+    """Yield the warnings of a cluster's `setup`, and a warning for each value that may lack its effect.
+
+    This node is about to replace the values with these keys with the script's values.
+    """
     yield from os.environ.get(SETUP_WARNINGS, "").splitlines()
-    variables = {item[0] for item in os.environ.items() if digest_of_variable(*item).hex() in os.environ[OF_SETUP]}
+    setup_variables = {
+        item[0] for item in os.environ.items() if digest_of_variable(*item).hex() in os.environ[OF_SETUP]
+    }
+    # Warn if the source of a key's module names a variable of `setup`, in quotation marks or after a dollar sign.
     for key in (candidate for candidate in keys if candidate[0] in sys.modules and is_own_module(candidate[0])):
         for source in sources_of({key[0]: sys.modules[key[0]]}).values():
-            if used := variables.intersection(re.findall(r"""["'$]\{?([A-Za-z]\w*)""", os.fsdecode(source.text))):
+            if used := setup_variables.intersection(re.findall(r"""["'$]\{?([A-Za-z]\w*)""", os.fsdecode(source.text))):
                 yield (
                     f"calls get {'.'.join(key)} from the script, which has not run `setup`. If that value "
                     f"depends on {min(used)}, read the variable inside the call, or set it before the script starts."
@@ -71,15 +87,21 @@ def _warnings_of_setup(keys: Iterable[Key]) -> Iterator[str]:
 
 
 def _find_variable_conflicts(early: Mapping[str, str], late: Mapping[str, str | None]) -> Iterator[str]:
-    """Name the variables of `setup` that the script has also set, before or after it created the executor."""
+    """Yield a warning for each variable that both `setup` and the script have set, if one of them loses.
+
+    The script has set `early` before it created the executor, so `setup` overrides these. It has set `late` afterwards,
+    so these override `setup`.
+    """
     for name, value in {**early, **late}.items():
         node_value = os.environ.get(name)
+        # There is no conflict if the values agree, or if `setup` has not set the variable.
         if (
             node_value is None
             or node_value == value
             or digest_of_variable(name, node_value).hex() not in os.environ[OF_SETUP]
         ):
             continue
+
         if name in late:
             if name.endswith("PATH") and not {*node_value.split(os.pathsep)} <= {*(value or "").split(os.pathsep)}:
                 yield f"calls lose what `setup` has added to {name}, because the script changes it: do that in `setup`"
@@ -108,13 +130,16 @@ class Comparison:
                 del self._pending[key]
 
     def advance(self) -> None:
-        """Compare the values whose modules have been imported since the last call."""
+        """Compare the values whose modules have been imported since the last call.
+
+        The names of the values that differ are added to `differing`.
+        """
         if not self._pending or self._module_count == len(sys.modules):
             return
 
         self._module_count, homes = len(sys.modules), homes_in(self._modules)
         for key, digest in [*self._pending.items()]:
-            setting = SETTINGS.get(key)
+            setting = SETTINGS.get(key)  # The key is either the name of a library's setting, or a tuple.
             if (module := setting.module if setting else key[0]) not in sys.modules:
                 continue
 
@@ -142,22 +167,26 @@ class Receiver:
         self._namespace = namespace
         self._fetch = fetch
         self._directory = directory
+        # What this process has last received for each key, change or other part of a description. See `_is_new`.
         self._versions: dict[object, Any] = {}
+        # This returns the list of pickles that is stored under a hash.
         self._pickles = lru_cache(maxsize=16)(lambda digest: msgpack.unpackb(fetch(digest)))
-        self._homes: dict[int, Key] = {}
-        self._pending: dict[Key, _Value] = {}
+        self._homes: dict[int, Key] = {}  # the home of each object, by its id
+        self._pending: dict[Key, _Value] = {}  # the values that have yet to be taken
         self._replaced: dict[Key, Any] = {}  # the earlier objects of the keys that have a new one
-        self._is_first: bool | None = None
+        self._is_first: bool | None = None  # the result of `_may_seed`, once it is known
         self._values: dict[Key, _Value] = {}  # the latest description of each value
-        self._initialized: set[object] = set()
+        self._initialized: set[object] = set()  # the keys and settings that the initializer has changed, which stay
 
     def take(self, description: Mapping[str, Any]) -> None:
         """Bring this process into the state that the program has described."""
+        # Take `sys.argv` and the environment first. An MPI rank keeps the variables that it derives from its rank.
         if rank_surroundings := is_on_ranks() and description.get("around_ranks"):
             variables = {**description.get("variables", {}), **dict.fromkeys(rank_surroundings["variables"])}
             description = {**description, "variables": variables}
         self._take_surroundings(description)
 
+        # Find the values that are new in this description. A rank keeps its own version of `rank_values`.
         values = {fields[0]: _Value(*fields) for fields in description["values"]}
         rank_keys = description.get("of_ranks", ()) if is_on_ranks() else ()
         rank_values = [(value, is_certain) for key, is_certain in rank_keys if (value := values.pop(key, None))]
@@ -172,6 +201,7 @@ class Receiver:
         # The settings come before the values, because a constant such as `mpmath.pi` follows them.
         self._take_changes([change for change in description["changes"] if change[0] == "setting"])
 
+        # Take the new values that differ from this process's own, unless the initializer has set them.
         self._homes = homes_in(description["modules"])
         self._versions |= {key: value.digest for key, value in new_values.items()}
         self._pending = {
@@ -187,6 +217,7 @@ class Receiver:
         self._take_pending_values(values)
         self._values |= values
 
+        # Load the subclasses, repeat the remaining changes to libraries, and restore the random generators.
         if self._is_new("subclasses", location := description["subclasses"]):
             self._try_action("the subclasses", lambda: self._versions.update(classes=self._load(location)))
         self._take_changes(description["changes"])
@@ -207,11 +238,13 @@ class Receiver:
 
     def _take_pending_values(self, values: Mapping[Key, _Value]) -> None:
         """Take the pending values, and then take again those of `values` that refer to a replaced object."""
+        # Taking a value again can replace further objects, so there are several rounds.
         for _ in range(3):
             self._replaced = {}
             while self._pending:
                 self._take_value(next(iter(self._pending)))
 
+            # Make the script's globals refer to the new objects instead of the replaced ones.
             aliases = unpickling.replacements_for((old, value_at(key)) for key, old in self._replaced.items())
             unpickling.replace_inside([vars(self._namespace.module)] if aliases else [], aliases)
             self._pending = {key: value for key, value in values.items() if self._replaced.keys() & value.references}
@@ -234,7 +267,9 @@ class Receiver:
         """Name the settings of libraries that this MPI rank replaces although the script has not visibly set them."""
         local_settings = dict(current_settings())
         for kind, name, key, digest, _ in changes:
+            # A setting is hidden if it belongs to a third-party package that the script does not visibly configure.
             is_hidden = kind == "setting" and key[0].partition(".")[0] not in (*configured, *sys.stdlib_module_names)
+            # Warn only when the setting arrives for the first time, and differs from this rank's own.
             if (
                 is_hidden
                 and name in local_settings.keys() - self._versions.keys()
@@ -243,7 +278,11 @@ class Receiver:
                 self.warnings.append(_REPLACES_WARNING.format(name.removeprefix("the ")))
 
     def _warn_on_rank(self, rank_values: list[tuple[_Value, bool]], script_keys: Collection[Key]) -> None:
-        """Name the values about which this MPI rank and the program disagree, unless the reason is known."""
+        """Warn of the values about which this MPI rank and the program disagree, unless the reason is known.
+
+        `rank_values` has the values that the rank keeps, each with whether that is certainly right. `script_keys` are
+        the keys that the script visibly changes.
+        """
         retained_keys = []
         for value, is_certain in rank_values:
             is_doubtful = not is_certain or value.key in self._versions  # A second version is a change by the program.
@@ -251,6 +290,7 @@ class Receiver:
                 [value.key] if self._is_new(value.key, value.digest) and is_doubtful and self._differs(value) else []
             )
 
+        # These are the user's values that the rank replaces for the first time, without a visible change by the script.
         replaced_keys = [
             pending_key
             for pending_key in self._pending
@@ -282,6 +322,10 @@ class Receiver:
         }
 
     def _take_changes(self, changes: Iterable[tuple[str, str, Key, bytes, Any]]) -> None:
+        """Repeat the script's new changes to libraries, each as soon as its module is imported.
+
+        Changes to what the initializer has set are skipped. Errors are recorded in `failures`.
+        """
         for kind, name, key, digest, location in changes:
             if self._is_new(name, digest) and name not in self._initialized:
                 repeat = partial(
@@ -298,9 +342,11 @@ class Receiver:
         return is_new
 
     def _take_surroundings(self, description: Mapping[str, Any]) -> None:
+        """Take the program's `sys.argv`, its environment variables and its authentication key for `multiprocessing`."""
         if self._is_new("argv", description["argv"]):
             sys.argv[:] = description["argv"]
 
+        # Remember this process's own value of each variable, and restore it once the description no longer has it.
         originals = self._versions.setdefault("originals", {})
         variables = description.get("variables", {})
         if OF_SETUP in os.environ:
@@ -308,10 +354,10 @@ class Receiver:
         for name in variables.keys() - originals.keys():
             originals[name] = os.environ.get(name)
         for name, value in {**originals, **variables}.items():
-            if self._is_new(("variable", name), [value]):
+            if self._is_new(("variable", name), [value]):  # The list tells a value of None from "never received".
                 os.environ.pop(name, None)
                 os.environ.update({} if value is None else {name: value})
-                time.tzset()
+                time.tzset()  # The variable may be TZ.
 
         if "authkey" in description and self._is_new("authkey", key := description["authkey"]):
             when_imported(
@@ -365,7 +411,10 @@ class Receiver:
         )
 
     def _load_copy(self, value: _Value, local: Any) -> Any:
-        """Return the program's version of a value, with the worker's objects where parts of it could not travel."""
+        """Return the program's version of a value, with the worker's objects where parts of it could not travel.
+
+        `local` is the worker's version. Raise _Unfilled if it has no counterpart for one of these gaps.
+        """
         resolver = _IdResolver(self._namespace)
         copy = self._load(value.location, resolver)
         if resolver.gaps:
@@ -377,14 +426,19 @@ class Receiver:
         return copy
 
     def _set_value(self, value: _Value, is_assigned: bool = False) -> None:
+        """Give this process the program's version of a value, in place if possible, and otherwise by assignment.
+
+        A library's value is assigned only if `is_assigned` says that the script has assigned it too.
+        """
         key = value.key
+        # With True, `value_at` may call a cached function on the way to the value.
         owner = value_at(value.key[:-1], True)
         local = value_at(value.key, True)
 
-        if key[0] not in sys.modules:
+        if key[0] not in sys.modules:  # The module could not be imported.
             with suppress(Exception):  # The call gets the error of the import if it needs this value.
                 self._namespace.orphans[key] = self._load_copy(value, local)
-        elif value.digest == ABSENT:
+        elif value.digest == ABSENT:  # The program has no such value.
             if local is not MISSING:
                 delattr(owner, key[-1])
         else:
@@ -393,6 +447,8 @@ class Receiver:
             if value.is_cache and key in self._values and self._merge_cache(value, local, copy):
                 return
 
+            # Update the existing object in place if it has its home at this key, unless the script has assigned a new
+            # object or the copy is a NumPy view of another value.
             is_home = self._homes.get(id(local), key) == key and not any(
                 copy is value_at(reference) for reference in value.references
             )
@@ -411,6 +467,7 @@ class Receiver:
                 unpickling.replace_inside([vars(self._namespace.module)], unpickling.replacements_for([(local, copy)]))
                 return
 
+            # `_take_pending_values` redirects the references to the replaced object.
             setattr(owner, key[-1], copy)
             if is_home:
                 self._replaced[key] = local
@@ -424,6 +481,7 @@ class Receiver:
         if not (isinstance(local, dict) and isinstance(copy, dict)) or value.is_replaced:
             return isinstance(local, list | set) and not value.is_replaced
 
+        # Compare the program's previous dictionary with its new one, and apply only the differences to `local`.
         previous = self._values[value.key]
         previous_copy = {} if previous.digest == ABSENT else self._load_copy(previous, local)
         if isinstance(previous_copy, dict):
@@ -436,9 +494,11 @@ class Receiver:
         return isinstance(previous_copy, dict)
 
     def _repeat_change(self, kind: str, name: str, key: Key, digest: bytes, location: Any) -> None:
+        """Repeat one change that the script has made to a library: a setting, a call of a setter, or an assignment."""
         if kind == "setting":
             SETTINGS[name].restore(sys.modules[key[0]], self._load(location))
         elif kind == "call":
+            # If the script has used the call as a decorator, `decorated` has the functions to which it was applied.
             args, kwargs, decorated = self._load_copy(_Value(key, digest, location), MISSING)
             result = getattr(value_at(key[:-1], True), key[-1])(*args, **kwargs)
             self._versions[key, digest] = args, kwargs, decorated  # A library may hold only weak references to them.
@@ -457,6 +517,8 @@ class _IdResolver:
         self._namespace = namespace
 
     def __getitem__(self, pid: Any) -> Any:
+        """Return the object for a persistent id. Raise _Unfilled if the worker lacks it."""
+        # A list describes a gap: the object's id in the program, its type name and a substitute. Any other id is a key.
         if type(pid) is list:
             return self.gaps.setdefault(pid[0], Gap(*pid[1:]))
 

@@ -1,4 +1,8 @@
-"""The commands for logging in: login, logout, whoami, context and address."""
+"""The commands for logging in: login, logout, whoami, context and address.
+
+A "context" is a login or token that is stored on this machine under a name. Both are `Token` objects, and `is_login`
+is true for one that was created with a password. The "realm" of an address is a random string that identifies a broker.
+"""
 
 from __future__ import annotations
 
@@ -56,8 +60,9 @@ def login(options: Options, target: str | None, context: str | None, from_stdin:
     from ...client.login.keys import find_current_address
     from ...protocol.users.addresses import TOKEN_PREFIX
 
+    # Get a token: renew a stored login, use the given token, or log in at the given address.
     text = _read_target() if target == "-" else target
-    published_url = ""
+    published_url = ""  # The URL at which the broker's address is published, if the user gave one.
     if text is None:
         renewed_context = _find_login_to_renew(contexts.load(), options.user)
         address = find_current_address(contexts.load(), renewed_context)
@@ -67,12 +72,14 @@ def login(options: Options, target: str | None, context: str | None, from_stdin:
     else:
         address = address_of(text)
         published_url = text.strip() if is_published(text) else ""
+        # Without --user, the broker may only have moved. Then a stored login that still works needs no password.
         previous_context = _update_addresses(address, published_url) if options.user is None else None
         if previous_context is not None and _is_valid(options, contexts.load().token(previous_context)):
             output.print_item(_make_row(contexts.load(), previous_context), options.json)
             return
         token = _log_in_with_password(options, address, previous_context, from_stdin)
 
+    # Save the token as a context.
     stored = contexts.load()
     name = context or _choose_context_name(stored, token)
     contexts.save(name, token, published=published_url or stored.published.get(name, ""))
@@ -122,6 +129,7 @@ def _update_addresses(address: Address, published_url: str) -> str | None:
     with contexts.changing() as stored:
         names = [name for name, token in stored.tokens.items() if token.address.realm == address.realm]
         for name in names:
+            # A higher `members_index` means a newer list of nodes. Never replace a newer list with an older one.
             if stored.tokens[name].address.members_index <= address.members_index:
                 stored.tokens[name] = stored.tokens[name]._replace(address=address)
             if published_url:
@@ -157,7 +165,8 @@ def _read_target() -> str:
 def _find_login_to_renew(stored: Contexts, user: str | None) -> str:
     """Return the name of the stored login that `penstock login` renews when it gets no address.
 
-    Raise InvalidArgument if there is none.
+    This is the current login, or else the first stored one. If `user` is given, only that user's logins count. Raise
+    InvalidArgument if there is none.
     """
     for name in (stored.current, *stored.tokens):
         if name in stored.tokens and stored.tokens[name].is_login and user in (None, stored.tokens[name].user):
@@ -175,9 +184,11 @@ def _choose_context_name(stored: Contexts, token: Token) -> str:
             token.user,
             token.is_login,
         )
+        # A new login replaces the user's earlier login at this broker. A token replaces only itself.
         if is_same_identity and (token.is_login or stored_token.secret == token.secret):
             return name
 
+    # Take the first unused name of "ana", "ana-2", "ana-3" and so on.
     base = token.user or "node"
     return next(
         name for number in count(1) if (name := base if number == 1 else f"{base}-{number}") not in stored.tokens
@@ -249,6 +260,8 @@ def address(options: Options, config: str | None, data: str | None) -> None:
             "the broker has no users, or has not been started yet, or its cluster has not formed yet",
         )
     else:
+        # This is not the broker's machine. Ask the broker of the current login, or else use the stored address.
+        # `resolve` returns the endpoints and the credentials. It gets no password, no token and no time to retry.
         credentials = resolve(list(options.endpoint) or None, options.user, None, None, 0)[1]
         if credentials is None:
             raise NotFound("there is no broker with users here", "pass its data directory with --data, or log in")
@@ -317,6 +330,7 @@ context.add_command(make_hidden_alias(delete, "remove"))
 
 
 def _remove_context(name: str) -> None:
+    """Remove a context from this machine. If it was the current context, none is current afterwards."""
     from ...client.login import contexts
 
     with contexts.changing() as stored:

@@ -2,6 +2,10 @@
 
 Each change has an id derived from the file, so the broker applies it only once, even if the import is interrupted and
 repeated. Queues and topics stay paused until the import is complete.
+
+Each line is a JSON object, a "record", whose first key is its type. A "notice" is a notification that has yet to be
+sent, and a "watch" is a user's request for notices. An "answer" is the stored reply to a request with a `once` id.
+An "incarnation" is a string that tells a queue from an earlier queue with the same name.
 """
 
 from __future__ import annotations
@@ -56,17 +60,18 @@ class Importer:
 
     def __init__(self, client: Client, users: bool, warn: Callable[[str], None] = output.print_note) -> None:
         self._warn = cache(warn)  # Each warning is given once.
+        # Whether the broker has version 0.5.0 or later, and so knows all record types.
         self._is_current = client._connection.session.revision >= PROTOCOLS[RESULTS_PROTOCOL].revision
         self._client = client
         self._imports_users = users
-        self._counts: Counter[str] = Counter()
+        self._counts: Counter[str] = Counter()  # The number of created objects by type.
         self._id = ""  # The id of this import, derived from the file's first line.
         self._request_number = 0  # A counter from which the deduplication ids of the import's requests are made.
         # Maps each schedule's name to the deduplication id of the request that creates it.
         self._schedules: dict[str, str] = {}
-        self._to_resume: list[str] = []
+        self._to_resume: list[str] = []  # The queues and topics that are paused only for the import.
         self._queues: dict[str, Record] = {}  # The records that have created the queues and topics.
-        self._lines_read = 0
+        self._lines_read = 0  # This gives error messages their line number.
 
     def run(self, lines: Iterable[str]) -> dict[str, int]:
         """Import `lines` and return the number of created objects by type.
@@ -76,10 +81,11 @@ class Importer:
         if self._client._connection.session.revision < RESTORE_REVISION:
             raise InvalidArgument("some nodes of the cluster have version 0.1.0", "upgrade them, and then import")
         identity = self._client.whoami()
+        # Only admins may import. Check that now, before anything is created. The user needs the right, and so does the
+        # scope that restricts the token, if there is one.
         if identity.user and not all(
             ADMIN in grants for grants in (identity.grants, identity.scope) if grants is not None
         ):
-            # Only admins may import. Check that now, before anything is created.
             hint = identity._explain_denial(ADMIN, EVERYTHING, "ask an admin to run the import")
             raise PermissionDenied(f"{identity.user} may not import", hint)
 
@@ -93,15 +99,18 @@ class Importer:
                 "delete what was created, and repeat the export",
             ) from error
 
-        for name, record in self._queues.items():  # These results stay only for their children, which exist by now.
+        # Forget the jobs whose results were exported only for the jobs that depend on them, which exist by now.
+        for name, record in self._queues.items():
             for first, count in record.get("forgotten", ()):
                 for offset in range(first, first + count, CANCEL_MAX):
                     self._send_once(
                         "job_forget",
                         {"queue": name, "offset": offset, "count": min(CANCEL_MAX, first + count - offset)},
                     )
+
         for name in self._to_resume:
             self._send_once("resume", {"name": name})
+        # This empty transaction marks the import as complete. `_parse_export` looks for its id.
         self._send_once("transact", {}, wire.pack_payload([]), "end")
         return dict(self._counts)
 
@@ -144,7 +153,8 @@ class Importer:
     def _send_once(self, op: str, args: Record, payload: bytes | None = None, id: str = "") -> Record:
         """Send a request that the broker applies only once, however often this file is imported.
 
-        Return the body of the reply.
+        `id` identifies the request within the import, and defaults to the next number. Return the body of the reply.
+        Raise InvalidArgument if an interrupted import has restored other contents under the same id.
         """
         reply = self._client._run(_request(op, {**args, "once": self._make_once_id(id or self._next_id())}, payload))
         if op == "restore" and reply.get("differs"):
@@ -166,7 +176,11 @@ class Importer:
         return self._client.answered(self._make_once_id(id)) is not None
 
     def _parse_export(self, lines: Iterator[str]) -> Iterator[Line]:
-        """Validate the export's header line, and return the lines between the header and the end marker."""
+        """Validate the export's header line, and return the lines between the header and the end marker.
+
+        This also sets the id of the import, and raises AlreadyExists if that import has already been completed. The
+        lines are converted if the file has the first format or the broker is older.
+        """
         header_line = next(lines, "")
         header = _parse_record(header_line)
         if "penstock" not in header or header.get("format") not in FORMATS:
@@ -187,14 +201,15 @@ class Importer:
         return from_first_format(body_lines) if header["format"] == 1 else body_lines
 
     def _downgrade_lines(self, lines: Iterator[Line]) -> Iterator[Line]:
-        """Leave out what a broker before 0.5.0 cannot import."""
+        """Yield the lines without the records and fields that a broker before 0.5.0 cannot import, and warn of them."""
         for record, length in lines:
+            # Headers are new only for a finished job, and so is its body if the record has the job's kept properties.
             newer_fields = {"runs", "holders", "saved_ms", "parents", *["headers"] * ("ended" in record)}
             newer_fields |= {"kept", "text", "base64"} if "kept" in record else set()
-            is_known = next(iter(record)) not in (*OTHER_RECORD_TYPES, "acked")
-            if not is_known or newer_fields & record.keys():
+            is_known_type = next(iter(record)) not in (*OTHER_RECORD_TYPES, "acked")
+            if not is_known_type or newer_fields & record.keys():
                 self._warn("a broker before 0.5.0 gets no notices, task options, or details of finished jobs")
-            if is_known:
+            if is_known_type:
                 yield Line({name: value for name, value in record.items() if name not in newer_fields}, length)
 
     # -- names ---------------------------------------------------------------------------------------------------------
@@ -213,7 +228,7 @@ class Importer:
             kind = record["create"]
             name = record["name"]
             if kind == SCHEDULE:
-                self._schedules[name] = id
+                self._schedules[name] = id  # `_add_schedule` sends the request with this id.
                 continue
             if kind == ROLE:
                 self._send_once("role_set", {"name": name, "grants": record["grants"]}, id=id)
@@ -234,6 +249,7 @@ class Importer:
         options = record["options"]
 
         args = {"name": name, "kind": kind, "options": options}
+        # "explicit" says that a user, and not a task, has chosen the options. Brokers know it since 0.6.0.
         if self._client._connection.session.revision >= PROTOCOLS[LONG_LIFE_PROTOCOL].revision:
             if record.get("explicit"):
                 args["explicit"] = True
@@ -258,12 +274,14 @@ class Importer:
                 "queue": queue,
                 **{name: array[name] for name in ("ended_ms", "max_dead") if name in array},
             }
+            # A long array takes several requests. Each reply has the array's number, which the next request passes on.
             for start in range(0, len(array["jobs"]), ARRAY_RANGES_MAX):
                 args["jobs"] = array["jobs"][start : start + ARRAY_RANGES_MAX]
                 args["array"] = self._send_once("job_keep", args, id=f"{id}/{number}/{start}")["array"]
 
     def _check_valid(self, records: list[Record]) -> None:
         """Raise InvalidArgument if the broker would refuse a name, an option, a role or a user."""
+        # Collect the names that the records may refer to: those on the broker, and those that the file creates.
         client = self._client
         has_users = self._imports_users or self._client.whoami().kind is not None
         users = {user.name for user in client.users.list()} if has_users else set()
@@ -272,7 +290,9 @@ class Importer:
         tables = {entry.name for entry in client.list_tables()} | {
             entry["name"] for entry in records if entry["create"] == TABLE
         }
-        names = Counter((entry["create"] in KINDS or entry["create"], entry["name"]) for entry in records)
+        # Count the uses of each name. Queues, topics and tables share the namespace True, and each other kind has its
+        # own.
+        name_counts = Counter((entry["create"] in KINDS or entry["create"], entry["name"]) for entry in records)
 
         for record in records:
             kind = record["create"]
@@ -280,7 +300,7 @@ class Importer:
             try:
                 if not Name().fits(name) or (kind in KINDS and name.startswith("penstock.")):
                     raise InvalidArgument("the name is invalid or reserved", f"give {Name.words}")
-                if names[kind in KINDS or kind, name] > 1:
+                if name_counts[kind in KINDS or kind, name] > 1:
                     raise InvalidArgument("the file has this name twice", "repeat the export")
                 if kind == ROLE and self._imports_users:
                     OPERATIONS["role_set"].check({"name": name, "grants": (*record["grants"],)})
@@ -291,6 +311,7 @@ class Importer:
             except InvalidArgument as error:
                 raise InvalidArgument(f"{kind} {name}: {error.message}; nothing was imported", error.hint) from error
 
+        # Warn of the users that are in the file, but will not be on the broker.
         if not self._imports_users and (
             missing_users := {entry["name"] for entry in records if entry["create"] == USER} - users
         ):
@@ -300,26 +321,26 @@ class Importer:
     def _check_names_free(self, records_by_id: dict[str, Record]) -> None:
         """Raise AlreadyExists if a name in `records_by_id` is taken by an object that this import did not create."""
         client = self._client
-        names = {info.name for infos in (client.list_queues(), client.list_topics()) for info in infos}
-        names |= {info.name for info in client.list_tables()}
+        container_names = {info.name for infos in (client.list_queues(), client.list_topics()) for info in infos}
+        container_names |= {info.name for info in client.list_tables()}
         schedules = {info.name for info in client.schedules.list()}
         roles = {role.name: {*role.grants} for role in client.users.roles()} if self._imports_users else {}
 
-        existing: list[str] = []
+        conflicts: list[str] = []
         for id, record in records_by_id.items():
             kind = record["create"]
             name = record["name"]
+            # An existing user is kept, and an existing role is no conflict if it has the same grants.
             if kind == USER or (kind == ROLE and roles.get(name) in (None, {*record["grants"]})):
                 continue
-            if name in (
-                schedules if kind == SCHEDULE else roles if kind == ROLE else names
-            ) and not self._is_already_sent(id):
-                existing.append(f"{kind} {name}")
+            taken_names = schedules if kind == SCHEDULE else roles if kind == ROLE else container_names
+            if name in taken_names and not self._is_already_sent(id):
+                conflicts.append(f"{kind} {name}")
 
-        if existing:
-            overflow_note = f" and {len(existing) - 5} more" if existing[5:] else ""
+        if conflicts:
+            overflow_note = f" and {len(conflicts) - 5} more" if conflicts[5:] else ""
             raise AlreadyExists(
-                f"the cluster has {', '.join(existing[:5])}{overflow_note} already: nothing was imported",
+                f"the cluster has {', '.join(conflicts[:5])}{overflow_note} already: nothing was imported",
                 "import into an empty cluster, or delete them first. To continue an interrupted import, use the same "
                 "file, user and options",
             )
@@ -344,7 +365,7 @@ class Importer:
         """Store a part of a large value. This session claims the value until the import's jobs hold it."""
         queues = record.get("queues") or [ANY_QUEUE]
         part = body_of(record)
-        step = self._client.max_message // 2
+        chunk_size = self._client.max_message // 2
         args = {
             "id": record["part"],
             "size": record["size"],
@@ -352,9 +373,11 @@ class Importer:
             "shared": "queues" in record,
         }
 
-        for start in range(0, len(part), step):
+        # Upload the part through the first queue, in chunks that fit into a message.
+        for start in range(0, len(part), chunk_size):
             put_args = {**args, "queue": queues[0], "start": record["start"] + start}
-            self._client._run(_request("value_put", put_args, wire.pack_payload([part[start : start + step]])))
+            self._client._run(_request("value_put", put_args, wire.pack_payload([part[start : start + chunk_size]])))
+        # With the first part of a value, also claim the value in the other queues. These requests carry no data.
         if not record["start"]:
             for queue in queues[1:]:
                 self._client._run(_request("value_put", {**args, "queue": queue}, None))
@@ -365,13 +388,14 @@ class Importer:
         self._counts["answers"] += self._send_once("restore_answers", {"answers": answers}, payload)["restored"]
 
     def _add_other(self, record: Record) -> None:
-        args: Record = record
+        """Restore a task's options, a notice, a watch or a pool record. Warn if a notice has an unknown destination."""
+        args: Record = record  # A pool record is sent as it is.
         match record:
             case {"task": task}:
                 args = {"queue": record["queue"], "tasks": [[task, record["options"]]]}
             case {"notice": id}:
                 args = {"notice": [id, body_of(record)]}
-                self._counts["notices"] += id.startswith(OUTBOX)
+                self._counts["notices"] += id.startswith(OUTBOX)  # Only the rows in the outbox are unsent notices.
                 match values.unpack(body_of(record)):
                     case [_, str(destination), *_]:
                         self._check_destination(destination)
@@ -390,9 +414,10 @@ class Importer:
         return [*self._client._run(_request("destinations", {}, None))["names"]]
 
     def _add_schedule(self, record: Record) -> None:
+        """Create the schedule that `record` describes, pause it if it was paused, and count it."""
         name = record["schedule"]
         header = headers_of(record)
-        args: Record = {name: record[name] for name in SCHEDULE_FIELDS if name in record}
+        args: Record = {field: record[field] for field in SCHEDULE_FIELDS if field in record}
         # A paused schedule gets no first due time, because it could fire before we pause it.
         if "next_ms" in record and not record["paused"]:
             args["first_ms"] = record["next_ms"]
@@ -407,8 +432,13 @@ class Importer:
 
 
 def _check_options(kind: str, raw_options: Record, tables: Collection[str], has_users: bool) -> None:
+    """Raise InvalidArgument if the broker would refuse the kind or the options of a queue, topic or table.
+
+    `tables` has the names of all tables that will exist after the import.
+    """
     if kind not in KINDS:
         raise InvalidArgument("this kind of object is unknown", "repeat the export")
+    # JSON has turned tuples into lists.
     options = check_options(
         {name: tuple(value) if type(value) is list else value for name, value in raw_options.items()}, kind
     )
@@ -423,10 +453,11 @@ def _until_end(lines: Iterator[str]) -> Iterator[Line]:
 
     Raise InvalidArgument if a line is invalid or the final line is missing.
     """
-    number = 1
+    number = 1  # The caller has already read line 1, the header.
     for number, line in enumerate(lines, 2):
         record = _parse_record(line)
         kind = next(iter(record), "")
+        # The final line gives the number of lines before it.
         if kind == "end" and record["end"] == number - 1:
             return
         if kind not in ("create", "part", "table", "once", "schedule", *QUEUE_RECORD_TYPES, *OTHER_RECORD_TYPES):

@@ -1,4 +1,8 @@
-"""Decides what the cells of a table mean: which columns hold numbers, and how each cell becomes an argument."""
+"""Decides what the cells of a table mean: which columns hold numbers, and how each cell becomes an argument.
+
+The "kind" of a column is the type to which its cells are converted. It is inferred from the "traits" of the cells,
+which `_find_traits` lists. A "mark" is a decimal separator. A `Cell` is a tuple of line number, column index and text.
+"""
 
 from __future__ import annotations
 
@@ -77,6 +81,7 @@ def kind_of(annotation: Any) -> str | None:
         return "decimal"
     if issubclass(cls, (PurePath, UUID)):
         return "str"
+    # bool comes before int and datetime before date, because they are subclasses. Other classes are read as JSON.
     return next((base.__name__ for base in (bool, int, float, str, datetime, date) if issubclass(cls, base)), "json")
 
 
@@ -90,8 +95,18 @@ def _merge_kinds(kinds: set[str | None]) -> str | None:
 
 @lru_cache(maxsize=4096, typed=True)
 def _find_traits(text: str) -> tuple[str, ...]:
-    """Describe what a filled cell could be. A trait that starts with a decimal separator holds only for it."""
+    """Return the traits of a filled cell, which say what it could be.
+
+    - "number", "flag" (a boolean), "not finite", "code" (see CODE), "NA" or "word" (anything else) classifies the cell.
+    - "untyped": the file does not store the cell as text.
+    - "gap": a word that may mean a missing value. "guarded": a word with the apostrophe that an export puts before it.
+    - "mark ...": the decimal separator that a number suggests. "comma": the number has a comma.
+    - "long" and "version": the number may really be a serial number or a version.
+    - "fraction": the number is not an integer. "changed": Python's notation differs from the cell. "inexact": printing
+      the number gives other digits. These three start with the decimal separator for which they hold.
+    """
     base_traits = () if type(text) is Text else ("untyped",)
+    # This is a shortcut for a plain integer.
     if text.isascii() and text.isdecimal() and text[0] != "0" and len(text) < LONG_INTEGER_DIGITS:
         return (*base_traits, "number")
     if text == NA:
@@ -101,6 +116,7 @@ def _find_traits(text: str) -> tuple[str, ...]:
     if NOT_FINITE.fullmatch(text):
         return (*base_traits, "not finite")
 
+    # Read the cell with each decimal separator. If that gives no finite number, the cell is a word.
     numbers_by_mark = {mark: number for mark in OTHER_MARK if (number := normalize_number(text, mark)) is not None}
     if not numbers_by_mark or not all(math.isfinite(float(candidate)) for candidate in numbers_by_mark.values()):
         return (
@@ -112,11 +128,12 @@ def _find_traits(text: str) -> tuple[str, ...]:
     if _is_code(text):
         return (*base_traits, "code")
 
+    # The cell is a number. A list that is multiplied by a condition is empty if the condition is false.
     traits = [*base_traits, "number", f"mark {guess_decimal_mark(text)}", *["comma"] * (COMMA in text)]
     for mark, number in numbers_by_mark.items():
         is_whole = number.lstrip("+-").isdecimal()
-        has_other_digits = number != text.replace("\u2212", "-") and (text.isascii() or not text.isdecimal())
-        traits += [mark + "fraction"] * (not is_whole) + [mark + "changed"] * has_other_digits
+        is_rewritten = number != text.replace("\u2212", "-") and (text.isascii() or not text.isdecimal())
+        traits += [mark + "fraction"] * (not is_whole) + [mark + "changed"] * is_rewritten
         traits += [mark + "inexact"] * (not _round_trips(text, number, is_whole))
     return (
         *traits,
@@ -149,12 +166,12 @@ class Cells:
         self, table: TableFile, columns: Sequence[int], declared: Mapping[str, str | None], mark: str | None
     ) -> None:
         self._table, self.notes = table, list[str]()
-        self._first_cell_by_trait: dict[int, dict[str, Cell]] = {
-            column: {} for column in columns
-        }  # The first cell with each trait.
+        # For each column, the first cell with each trait.
+        self._first_cell_by_trait: dict[int, dict[str, Cell]] = {column: {} for column in columns}
         declared_kinds = {column: declared.get(table.header.cells[column]) for column in columns}
         self._collect_traits([column for column in columns if declared_kinds[column] != "json"])
 
+        # Choose the kind of each column, and then the decimal separator that fits the numeric columns.
         self._kinds = {
             column: self._infer_kind(column, kind) if kind in (None, LABEL, WORD) else str(kind)
             for column, kind in declared_kinds.items()
@@ -173,11 +190,14 @@ class Cells:
             "name the decimal separator: --decimal , or --decimal ., or keep a column as typed with --type COLUMN=str",
         )
 
+        # Labels and words stay as they were typed if converting them would change their digits.
         self._verbatim_columns = {
             column_index
             for column_index in numeric_columns
             if declared_kinds[column_index] in (LABEL, WORD) and self._find_cell_with(column_index, "inexact")
         }
+
+        # Settle the kinds that depend on the decimal separator.
         for column in numeric_columns:
             if declared_kinds[column] == LABEL and column in self._verbatim_columns:
                 self._kinds[column] = "str"
@@ -189,6 +209,8 @@ class Cells:
                 )
                 self._note_doubtful_numbers(column)
 
+        # Tell the user about numbers that are rewritten, such as "1.234,5". Leave out those that have the separator
+        # that the user gave, and percentages in a command, which stay as they are.
         changed = [
             cell
             for column_index in numeric_columns
@@ -204,9 +226,11 @@ class Cells:
             self.notes.append(f"reading {', '.join(readings)}; {self._format_keep_text_hint(changed[0][1])}")
 
     def _collect_traits(self, columns: Sequence[int]) -> None:
+        """Read all lines, and record the first cell with each trait for each of `columns`."""
         column_states = [(column, self._first_cell_by_trait[column], set[tuple[str, ...]]()) for column in columns]
         for line, cells in self._table.lines:
             for column, first_cells, seen_traits in column_states:
+                # Skip empty cells, and cells whose combination of traits the column has already had.
                 if (text := cells[column]) and (
                     traits := _find_traits(text) if len(text) < NUMBER_LENGTH_MAX else LONG_TEXT_TRAITS
                 ) not in seen_traits:
@@ -231,6 +255,11 @@ class Cells:
                 )
 
     def _infer_kind(self, column: int, role: str | None) -> str:
+        """Return "bool", "str" or NUMBER as the kind of a column, and add notes about cells that may surprise.
+
+        `role` is LABEL, WORD, or None for a column without a declared kind. Raise InvalidArgument if the column mixes
+        cells that do not fit together.
+        """
         first_cells = self._first_cell_by_trait[column]
         number_cell = first_cells.get("number")
         flag_cell = first_cells.get("flag")
@@ -241,11 +270,14 @@ class Cells:
         if role is None and first_cells.keys() == {"NA"}:
             self._add_note(first_cells["NA"], "which is passed as a string, because the column has nothing else")
 
+        # Booleans alone make a boolean column. A column is text if the file stores it so, or if it has a code.
         if flag_cell and not first_cells.keys() & {"number", "word", "code", "not finite"}:
             return "bool"
         if "untyped" not in first_cells or "code" in first_cells:
             return "str"
 
+        # `conflict` becomes two cells that do not fit together: a word and a number, or a missing value and a boolean.
+        # The message gives the line number and the text of each.
         conflict = (
             word_cell
             and number_cell
@@ -268,9 +300,13 @@ class Cells:
         return "str" if word_cell else NUMBER
 
     def read_value(self, line: int, column: int, text: str) -> Any:
-        """Return the value of a cell, or MISSING."""
+        """Return the value of a cell, or MISSING if it is empty. NA is MISSING too, unless the kind is "str" or ANY.
+
+        Raise InvalidArgument if the cell does not fit the kind of its column.
+        """
         kind = self._kinds[column]
         if kind == "str":
+            # A Padded cell had spaces at its ends inside quotation marks, and `whole` includes them.
             return (text.whole if type(text) is Padded else str(text)) or MISSING
         if not text or (text == NA and kind != ANY):
             return MISSING
@@ -301,10 +337,11 @@ class Cells:
         if kind == "bool":
             return DECLARED_BOOLEAN_WORDS[text.lower()]
         if kind in ("date", "datetime"):
-            if match := DAY_FIRST.match(text):
+            if match := DAY_FIRST.match(text):  # Turn 1.3.2026 into 2026-03-01, and keep any time after it.
                 text = f"{match[3]}-{match[2]:0>2}-{match[1]:0>2}{text[match.end() :]}"
             return date.fromisoformat(text) if kind == "date" else datetime.fromisoformat(text)
 
+        # The remaining kinds are numeric. `number` is the cell in Python's notation, or None if it is not a number.
         number = normalize_number(text, self.mark)
         if kind == ANY and (number is None or _is_code(text)):
             return BOOLEAN_WORDS.get(text.lower(), str(text))
@@ -313,6 +350,7 @@ class Cells:
         if kind == "decimal":
             return number
 
+        # Digits alone give an integer. A REAL column gets a float instead, if that loses no digits.
         if kind != "float" and number.lstrip("+-").isdecimal():
             integer = int(number)
             return float(integer) if kind == REAL and float(integer) == integer else integer

@@ -128,7 +128,7 @@ def wait(options: Options, ids: tuple[str, ...], latest: bool) -> int:
         wait_for(client, arrays, " ".join(ids), options)
 
         result_code = OK
-        reported_ids = set[str]()
+        reported_ids = set[str]()  # The jobs whose errors have been printed as the cause of a cancellation.
         for array in arrays:
             row, has_succeeded = (
                 make_outcome_row(next(outcomes_of(array))) if len(array) == 1 else _summarize_array(array)
@@ -138,11 +138,14 @@ def wait(options: Options, ids: tuple[str, ...], latest: bool) -> int:
             output.print_rows([row], OUTCOME_COLUMNS, options.json)
             warn_of_mixed_code(array, options)
             if not has_succeeded:
-                for first, *_ in (
+                # If jobs were cancelled, say which earlier failure cancelled the first of them, except with --json.
+                # Each range is (first offset, number of jobs, status).
+                cancelled_ranges = (
                     ()
                     if options.json
                     else [status_range for status_range in array.ranges() if status_range[2] == "cancelled"][:1]
-                ):
+                )
+                for first, *_ in cancelled_ranges:
                     print_first_error(next(outcomes_of(client.job_array(f"{array.queue}/{first}"))), reported_ids)
                 report_retries(array, options)
     return result_code
@@ -202,6 +205,7 @@ def result(
 
     with options.connect() as client:
         jobs = select_jobs(client, id, latest)
+        # Save the jobs in a file, after waiting for them if --wait is given.
         if saves_table:
             jobs._run(jobs._check_exist())
             if wait:
@@ -210,6 +214,7 @@ def result(
             warn_of_mixed_code(jobs, options, is_table=True)
             return save_csv(jobs, csv) if csv is not None else save_parquet(jobs, str(parquet))
 
+        # Otherwise wait for the jobs, and print their results. A single result is printed at once.
         report_retries(jobs, options)
         try:
             with explain_if_idle(client, lambda: jobs[-1:], options):
@@ -228,6 +233,7 @@ def result(
 
         warn_of_mixed_code(jobs, options)
         if is_raw:
+            # `print_all` returns a command's own exit code. Any code but 0 becomes FAILED here.
             return Outputs(client, jobs, options.json).print_all() and FAILED
         return _print_results(jobs, options)
 
@@ -235,8 +241,8 @@ def result(
 def _print_results(jobs: JobArray, options: Options) -> int:
     """Print the result of each finished job, and its error on stderr. Return the exit code for the first error."""
     code = OK
-    reported_ids = set[str]()
-    has_pickles = False
+    reported_ids = set[str]()  # The jobs whose errors have been printed as the cause of a cancellation.
+    has_pickles = False  # Only the first pickled result gets a warning.
     for outcome in outcomes_of(jobs):
         output.print_json(outcome.value)
         has_pickles = has_pickles or warn_if_pickle(outcome.value, options)
@@ -267,7 +273,7 @@ def cancel(options: Options, /, ids: tuple[str, ...], is_all: bool, **wanted: An
       penstock job cancel render/0-99
       penstock job cancel render --task frame --submitter anna
     """
-    queue = choose_search_queue(ids, is_all, wanted)
+    queue = choose_search_queue(ids, is_all, wanted)  # This is None if `ids` are job ids. `wanted` has the filters.
     with options.connect() as client:
         if queue is not None:
             matches = client.jobs(queue, status="unfinished", **wanted)
@@ -300,7 +306,7 @@ def forget(options: Options, /, ids: tuple[str, ...], is_all: bool, **wanted: An
       penstock job forget render/0-99
       penstock job forget render --until 2d
     """
-    queue = choose_search_queue(ids, is_all, wanted)
+    queue = choose_search_queue(ids, is_all, wanted)  # This is None if `ids` are job ids. `wanted` has the filters.
     with options.connect() as client:
         if queue is not None:
             matches = client.jobs(queue, status="ended", **wanted)
@@ -324,7 +330,7 @@ def explain(options: Options, id: str) -> None:
       penstock job explain render/17
     """
     with options.connect() as client:
-        if "/" not in id:
+        if "/" not in id:  # This is the name of a queue.
             oldest = client.search_jobs(id, status="queued", newest=False, limit=1).jobs
             if not oldest:
                 from .rights import describe_reading_limit  # Imported late to keep startup fast.
@@ -336,7 +342,7 @@ def explain(options: Options, id: str) -> None:
             output.print_note(f"{id} is the oldest job that waits.")
 
         reasons = client.job(id).explain()
-        if reasons[0].code == "unknown":
+        if reasons[0].code == "unknown":  # The broker does not know this job.
             raise NotFound(reasons[0].text)
         output.print_rows((reason._asdict() for reason in reasons), ("code", "text"), options.json)
 

@@ -1,4 +1,8 @@
-"""Prints the output of finished commands, byte for byte and in constant memory."""
+"""Prints the output of finished commands, byte for byte and in constant memory.
+
+If an output is long or is not UTF-8, the job's result has only an "excerpt". The pool then saves the whole output as a
+separate value of the job.
+"""
 
 from __future__ import annotations
 
@@ -47,23 +51,23 @@ class Outputs:
         self._jobs = jobs
         self._as_json = as_json
         self._forgets_long_outputs = forgets_long_outputs
-        self._printed_count = 0
+        self._printed_count = 0  # This is also the index of the next job to print.
         self._cancelled_count = 0
-        self._first_exit_code = OK
-        self._next_poll_s = 0.0
+        self._first_exit_code = OK  # The exit code for the first job that has failed or whose output is incomplete.
+        self._next_poll_s = 0.0  # The monotonic time before which `print_finished` does nothing.
         self._failed_indexes: set[int] = set()  # The indexes of the commands that have failed.
+        # Whether a command has failed while it was confined, which CONFINEMENT_HINT explains.
         self._has_confined_failure = False
 
     def print_finished(self) -> None:
         """Print the next outputs as far as their jobs have finished, unless that was checked just now."""
-        shows_progress = (
-            sys.stdout.isatty() and sys.stderr.isatty()
-        )  # Output would be mixed up with the progress display.
+        # On a terminal, output would be mixed up with the progress display.
+        shows_progress = sys.stdout.isatty() and sys.stderr.isatty()
         if not shows_progress and (started_s := time.monotonic()) >= self._next_poll_s:
+            # Count the jobs before the first unfinished one. Each range is (first offset, number of jobs, status).
             ranges = self._take_unprinted(AHEAD_MAX).ranges()
-            count = sum(
-                count for _, count, _ in takewhile(lambda status_range: status_range[2] not in UNFINISHED, ranges)
-            )
+            finished_ranges = takewhile(lambda status_range: status_range[2] not in UNFINISHED, ranges)
+            count = sum(count for _, count, _ in finished_ranges)
             for outcome in outcomes_of(self._take_unprinted(count)):
                 self._print_outcome(outcome)
             # In a long array, the broker skips more and more outcomes for each poll, so the polls get rarer.
@@ -89,10 +93,11 @@ class Outputs:
             for index, body in enumerate(bodies):
                 if index in self._failed_indexes:
                     call = values.unpack(body)
-                    number = (call.get("env") or {}).get(INDEX_VARIABLE)
-                    is_used = number is not None and INDEX_VARIABLE in str(call["command"])
+                    array_index = (call.get("env") or {}).get(INDEX_VARIABLE)
+                    # If the command refers to its index in the array, print that as an assignment before the command.
+                    uses_index = array_index is not None and INDEX_VARIABLE in str(call["command"])
                     output.print_note(
-                        f"{INDEX_VARIABLE}={number} " * is_used + shlex.join(map(os.fsdecode, call["command"]))
+                        f"{INDEX_VARIABLE}={array_index} " * uses_index + shlex.join(map(os.fsdecode, call["command"]))
                     )
         return self._first_exit_code or (FAILED if self._cancelled_count else OK)
 
@@ -100,6 +105,7 @@ class Outputs:
         """Return up to `count` of the first jobs whose outputs are not printed yet."""
         jobs = self._jobs
         spans = []
+        # A span is (first offset, number of jobs), and `index` is the position of its first job in the array.
         for (first, size), index in zip(jobs._spans, jobs._starts, strict=False):
             start = max(index, self._printed_count)
             end = min(index + size, self._printed_count + count)
@@ -107,10 +113,15 @@ class Outputs:
         return type(jobs)(jobs._connection, jobs.queue, spans, jobs._cursor)
 
     def _print_outcome(self, outcome: JobOutcome) -> None:
-        """Print the output and the error of the next command, and count it."""
+        """Print the output and the error of the next command, and count it.
+
+        With `forgets_long_outputs`, the broker then forgets a job with a long output. Raise InvalidArgument if the job
+        is not a command.
+        """
         error = outcome.error
         result = outcome.value
         is_cancelled = outcome.status == JobStatus.CANCELLED
+        # A failed command has its output in its error instead of its result.
         if isinstance(error, CommandFailed):
             result = {"exit_code": error.exit_code, "stdout": error.stdout, "stderr": error.stderr}
             self._has_confined_failure |= not is_cancelled and _has_exited_confined(error)
@@ -127,6 +138,7 @@ class Outputs:
         if error is not None and not self._as_json:
             self._print_failure(outcome, result, error)
 
+        # Remember what `print_all` needs for its summary and its exit code.
         has_failed = error is not None and not is_cancelled
         if has_failed:
             self._failed_indexes.add(self._printed_count)
@@ -142,7 +154,7 @@ class Outputs:
 
     def _print_failure(self, outcome: JobOutcome, result: dict[str, Any] | None, error: PenstockError) -> None:
         """Say why a job has not succeeded, unless it is the only job and its exit code tells that."""
-        if result is None:
+        if result is None:  # The command has no exit code, for example because the job was cancelled.
             is_further_cancellation = outcome.status == JobStatus.CANCELLED and self._cancelled_count > 0
             if not is_further_cancellation:  # Those are only counted.
                 print_error(error, as_json=False)
@@ -171,7 +183,11 @@ def _has_exited_confined(error: CommandFailed) -> bool:
 
 
 def _print_stream(client: Client, id: str, stream: str, text: str) -> bool:
-    """Print one stream of a command, given the `text` in its result. Return False if it is incomplete."""
+    """Print the stdout or stderr of a command, given the `text` in its result. Return False if it is incomplete.
+
+    If `text` is only an excerpt, fetch the whole output from the broker. If that was not kept, print the excerpt and an
+    error.
+    """
     write = _make_writer(stream)
     if not is_excerpt(text):
         write(text.encode())
@@ -182,13 +198,15 @@ def _print_stream(client: Client, id: str, stream: str, text: str) -> bool:
 
     queue, _, offset = id.rpartition("/")
     try:
+        # The saved value is the pair (checksum of the excerpt, output). If the output was lost, a string with the
+        # reason takes its place. A large value is a "stub": its head, followed by references to the stored output.
         data = client._run(fetch_saved_value(queue, int(offset), WHOLE_OUTPUT + stream))
         head, *refs = pieces_of(data) if data is not None and is_stub(data) else [data or b""]
         assert not isinstance(head, Ref)
+        # A stub's head ends with the 5-byte msgpack header of the output. With nil (0xC0) instead, it can be unpacked.
         checksum, full_output = msgpack.unpackb(head[:-5] + b"\xc0" if refs else head) if head else (None, None)
-        if checksum != checksum_excerpt(text) or isinstance(
-            full_output, str
-        ):  # It may be the output of an earlier attempt.
+        # With another checksum, this may be the output of an earlier attempt.
+        if checksum != checksum_excerpt(text) or isinstance(full_output, str):
             write(text.encode())
             raise NotFound(str(full_output) if checksum == checksum_excerpt(text) else NOT_KEPT)
 
@@ -207,7 +225,7 @@ def _print_stream(client: Client, id: str, stream: str, text: str) -> bool:
 
 
 def _make_writer(stream: str) -> Callable[[bytes], None]:
-    """Return a function that writes to a stream. A terminal gets text without control characters."""
+    """Return a function that writes bytes to "stdout" or "stderr". A terminal gets text without control characters."""
     file = getattr(sys, stream)
     decoder = codecs.getincrementaldecoder("utf-8")("replace")
 

@@ -1,5 +1,10 @@
 """Follows a wrapper's `args` and `kwargs` through its instructions, to the places that use them.
 
+A wrapper is the function that a decorator puts around another function, which is called `inner` here. "The variables"
+are the wrapper's `args` and `kwargs`, and a value "holds" the variables from which it was computed. A "helper" is
+another Python function to which the wrapper passes them. A "key" is a value that is looked up, as in a cache.
+
+A wrapper "needs" a variable if it depends on arguments being there: by position in `args`, or by name in `kwargs`.
 A use is harmless only if this module recognizes it. Any other use counts as a need for the variables that it involves.
 """
 
@@ -60,17 +65,22 @@ class Flow:
     """The uses of `args` and `kwargs` in the steps of `body`. `follow` returns the result of a helper, if it can."""
 
     def __init__(self, body: FunctionType, inner: Any, follow: Follow) -> None:
-        self.needs: set[str] = set()
+        self.needs: set[str] = set()  # The variables that the wrapper needs: "ARGS", "KWARGS" or both.
         self.makes_key = False  # Whether it uses a value that consists of both variables.
-        self.returned: list[Value] = []
+        self.returned: list[Value] = []  # The values of its return statements.
         self.passed: set[str] | None = None  # The variables that `inner` gets unchanged, if a call of it was found.
         self.in_order: list[bool] = []  # For each call of `inner`, whether it gets all of `args` in order.
         self.replaced: set[str] = set()  # The names of `args` and `kwargs` if they are given other contents.
         self._inner, self._follow, self._is_library = inner, follow, library_of(body) in _LIBRARIES
-        self._stack: list[Value] = []
-        self._variables: dict[str, Value] = {}
+        self._stack: list[Value] = []  # A model of the interpreter's stack, with the top at the end.
+        self._variables: dict[str, Value] = {}  # The values that were assigned to local names.
 
     def use(self, *values: Value, as_key: bool = False) -> None:
+        """Record that the wrapper uses `values`, which normally means that it needs the variables that they hold.
+
+        A value that holds both variables is no need if it is a key or a string, or if the wrapper is from a known
+        library.
+        """
         for value in values:
             if value.holds != BOTH or not (as_key or value.is_text or self._is_library):
                 self.needs |= value.holds
@@ -78,13 +88,17 @@ class Flow:
                 self.makes_key |= not self._is_library
 
     def run(self, steps: Sequence[Step]) -> None:
+        """Simulate the steps in order on a model of the stack, and record how they use the variables."""
         for index, step in enumerate(steps):
             if step.op in ("CALL", "CALL_KW", STAR_CALL):
                 operands = self._pop(1 - step.effect)
+                # Before Python 3.13, a separate instruction before the call gives the names of keyword arguments.
                 has_names = step.op == "CALL_KW" or steps[index - 1].op == "KW_NAMES"
                 if steps[index - 1].op == "GET_ITER" or operands[0].name == "<genexpr>":  # a comprehension
                     self._stack.append(merge_values(operands))
                 else:
+                    # A call has two operands before its arguments. The first may be a placeholder instead of the
+                    # callee.
                     callee = operands[1] if operands[0] is _UNKNOWN else operands[0]
                     self._stack.append(self._analyze_call(callee, operands[2:], step.op == STAR_CALL, has_names))
             else:
@@ -98,6 +112,8 @@ class Flow:
     def _execute_step(self, step: Step) -> list[Value]:
         """Take the operands of a step from the stack, and return the values that replace them."""
         op, value, effect, name = step
+
+        # Steps that load a value. A load may also push a placeholder for a later call, which is _UNKNOWN here.
         if op in BOTH:
             return [Value(holds=frozenset({op}), is_whole=True)]
         if op == "VALUE":
@@ -108,6 +124,8 @@ class Flow:
             is_text = owner.is_text or (type(owner.constant) is str and not re.search(r"\{\w", owner.constant))
             attribute = Value(_get_static_attribute(owner.constant, name), name, owner.holds, is_text=is_text)
             return [*[_UNKNOWN] * effect, attribute]
+
+        # Steps that create a function or rearrange the stack.
         if op in ("MAKE_FUNCTION", "SET_FUNCTION_ATTRIBUTE") and sys.version_info >= (3, 15):
             *other_operands, function = self._pop(1 - effect)
             self.use(*other_operands)
@@ -115,6 +133,8 @@ class Flow:
         if op in ("COPY", "SWAP"):
             operands = self._pop(value)
             return [*operands, operands[0]] if op == "COPY" else [operands[-1], *operands[1:-1], operands[0]]
+
+        # Steps that iterate. An item holds the same variables as the collection that it comes from or goes into.
         if op in ("FOR_ITER", "UNPACK_SEQUENCE", "UNPACK_EX"):
             iterable = merge_values(self._pop(1))
             self.use(*[iterable] * (iterable.holds == BOTH))
@@ -122,25 +142,29 @@ class Flow:
         if op == "GET_ITER":  # Since Python 3.15, an iterator takes two places.
             return [merge_values(self._pop(1))] * (1 + effect)
         if op in ("LIST_APPEND", "SET_ADD", "MAP_ADD"):
+            # `value` is the depth of the collection below the new item. The operands between them stay.
             operands = self._pop(value - effect)
             return [
                 merge_values([operands[0], *operands[value:]])._replace(items=operands[0].items),
                 *operands[1:value],
             ]
+
+        # All other steps are classified by whether they only push, only pop, or compute one result.
         if effect > 0 or op in ("LIST_TO_TUPLE", "CALL_INTRINSIC_1"):
             return [_UNKNOWN] * effect
         if op.startswith((*_WITHOUT_RESULT, "RETURN")):
             # Only one branch of `a if b else c` leaves a value, and the last round of a loop leaves none.
-            self._consume(step, self._pop((op == "JUMP_FORWARD") - (op == "END_FOR") - effect))
+            operand_count = (op == "JUMP_FORWARD") - (op == "END_FOR") - effect
+            self._consume(step, self._pop(operand_count))
             return []
         return [self._compute_result(step, self._pop(1 - effect))]
 
     def _consume(self, step: Step, operands: Sequence[Value]) -> None:
+        """Record the effect of a step that leaves no result, such as an assignment, a return or a jump."""
         if step.op == "STORE":
             (new_value,), old_value = operands, self._variables.get(step.name)
-            if (
-                old_value is not None and old_value.holds - new_value.holds
-            ):  # Either assignment may be the one that counts.
+            # Jumps are not followed, so either assignment may be the one that counts.
+            if old_value is not None and old_value.holds - new_value.holds:
                 self.use(*[old_value, new_value] * bool(new_value.holds), as_key=True)
                 new_value = merge_values([old_value, new_value])
             is_ambiguous = old_value is not None and old_value.constant is not new_value.constant
@@ -150,39 +174,54 @@ class Flow:
         elif step.op == "RETURN_VALUE":
             self.returned += operands
         elif step.op in ("STORE_SUBSCR", "DELETE_SUBSCR"):
+            # The last operand is the subscript.
             self.use(*operands[:-1])
             self.use(operands[-1], as_key=True)
         elif step.op not in ("POP_TOP", "POP_ITER", "END_FOR") and not (step.op == "REBIND" and operands[0].is_whole):
+            # The value is not simply dropped. REBIND, an assignment to `args` or `kwargs`, is harmless only if it keeps
+            # the variable whole.
             self.use(*operands)
             if step.op == "REBIND":
                 self.replaced.add(step.name)
 
     def _compute_result(self, step: Step, operands: Sequence[Value]) -> Value:
+        """Return what is known about the result of a step that is not a call.
+
+        Building a collection or a string passes the variables on to the result. Any other step counts as a use of its
+        operands, and its result is unknown.
+        """
         op = step.op
         result = merge_values(operands)
         first = operands[0]
         if op in ("BUILD_LIST", "BUILD_TUPLE", "BUILD_MAP", "BUILD_CONST_KEY_MAP"):
             return result._replace(items=(*operands,))
-        if op in ("LIST_EXTEND", "DICT_MERGE"):
+        if op in ("LIST_EXTEND", "DICT_MERGE"):  # [db, *args] or {**kwargs}
             return result._replace(
                 is_whole=[operand.is_whole for operand in operands if operand.holds] == [True], items=first.items
             )
-        if op.startswith("FORMAT") or (op == "BINARY_OP" and type(first.constant) is str):
+        if op.startswith("FORMAT") or (op == "BINARY_OP" and type(first.constant) is str):  # f"{args}" or "%s" % args
             return result._replace(is_text=True)
         if op == "BINARY_OP" and not first.holds and (first.items or type(first.constant) is tuple):  # (db,) + args
             return operands[1]._replace(constant=None, items=first.items or (*map(Value, first.constant),))
         if op.startswith(("BUILD", "CONVERT")) or op in ("BINARY_OP", "DICT_UPDATE"):
             return result
+
+        # The key is the first operand in `key in cache`, and the second in `cache[key]`.
         self.use(first, as_key=op == "CONTAINS_OP")
         self.use(*operands[1:], as_key=op == "BINARY_SUBSCR")
         return _UNKNOWN
 
     def _analyze_call(self, callee: Value, arguments: Sequence[Value], is_spread: bool, has_names: bool) -> Value:
-        """Record how a call uses the variables, and return what is known about its result."""
+        """Record how a call uses the variables, and return what is known about its result.
+
+        `is_spread` means that the call has `*` or `**`, so that `arguments` are the sequence and the dictionary that it
+        unpacks. `has_names` means that it has keyword arguments such as `x=1`.
+        """
         library = library_of(callee.constant)
         result = merge_values([callee, *arguments])
         positional = arguments[0].items if is_spread else arguments
 
+        # The call runs the wrapped function, directly or through something such as `to_thread`.
         is_inner = callee.constant is not None and callee.constant is self._inner
         if is_inner:
             self._record_passed(arguments, is_spread)
@@ -193,6 +232,7 @@ class Flow:
         if not result.holds:
             return _UNKNOWN
 
+        # If the user's own helper gets both variables whole, analyze the helper's code.
         is_whole = result.holds == BOTH and all(argument.is_whole for argument in arguments if argument.holds)
         is_known_library = library in sys.stdlib_module_names or library in _LIBRARIES
         if is_whole and not has_names and not is_known_library:
@@ -200,11 +240,13 @@ class Flow:
             if helper_result is not None:
                 return helper_result
 
+        # Logging, binding to a signature, serializing and copying are harmless.
         if callee.name in _LOGGING or (callee.name in _BINDING and is_whole):
             return _UNKNOWN
         if not is_spread and (converted := _recognize_conversion(callee, library, result)) is not None:
             return converted
 
+        # Any other call is a use, unless a trusted library gets both variables.
         if not (result.holds == BOTH and self._is_trusted(callee, library)):
             self.use(callee, *arguments, as_key=callee.name in _TAKING_KEYS and not callee.holds)
         return _UNKNOWN
@@ -267,6 +309,7 @@ def library_of(function: Any) -> str:
     elif function is None or type(function) is partial:
         module = ""
     else:
+        # A class or a built-in function names its own module. For a callable object, ask its class.
         module = (function if issubclass(type(function), (type, type(len))) else type(function)).__module__
     return str(module).partition(".")[0]
 

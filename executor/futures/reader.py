@@ -3,6 +3,16 @@
 A `FutureReader` reads the queue's outcomes as a stream, so any number of futures needs only one request at a time. Its
 thread runs only while a future is pending. A program therefore waits for its futures at exit, but not for an idle
 executor.
+
+These terms are used below:
+
+- A `Call` is the executor's side of a future. Its "receipt" gives the job's offset once the broker has stored the job.
+- A call "joins" a job that was submitted for an equal call. Calls that wait for the same job are "twins".
+- An "incarnation" tells a queue from an earlier queue with the same name. `QueueRef.tie` adds it to requests, so that
+  they raise NotFound if the queue was deleted.
+- A result is "spent" if the broker may delete it, because its future has it and nothing else needs it.
+- A new Raft "term" starts with each election, and with a restore from a backup, which can lose jobs.
+- A "study" is a directory in which an executor keeps results for later runs of the program.
 """
 
 from __future__ import annotations
@@ -49,9 +59,8 @@ NOT_LEASED = UNFINISHED - IN_HAND
 # When this many requests for outcomes in a row have returned nothing, check whether any pool takes the calls. There are
 # several thresholds, because a pool can stop at any time.
 WARN_AT_IDLE_READS = {WARN_AFTER_S * 1000 // WAIT_MS * 10**times for times in range(5)}
-VERSION_CHECK_READS = (
-    5  # check the pools' Python versions each time that this many requests for outcomes return nothing
-)
+# Check the pools' Python versions each time that this many requests for outcomes return nothing.
+VERSION_CHECK_READS = 5
 PRINT_INTERVAL_S = 1.0
 HOLD_BACK_S = 0.02
 FILTER_REVISION = PROTOCOLS[TASKS_PROTOCOL].revision  # Such a broker can send outcomes without their results.
@@ -93,21 +102,22 @@ class FutureReader:
         self.loader = ResultLoader(self.connection, self.queue)
         self._ref = QueueRef(self.queue)  # the queue of the jobs in `_waiting`
         self.spent = SpentResults(self.connection, self._ref)
-        self._least_spread = stub_threshold(self.connection)
+        self._least_spread = stub_threshold(self.connection)  # the body size from which arguments are stored apart
         self._printer = LogPrinter(self.queue, prints)
         self._is_patient = is_patient
-        self._printed_s = 0.0
+        self._printed_s = 0.0  # when the logs of running jobs were last printed
         self._hold_until_s = 0.0  # Inside `hold_back`, jobs are held back until this time.
         self._run = self.connection.run
-        self._changed = threading.Condition()
+        self._changed = threading.Condition()  # "the lock", which is notified when the reader thread stops
         self._sent: list[Call] = []  # the submitted calls whose offsets are not known yet
         self._waiting: dict[int, Call] = {}  # the pending calls by the offset of their job
         self._rewind_cursor: int | None = None  # the earliest log position from which adopted jobs need outcomes
         self._arrays: deque[list[Receipt | KnownJob]] = deque()  # the jobs of each `map` that is not declared yet
-        self._is_reading = False
+        self._is_reading = False  # whether the reader thread is running
         self._thread: threading.Thread | None = None
-        self._first_errors: dict[str, FirstError] = {}
-        self._terms = self.connection.session.terms.count  # See `client/jobs/restores.py`.
+        self._first_errors: dict[str, FirstError] = {}  # the errors of earlier stages that have cancelled jobs
+        # The number of term changes that have been checked for lost jobs. See `client/jobs/restores.py`.
+        self._terms = self.connection.session.terms.count
         self._idle_reads = 0  # the number of consecutive requests for outcomes that returned none
 
     def submit(
@@ -120,8 +130,11 @@ class FutureReader:
     ) -> JobFuture:
         """Submit a job, and return its future.
 
-        The future is appended to `begun` before this method can block, so that the caller can cancel it after Ctrl-C.
+        `pickled` says whether the result is a pickle, and `make` creates the future. `begun` collects the futures of a
+        `map`. The future is appended to it before this method can block, so that the caller can cancel it after Ctrl-C.
         """
+        # The arguments of a large job are stored apart. For a pickled call that fits easily into a message, its maker
+        # has already decided which values to store.
         if len(job.body) >= self._least_spread and not (
             _is_call(job) and len(job.body) < self.connection.session.max_message // 2
         ):
@@ -136,6 +149,10 @@ class FutureReader:
         unpack: Unpacker | None,
         make_future: Callable[..., JobFuture],
     ) -> JobFuture:
+        """Send a job as it is, and return its future.
+
+        Wait afterwards if too many jobs are on their way to the broker.
+        """
         # Hold the lock, or the reader thread could read the job's outcome before its call is in `_sent`.
         with self._changed:
             future = self._add(make_future(self, self.access.send(job), pickled), job, unpack, begun)
@@ -148,7 +165,7 @@ class FutureReader:
         def send(bodies: list[bytes]) -> Steps[JobFuture]:
             future = self._submit(job._replace(body=bodies[0]), *arguments)
             self.access.producer.send_open()  # The job must reach the broker before its values are released.
-            yield from ()
+            yield from ()  # `with_stubs` expects a generator.
             return future
 
         return self._run(with_stubs(self.connection, self.queue, [job.body], send))
@@ -184,13 +201,16 @@ class FutureReader:
     ) -> JobFuture:  # fmt: skip
         """Return a future for a stored job that was unfinished at the log position `cursor`.
 
-        `job` is None if the job was submitted for another call, which this future only joins.
+        `job` is None if the job was submitted for another call, which this future only joins. `ended` counts the final
+        statuses of the calls of one function.
         """
         call = call_of(future := AdoptedFuture(self, KnownJob(offset, cursor + 1, ref.incarnation), pickled))
         call.is_joined = job is None
         call.ended = ended
+        # A joined result comes from another call, so remember which classes of this program it may contain.
         call.classes = namesakes.reached.get() if job is None else None
         with self._changed:
+            # Make the reader thread go back to `cursor`, because the job may have finished since.
             self._rewind_cursor = cursor if self._rewind_cursor is None else min(cursor, self._rewind_cursor)
             return self._add(future, job, unpack, None)
 
@@ -198,12 +218,14 @@ class FutureReader:
         """Hand a future to the reader thread, and start that thread if needed. The caller holds the lock."""
         call = call_of(future)
         call.unpack = unpack
+        # `has_inputs` means that the call takes the results of other calls. That is assumed if its job is unknown.
         call.has_inputs = job is None or FROM_PARENTS in (job.header or ())
         call.header = job and job.header
         self._sent.append(call)
         if begun is not None:
             call.is_of_map = True
             begun.append(future)
+        # Inside `hold_back`, the calls of a `map` wait to be sent together, until the time is up.
         if not self._hold_until_s:
             self._start_thread()
         elif begun is None or time.monotonic() >= self._hold_until_s:  # Another thread's single call must not wait.
@@ -249,6 +271,7 @@ class FutureReader:
 
         own_calls = [call for call in calls if not call.is_joined and call.is_stored()]
         count = len(joined)
+        # Cancel the other calls' jobs at the broker, separately for each incarnation of the queue.
         for incarnation in {call.incarnation for call in own_calls}:
             tie = QueueRef(self.queue, incarnation).tie
             offsets = [call.receipt.wait() for call in own_calls if call.incarnation == incarnation]
@@ -267,11 +290,13 @@ class FutureReader:
         """Cancel all jobs. With `fails_leased`, the futures of leased jobs fail as if their processes had crashed."""
         calls = self.pending()
 
-        if calls and fails_leased:
+        if calls and fails_leased:  # IN_HAND has the statuses of jobs that a pool has leased.
             offsets = sorted({call.receipt.wait() for call in calls if call.is_stored()})
-            leased = {info.offset for info in self._run(fetch_statuses(self.queue, offsets)) if info.status in IN_HAND}
+            leased_offsets = {
+                info.offset for info in self._run(fetch_statuses(self.queue, offsets)) if info.status in IN_HAND
+            }
             for call in calls:
-                if call.receipt.offset in leased:
+                if call.receipt.offset in leased_offsets:
                     call.fail(make_process_lost_error("the program has stopped the worker process that ran this call"))
 
         if calls:
@@ -287,6 +312,7 @@ class FutureReader:
                 calls = self._collect_calls()
             if only is not None and any(not call.is_done() for call in {*calls} - {*only}):
                 return
+            # Interrupt the study only if one of its jobs is still unfinished.
             offsets = sorted({call.receipt.wait() for call in calls if call.is_stored()})
             if any(info.status in UNFINISHED for info in self._run(fetch_statuses(self.queue, offsets))):
                 self.interrupt_study()
@@ -341,11 +367,13 @@ class FutureReader:
                     self.let_calls_save()
                     self.withdraw_all(running=True)
 
+                # Declare new arrays. Once no call waits, follow the newest calls if their queue was created again.
                 while self._arrays:
                     self._declare_array(self._arrays.popleft())
                 if not self._waiting and self._follow_queue():
                     stream = None
 
+                # Start to wait for the newly sent jobs. The stream begins before the earliest of them.
                 first_index = self._admit()
                 if stream is None and first_index is not None:
                     # A job can finish in the log entry that creates it.
@@ -353,6 +381,7 @@ class FutureReader:
                 if stream is None:
                     continue
 
+                # Go back in the stream if an adopted job or a restore requires that, and then read the next outcomes.
                 if self._rewind_cursor is not None:
                     with self._changed:
                         stream.cursor = min(stream.cursor, self._rewind_cursor)
@@ -408,7 +437,7 @@ class FutureReader:
         with self._changed:
             sent = [*self._sent]  # copy the list, because `withdraw_all` must still find the calls in `_sent`
 
-        stored = []
+        stored = []  # pairs of offset and call
         for index, call in enumerate(sent):
             try:
                 offset = call.receipt.wait()
@@ -420,6 +449,7 @@ class FutureReader:
                 break
             stored.append((offset, call))
 
+        # If the term has ever changed, a restore may have lost jobs. Check the calls that were sent in an earlier term.
         if (terms := self.connection.session.terms).count:
             self._fail_lost()
             for term_count in {_count_terms(call, terms.count) for _, call in stored} - {terms.count}:
@@ -429,7 +459,7 @@ class FutureReader:
 
         with self._changed:
             for offset, call in stored:
-                call.twin = self._waiting.get(offset)
+                call.twin = self._waiting.get(offset)  # Calls that wait for the same job form a linked list.
                 self._waiting[offset] = call
             del self._sent[: len(sent)]
         return min([call.receipt.log_index for _, call in stored], default=None)
@@ -445,6 +475,10 @@ class FutureReader:
                 self._terms = term_count
 
     def _fail_if_lost(self, term_count: int, calls: list[tuple[int, Call]]) -> set[Call]:
+        """Fail the calls whose jobs a restore has lost, together with their twins, and return these calls.
+
+        `calls` has pairs of offset and call. They were sent when the client had seen `term_count` changes of the term.
+        """
         from ...client.jobs.restores import find_lost, make_error  # imported here because few programs need it
 
         term = self.connection.session.terms.find_next(term_count)
@@ -464,6 +498,10 @@ class FutureReader:
         return {call for offset, call in calls if offset in lost_offsets}
 
     def _settle_outcomes(self, stream: OutcomeStream) -> None:
+        """Read the next outcomes, print the jobs' logs, and resolve the futures of the finished jobs.
+
+        If nothing arrives for a while, check whether any pool can run the calls.
+        """
         may_filter = not self._is_patient and self.connection.session.revision >= FILTER_REVISION
         outcomes = self._run(self._ref.tie(stream.read_own(WAIT_MS, self._admit_and_list_offsets, may_filter)))
         self._fail_lost()
@@ -475,12 +513,13 @@ class FutureReader:
             self._warn_if_not_taken()
 
         self._print_logs(stream.logged)
-        saved_offsets = {*stream.saved}
+        saved_offsets = {*stream.saved}  # the jobs that have saved values
         self._explain_cancellations(
             [outcome for outcome in outcomes if outcome.reason and outcome.offset in self._waiting]
         )
         self.spent.add_abandoned()
 
+        # If no outcome has arrived, look for jobs that have ended without one, for example because they expired.
         for outcome in outcomes or self._run(
             self._ref.tie(find_ended_without_outcome(self.queue, list(self._waiting)))
         ):
@@ -492,6 +531,7 @@ class FutureReader:
                     and call is not None
                     and self._mark_if_spent(call, outcome, outcome.offset in saved_offsets)
                 )
+            # Resolve the call and all its twins, and unlink them.
             while call is not None:
                 call.settle(outcome)
                 call.twin, call = None, call.twin
@@ -500,11 +540,12 @@ class FutureReader:
 
         if not outcomes:
             with self._changed:  # Stop waiting for other programs' jobs if all futures that joined them are cancelled.
-                for offset in [
+                abandoned_offsets = [
                     job_offset
                     for job_offset, call in self._waiting.items()
                     if all(map(Call.is_done, call.with_twins()))
-                ]:
+                ]
+                for offset in abandoned_offsets:
                     del self._waiting[offset]
 
     def _mark_if_spent(self, call: Call, outcome: JobOutcome, has_saved: bool) -> bool:
