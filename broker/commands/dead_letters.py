@@ -87,14 +87,11 @@ def dead_letter_queues(state: State, queue: Queue) -> list[Queue]:
     dead_queues = []
     state.work += len(state.queues) >> 3  # Charge the cost of the scan: one unit of work per eight queues.
     for name, candidate in state.queues.named.items():
+        if candidate.kind != QUEUE or not name.startswith(queue.name):
+            continue
         suffix = name[len(queue.name) :]
         has_only_dead_suffixes = suffix == DEAD_SUFFIX * (len(suffix) // len(DEAD_SUFFIX))
-        if (
-            candidate.kind == QUEUE
-            and name.startswith(queue.name)
-            and has_only_dead_suffixes
-            and (suffix or holds_own_letters)
-        ):
+        if has_only_dead_suffixes and (suffix or holds_own_letters):
             dead_queues.append(state.queues[name])
     return dead_queues
 
