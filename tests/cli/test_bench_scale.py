@@ -24,7 +24,7 @@ def setting(daemon: Any, name: str, monkeypatch: pytest.MonkeyPatch) -> Any:
         "KINDS": 3,
         "KINDS_BATCH": 300,
         "KINDS_BATCHES": 2,
-        "ASKED": 2,
+        "DEMAND_QUERIES": 2,
         "PARKED": 30,
         "SESSIONS": 3,
         "RUNS": 1,

@@ -101,7 +101,7 @@ def test_whoever_waits_without_a_pool_is_told_so_once(
 
     here.ok("job", "submit", queue, "1")
     monkeypatch.setattr(idle, "WARN_AFTER_S", 0.01)
-    monkeypatch.setattr("penstock.cli.jobs.idle.output.note", note)
+    monkeypatch.setattr("penstock.cli.jobs.idle.output.print_note", note)
     done = here(*command.format(queue).split())
     option = f"--allow-commands --queue {queue}" if "run" in command else "--tasks MODULE"
     assert told[0].startswith(f"no pool runs jobs of {queue}: start one with `penstock pool start {option}`")

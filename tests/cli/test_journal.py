@@ -15,7 +15,7 @@ BUGGY = """
 import sys
 from penstock.cli.commands import daemon
 from penstock.cli.main import main
-daemon.configured = lambda *arguments: {fault}
+daemon.load_config = lambda *arguments: {fault}
 main()
 """
 FULL_DISK = """

@@ -37,7 +37,7 @@ main()
 """
 WITHOUT_SPACE_AHEAD = """
 from penstock.broker.storage import space_ahead
-space_ahead.SpaceAhead.keep = lambda *sizes: True
+space_ahead.SpaceAhead.preallocate = lambda *sizes: True
 from penstock.cli.main import main
 main()
 """

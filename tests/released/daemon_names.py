@@ -44,7 +44,7 @@ def operations() -> Iterator[Promise]:
         yield from _from_document()
         return
     for op, operation in table.items():
-        yield Promise(f"operation {op}", *["counted"] * operation.counted)
+        yield Promise(f"operation {op}", *["counted"] * operation.is_counted)
         for name, kind in operation.kinds.items():
             traits = ["required"] * (name in operation.required)
             if name in operation.defaults:
