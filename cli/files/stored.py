@@ -4,7 +4,7 @@ Each line about a queue or topic becomes a row in a request, and each request is
 Consecutive messages with the same properties share one row.
 
 The first key of a line is its type, and its value is usually a job id, QUEUE/OFFSET. A row is a list whose positions
-are defined under "Importing from another cluster" in docs/reference/protocol.md.
+are defined by the `restore` operation in `protocol/operations.py`.
 """
 
 from __future__ import annotations

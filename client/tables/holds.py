@@ -25,11 +25,11 @@ H = TypeVar("H", bound="BaseHold")
 class BaseHold:
     """The base class of `Hold` and `AsyncHold`. It renews the lease after each third of its duration."""
 
-    def __init__(self, connection: BaseConnection, lease: int, lease_ms: int, sent_ms: int) -> None:
+    def __init__(self, connection: BaseConnection, lease: int, lease_ms: int, asked_ms: int) -> None:
         self.lease = lease
         self._connection: Any = connection
         self._lease_ms = lease_ms
-        self._until_ms = sent_ms + lease_ms  # the earliest time at which the broker can end the lease
+        self._until_ms = asked_ms + lease_ms  # the earliest time at which the broker can end the lease
         self._is_over = False
         self._renewal = Background(connection, self._renew())
 

@@ -33,11 +33,11 @@ L = TypeVar("L", bound="BaseLock")
 class BaseLock(BaseHold):
     """The base class of `Lock` and `AsyncLock`."""
 
-    def __init__(self, connection: BaseConnection, lease: int, lease_ms: int, sent_ms: int) -> None:
+    def __init__(self, connection: BaseConnection, lease: int, lease_ms: int, asked_ms: int) -> None:
         self.table = self.row = ""
         self.token = 0
         self._row_is_gone = False
-        super().__init__(connection, lease, lease_ms, sent_ms)
+        super().__init__(connection, lease, lease_ms, asked_ms)
 
     @property
     def lost(self) -> bool:
