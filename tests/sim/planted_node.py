@@ -193,10 +193,10 @@ def _(right, index, raw):
     pass
 
 
-@plant("a replica does not count its own entries as durable", 3, f"{RAFT}.entries_durable")
-def _(right, raft, index):
-    if raft.is_primary:
-        right(raft, index)
+@plant("a replica leaves replaced entries on its disk", 3, "penstock.peers.raft.log.RaftLog.take_unwritten")
+def _(right, log):
+    _, entries = right(log)
+    return None, entries
 
 
 OLD = "a snapshot of what is committed already is installed"
