@@ -4,8 +4,8 @@
 
 To find the next message to deliver, this module keeps indexes for each *lane*, which is a combination of a job kind
 (`kind_index.py`), a priority and whether the messages have failed. Each lane has a heap of ready offsets and two timer
-queues for delayed messages: one in log time and one in wall-clock time (`wall_clock.py`). Another timer queue finds
-messages whose TTL has passed.
+queues for delayed messages: one in log time (the clock that stamps the log's entries) and one in wall-clock time
+(`wall_clock.py`). Another timer queue finds messages whose TTL has passed.
 
 Nothing is ever removed from the middle of an index, so an index may list a range that has been removed or changed. Each
 lookup checks the range against `PendingChunks` and discards stale entries.
@@ -463,9 +463,11 @@ class PendingMessages:
             for bucket in self._delayed_counts
             if not (bucket < log_bucket or first_wall_bucket <= bucket < wall_bucket)
         }
-        for key in [key for key in self._unready_by_bucket if key >> NUMBER_BITS not in future_buckets]:
-            # Stop counting messages that have become due. When they are delivered later, their entry in
-            # `_unready_by_bucket` goes negative, and the next call compensates for that.
+        # In a key, the bits above NUMBER_BITS are the bucket, and the bits below are the number of the job kind.
+        past_keys = [key for key in self._unready_by_bucket if key >> NUMBER_BITS not in future_buckets]
+        for key in past_keys:
+            # Stop counting messages that have become due. Their delivery later subtracts them a second time, but it
+            # also leaves a negative entry in `_unready_by_bucket`, which the next call adds back here.
             self._unready_counts[key & NUMBER_MASK] -= self._unready_by_bucket.pop(key)
 
         counts = Counter(self._unready_counts)
@@ -505,6 +507,7 @@ class PendingMessages:
         """
         for lane in [lane for priority in self.priorities() for lane in self._lanes(priority, numbers)]:
             self._next_undelayed(lane)  # This call is made only to discard stale entries.
+            # Build one lazy sequence of the lane's undelayed ranges, and one of its due ranges for each clock.
             ready_offsets = ascending(self._ready_heaps.get(lane, []))
             ready = (item for first in ready_offsets if (item := self._if_ready(first, lane)) is not None)
             due = [

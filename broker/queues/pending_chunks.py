@@ -98,6 +98,7 @@ class PendingChunks:
             return
         removed = self._removed.get(number)
         if removed is None:
+            # Allocate one bit for each of the chunk's 1024 offsets. Bit n is in byte n // 8, at position n % 8.
             removed = self._removed[number] = bytearray(1 << CHUNK_BITS >> 3)
         bit = first & CHUNK_MASK
         removed[bit >> 3] |= 1 << (bit & 7)

@@ -239,7 +239,7 @@ class Queue:
 
         while self.dropped < first_needed:
             if self.holes.total and self.holes.start == self.dropped:  # Skip extents that were dropped out of order.
-                self.dropped = self.holes.pop_first()[1]
+                self.dropped = self.holes.pop_first()[1]  # Continue at the end of the hole.
                 continue
 
             extent = self.extents.at(self.dropped)
@@ -249,6 +249,7 @@ class Queue:
             if work >= DROP_MAX:
                 return dropped, True
 
+            # An extent is one unit of work, plus one for every NAMES_PER_EXTENT ordering keys and deduplication ids.
             work += 1
             if extent.keys is not None or extent.properties is not None:
                 name_count = len(extent.keys or ()) + len((extent.properties or {}).get("ids", ()))

@@ -171,6 +171,8 @@ class Submitters:
         """
         row_starts = self._load_row_starts()
         write = self._store.write
+        # Replace some of the forgotten rows with gaps: SWEPT_ROWS rows are checked for each row that is about to be
+        # added.
         if is_forgotten is not None and len(row_starts) > 2:
             self._sweep(is_forgotten, SWEPT_ROWS * (1 + len(self._firsts) // RUNS_MAX))
 
@@ -187,6 +189,7 @@ class Submitters:
         self._firsts = []
         self._origins = []
 
+        # Delete the oldest rows, whose messages are all gone.
         if len(row_starts) > 1:
             # Keep the row that covers the offset `first_known()`.
             obsolete_count = max(0, bisect_right(row_starts, first_known()) - 1)
@@ -202,6 +205,7 @@ class Submitters:
         row_starts = self._load_row_starts()
         write = self._store.write
         index = max(1, bisect_right(row_starts, self._sweep_offset))
+        # Note whether the previous row is a gap already, which means that its only origin is the unknown one.
         follows_gap = index < len(row_starts) and self._read_runs(row_starts[index - 1])[1] == [UNKNOWN_ORIGIN]
 
         for _ in range(min(count, len(row_starts) - 1 - index)):

@@ -142,6 +142,8 @@ class ClusterLog:
         """Log that a node is connected, or that it has been unreachable for longer than a grace period."""
         # Allow a grace period. A node that has just started or joined is still connecting. And if this process was
         # frozen, the other nodes have closed their connections but will reconnect in a moment.
+        # A node that has never been logged gets a longer grace period. The period starts with the first call that finds
+        # the node unreachable, whose time `setdefault` records.
         grace_ms = self._raft.timing.election_ms * (1 if node in self._reachable else GRACE_ELECTIONS)
         if not is_reachable and now_ms < self._disconnected_ms.setdefault(node, now_ms) + grace_ms:
             return

@@ -218,10 +218,11 @@ class SnapshotReceiver:
             self.discard()  # The sender has exported the snapshot again, and the pieces have changed.
         # Switch to another snapshot only if it may replace the current one, and only from its first piece.
         if stream != self._stream:
+            # `_is_replaced_by` is true if there is no current snapshot, or if it is older than this one or has stalled.
             if not self._is_replaced_by(chunk, now_ms):
                 return None
             if chunk.number:
-                return 0
+                return 0  # Ask the sender to start with the first piece.
 
         # Accept the next piece of the current snapshot, or the first piece of a new one.
         if (self.arrived is None and chunk.number == self._next) or stream != self._stream:

@@ -53,6 +53,7 @@ class Calendar:
         if timing.cron is None:  # The schedule is an interval that starts at `first_ms`.
             return now_ms - (now_ms - timing.first_ms) % timing.every_ms
 
+        # Search by whole seconds. If a due time lies between the middle and now, remember it and search after it.
         latest_ms = due_ms
         low_s = due_ms // 1000
         high_s = now_ms // 1000

@@ -25,10 +25,14 @@ def demand(state: State, args: Args, now_ms: int, payload: PayloadReader, caller
 
 
 def _describe_kinds(state: State, queue: Queue, now_ms: int) -> Iterator[dict[str, Any]]:
-    """Yield one row for each kind of job (task and resource needs) in the queue that is leased or ready to run."""
+    """Yield one row for each kind of job (task and resource needs) in the queue that is leased or ready to run.
+
+    A row has the kind's task and needs, its numbers of ready and leased jobs, and statistics on its finished jobs.
+    """
     group = queue.groups[""]  # A queue has a single group, whose name is "".
     figures = state.job_figures.of(queue.id)
     spans = [(first, end) for lease in state.leases_of(queue) for first, end, _, _ in lease.spans]
+    # Charge the scans to the work budget of this iteration of the main loop.
     state.work += len(state.leases) + len(spans) + len(group.kinds.names)
 
     # All counts are keyed by the kind's number, which is its index in `kinds.names`. `blocked` counts the jobs that

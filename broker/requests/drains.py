@@ -24,6 +24,7 @@ def find_drains(state: State, op: str, args: Args) -> list[Drain]:
     check_protocol(state, "drains pools", DRAIN_PROTOCOL)
     target = args["pool"]
     pools = state.pools
+    # Charge the scans to the main loop's work budget, at one unit for every four periods or drains.
     state.work += (len(pools.periods.values) + len(pools.drains)) >> 2
 
     if op == "pool_resume":
@@ -31,7 +32,8 @@ def find_drains(state: State, op: str, args: Args) -> list[Drain]:
         hint = "give the host or the name with which it was drained; `penstock pool list` shows the drained pools"
         not_found = NotFound(f"nothing is drained under the name {shown(target)}", hint)
     else:
-        # A host that is switched off can be drained too. Its last pool then says which queues it serves.
+        # Search the running pools first. A host that is switched off can be drained too, so if nothing matches,
+        # search the last pool of each host, which says which queues the host serves.
         periods = [*pools.periods.values.values()]
         latest = {period.host: period for period in periods}
         running = [period for period in periods if not period.how]  # `how` says how a period has ended.

@@ -28,6 +28,8 @@ def list_due_bodies(state: State, entry: Entry) -> list[tuple[range, int]]:
     for batch in batches:
         properties = batch.properties or {}
         if "after" in properties:  # `after` lists the batch's parents.
+            # The due time is given as a wall-clock time, or as a delay from the entry's timestamp. `clock.at` converts
+            # a timestamp of the log to wall-clock time, and `state.stamp_ms` is the log's current time.
             due_ms = properties.get("due_ms", state.clock.at(entry.stamp_ms + properties.get("delay_ms", 0)))
             if due_ms > state.clock.at(state.stamp_ms):
                 due_bodies.append((range(position, position + batch.count), due_ms))

@@ -46,14 +46,19 @@ CODE_OPTIONS: Final = {"default": Text(), "modules": Text(DIGESTS_MAX), "number"
 
 
 def _propose_restore(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
-    """Build a `Restore` command. The payload holds the messages, then results and errors, then saved values."""
+    """Check the arguments of an import request, and build the `Restore` command that stores its messages and jobs.
+
+    The payload holds the messages, then the results and errors of the finished jobs (`ended`), then saved values.
+    Raises InvalidArgument or TooLarge. `check_protocol` refuses what some node of the cluster is too old to store.
+    """
     check_protocol(bounds.state, "can restore jobs")
     # Each row of `messages` is a batch, and starts with its first offset and its count.
     message_count = sum([row[1] for row in args["messages"]])
     ended = [cmd.EndedJobs(*row) for row in args["ended"]]
     details = _check_details(args, bounds.state)
     _check_ended_jobs(ended, dict(args["kept"]))
-    # `retry` is the field `again` of a job record. Its queue is None if the job was run again without being dead.
+    # The fourth field from the end of a job record is None, or says where the job was retried, as (queue, distance).
+    # That queue is None if the job was run again without being dead, which needs a newer protocol.
     if any(retry is not None and retry[0] is None for *_, retry, _, _, _ in args["records"]):
         check_protocol(bounds.state, "can restore finished jobs that were run again", TASKS_PROTOCOL)
 
@@ -135,6 +140,7 @@ def _build_stored_messages(
                 f"{min(relative_times)} is given for a stored message", "use absolute times: expires_ms, due_ms"
             )
 
+        # Validate the properties in the same way as those of a newly published batch.
         checked_properties = None
         if properties:
             checked_properties = properties_of(batch_args(args["queue"], count, properties), count, is_stored=True)
@@ -146,6 +152,7 @@ def _build_stored_messages(
         size = sum(map(len, bodies[position : position + count]))
         batch_headers = headers and headers[position : position + count]
         keys, kinds = keys_and_kinds(state, queue, batch_headers)
+        # Keep the row's other fields, replace its properties with the checked ones, and append the computed fields.
         messages.append(cmd.StoredMessages._make((*row[:-1], checked_properties, size, keys, kinds)))
         position += count
     return messages, parent_count
@@ -162,8 +169,10 @@ def _propose_restore_answers(args: Args, payload: bytes | None, bounds: Bounds) 
 def _check_details(args: Args, state: State) -> tuple[Any, ...]:
     """Check and return the field `details` of a `Restore` command, which is empty if the request has no details.
 
-    The details are the arguments in DETAILS, followed by the queue's incarnation if it is given. An incarnation is a
-    string that tells a queue from an earlier queue with the same name. Raises InvalidArgument.
+    The details are the arguments in DETAILS: where and when jobs ran (`runs`), their earlier `attempts`, the properties
+    that are `kept` for running them again, and the ranges of `acked` jobs. They are followed by the queue's incarnation
+    if it is given, which is a string that tells a queue from an earlier queue with the same name. Raises
+    InvalidArgument.
     """
     runs, attempts, kept_properties, acked = details = tuple([args.get(name, ()) for name in DETAILS])
     if INCARNATION in args:
@@ -197,9 +206,14 @@ def _check_kept_properties(queue: str, properties: Mapping[str, Any]) -> None:
 
 
 def _check_result_header(queue: str, header: dict[str, Any] | None) -> list[dict[str, Any] | None]:
-    """Check the copy of a job's message in the header of its result. Return the headers that are left to check."""
+    """Check the copy of a job's message in the header of its result. Raises InvalidArgument.
+
+    Returns the two headers that the caller still has to check: the result's header without the copy, and the copied
+    job's own header.
+    """
     result_header = {**(header or {})}
-    # The copy consists of the job's whole body or its small values, and of the pair [properties, headers].
+    # Take the three parts of the copy out of the header, and check their types: the job's whole body, the small values
+    # of its body, and the pair [properties, headers]. Each part may be missing.
     match (
         result_header.pop(ARGUMENTS, b""),
         result_header.pop(SOME_ARGUMENTS, None),
@@ -224,6 +238,7 @@ def _propose_restore_other(args: Args, payload: bytes | None, bounds: Bounds) ->
     state = bounds.state
     check_protocol(state, "can restore notices, tasks and pools", RESULTS_PROTOCOL)
     parts = [name for name in ("tasks", "watch", "notice", "pool") if args.get(name)]
+    # There must be exactly one part, and a queue must be given if and only if that part belongs to a queue.
     if len(parts) != 1 or ("queue" in args) != (parts[0] in ("tasks", "watch")):
         raise InvalidArgument("the arguments do not go together", "give notice, pool, or queue with tasks or watch")
 

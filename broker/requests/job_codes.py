@@ -64,20 +64,21 @@ def group_by_code(queue: Queue, outcomes: Iterable[tuple[str, int, int]]) -> dic
     jobs). Versions that no pool has declared are left out, and the result is empty if nothing remains.
     """
     ranges_by_code: dict[tuple[str, str], list[list[int]]] = {}
-    # The jobs [start, stop) are known to have this task.
+    # Cache the last lookup of a task: the jobs [start, stop) are known to have this task.
     task = ""
     start = 0
     stop = 0
     if queue.task_options:
         for owner, first, end in outcomes:
-            version = code_of_owner(owner)[0] or ""
+            version = code_of_owner(owner)[0] or ""  # The version of the pool's own code.
+            # Split the outcome's jobs by task. The loop is skipped if no pool has declared this version.
             while first < end and DECLARED_CODE + version in queue.task_options:
                 if not start <= first < stop:
                     origin, run_end = queue.submitters.run_at(first)
                     task = origin.task or ""
                     start = first
                     stop = run_end or max(end, queue.next)
-                # Add the jobs up to the end of this task's run as a range, and continue after them.
+                # Add the range from `first` to the last job that has this task, and move `first` past it.
                 ranges_by_code.setdefault((task, version), []).append([first, first := min(stop, end)])
     return {"codes": [(*key, ranges) for key, ranges in ranges_by_code.items()]} if ranges_by_code else {}
 
@@ -100,6 +101,7 @@ def code_of(outcome: Outcome | None, offset: int, message: tuple[Extent, int] | 
         return ""
 
     packed_headers = next(_read_headers(payloads, message[0].entry_index, message[1], 1))
+    # `reference` names the job's bundle, or is None if the job has none. The pool's own version is the fallback.
     reference = reference_in(unpackb(packed_headers, strict_map_key=False))
     return (reference and reference.version) or pool_version or ""
 
@@ -118,6 +120,7 @@ def bundle_versions(payloads: PayloadReader, extent: Extent, start: int, stop: i
     # Adjacent jobs often have identical headers, so unpack each run of them only once.
     for header, run in groupby(_read_headers(payloads, *messages)):
         reference = reference_in(unpackb(header, strict_map_key=False)) if _BUNDLE_KEY in header else None
+        # Repeat the header, or b"", once for each job in the run.
         code_headers += [_CODE_KEY + packb(reference.version) if reference and reference.version else b""] * len([*run])
     return code_headers
 
@@ -135,7 +138,7 @@ def _count_result_codes(outcome: Outcome, payloads: PayloadReader) -> Iterator[t
         return
 
     # The result of a job that ran a bundle has the header CODE. All other jobs ran the pool's own code.
-    payloads.state.work += outcome.count // 4
+    payloads.state.work += outcome.count // 4  # Scanning four results costs one unit of the request's work budget.
     results = outcome.entry_index, outcome.start, outcome.count
     if not _may_have_key(_CODE_KEY, payloads, *results):
         yield pool_version, outcome.count

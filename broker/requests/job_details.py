@@ -3,6 +3,8 @@
 A job's *outcome* says how it finished. Its *record* has its failures, progress, log lines and saved values. The
 *location* of its message is a pair: the extent (the message's batch in a log entry), and the index of the body in that
 entry. `queue.groups[""]` is the queue's only consumer group. `State.work` adds up the cost of the request.
+
+A *log time* is a time on the clock that stamps the log's entries. Unlike the wall clock, that clock is never set.
 """
 
 from __future__ import annotations
@@ -73,6 +75,7 @@ def describe_job(state: State, queue: Queue, offset: int, now_ms: int, payloads:
     if info["status"] == JobStatus.UNKNOWN:
         return info | {"history": [], "runs": []}
 
+    # Add who submitted and ran the job, its attempts (`runs`), and its output.
     record = queue.job_records.at(offset)
     outcome = queue.outcomes.at(offset)
     info |= {"user": jobs.user(offset), **describe_run(jobs, info, outcome, record)}
@@ -82,6 +85,7 @@ def describe_job(state: State, queue: Queue, offset: int, now_ms: int, payloads:
     # Add what was submitted: the code version, the description of an executor's call, the schedule, and the message.
     location = locate_message(payloads, queue, offset, info.get("dead_offset"))
     info["code"] = code_of(outcome, offset, location, payloads)
+    # `pool_option` is true for built-in tasks, such as the one that runs the function calls of an executor.
     if pool_option(info["task"]) and (called := KeptOptions(payloads).describe_call(offset, location, outcome)):
         info["called"] = called
     is_scheduled = SUBMITTER_PREFIX in info["submitter"]
@@ -151,6 +155,7 @@ def dependents_of(state: State, queue: Queue, offset: int, caller: Caller | None
     """
     dependents = []
     if (outcome := queue.outcomes.at(offset)) is not None and outcome.status == JobStatus.DEAD:
+        # A job that is cancelled because of a parent names that parent in its reason, so search for this text.
         cancelled = _find_cancelled(
             state, f"{PARENT_FAILED}: {describe_cause(queue.name, offset, outcome.status)}", outcome
         )
@@ -194,7 +199,8 @@ def _find_cancelled(state: State, reason: str, parent: Outcome) -> Iterator[tupl
         queue for queue in map(queues.with_id, ids) if queue and queue.outcomes.counts.totals.get(JobStatus.CANCELLED)
     )
     for child_queue in islice(candidates, DEPENDENTS_MAX):
-        # A step has the outcomes that one log entry has produced. `record.again` is set if the job was retried.
+        # A step has the outcomes that one log entry has produced. Start with the entry in which the parent died.
+        # `record.again` is set if the job was retried.
         for _, step in islice(child_queue.outcomes.after(parent.entry_index - 1), STEPS_MAX):
             state.work += len(step)
             for outcome in step:
@@ -211,8 +217,9 @@ def describe_run(jobs: Jobs, info: dict[str, Any], outcome: Outcome | None, reco
     queue = jobs.queue
     offset = info["offset"]
     status = info["status"]
-    origin = queue.submitters.run_at(offset)[0]
+    origin = queue.submitters.run_at(offset)[0]  # The job's submitter and task.
     details: dict[str, Any] = {"task": origin.task}
+    # A finished job has its times in its outcome. An unfinished job has them in its batch, and in its lease or timer.
     if outcome is not None:
         details |= {
             "submitted_ms": outcome.submitted_ms, "leased_ms": outcome.leased_ms, "ended_ms": outcome.stamp_ms,
@@ -253,11 +260,13 @@ def locate_message(
     any.
     """
     location = _locate_in_queue(queue, offset)
+    # Use the job's own message if the job is unfinished, or if the body has not been thinned out yet.
     if location is not None and (
         not queue.groups[""].has_ended(offset) or payloads.has_body(location[0].entry_index, location[1])
     ):
         return location
 
+    # Otherwise use the dead letter. Its body is certain to exist as long as the dead letter is unfinished.
     location = _locate_dead_letter(payloads.state, queue, offset, dead_offset)
     if location is None or dead_offset is None or has_dead_letter(payloads.state, queue, offset, dead_offset):
         return location

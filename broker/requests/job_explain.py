@@ -86,8 +86,8 @@ def explain(state: State, name: str, offset: int, now_ms: int, consumers: Consum
         return [_reason("ended", f"it has ended: {status_in(info)}{reason_text}{retry_text}")]
 
     reasons = [*full_reasons, *_explain_waiting(state, queue, jobs, offset, consumers)]
-    # Append these remarks to the reason about the job's position. They get no code of their own, because a pool lends a
-    # waiting job's rank only if it knows all codes.
+    # If the last reason is about the job's position, append remarks on the pools to its text. The remarks get no code
+    # of their own, because a pool lends a waiting job's rank only if it knows all codes.
     if reasons and reasons[-1]["code"] in ("next", "behind", "turn"):
         if consumers.busy_ranks:
             reasons[-1]["text"] += f"; all ranks of its pools are busy ({consumers.busy_ranks})"
@@ -103,6 +103,7 @@ def find_first_unaccepted(state: State, name: str, ranges: Ranges, consumers: Co
     """
     queue = job_queue(state, name)
     group = queue.groups[""]
+    # Find the numbers of the job kinds that no connected consumer accepts.
     accepted = {number for selector in consumers.present for number in _accepted_kinds(group.kinds, selector)}
     unaccepted = tuple(number for number in group.kinds.numbers if number not in accepted)
     work_max = state.work + UNACCEPTED_WORK
@@ -111,6 +112,8 @@ def find_first_unaccepted(state: State, name: str, ranges: Ranges, consumers: Co
             # Search the unfinished parts of the range. Every 4,096 jobs cost one unit of work.
             for start, stop in group.ended.gaps(max(first, group.floor), min(first + count, queue.next)):
                 state.work += 1 + ((stop - start) >> 12)
+                # `within` yields the ranges of jobs that have these kinds. Take the first range that starts with a
+                # waiting job.
                 offset = next(
                     (
                         candidate
@@ -165,6 +168,7 @@ def _explain_waiting(
     yield from blockers
     yield from (_reason("pool_waiting", text) for text in consumers.waiting[:NAMED_MAX])
 
+    # Find the consumers that accept the job's kind. Without any, drained pools are the likely cause.
     kind = queue.groups[""].kinds.between(offset, offset + 1)
     acceptors = [selector for selector in consumers.present if selector.accepts(kind)]
     if consumers.drained and not acceptors:
@@ -294,6 +298,7 @@ def _explain_no_taker(name: str, kind: JobKinds, present: AbstractSet[JobFilter]
         )
         # A built-in task needs an option of `penstock pool start`. A suffix in its name means that it also needs MPI.
         if option := pool_option(task):
+            # Multiplying by the condition appends ", with MPI" only if the name has a suffix.
             advice = f"start a pool with `penstock pool start {option}`" + ", with MPI" * (without_suffix(task) != task)
         # The task of a function call names the Python version with which the call was submitted.
         if task.startswith(f"{CALL}."):
@@ -306,8 +311,8 @@ def _explain_no_room(name: str, kind: JobKinds, rooms: Sequence[Room]) -> str:
     _, needs, time_ms = _parse_kind(kind)
     needed = []
     missing = []
-    # For each resource, compare the job's need with the offers of all consumers. An offer of None is unlimited.
-    # `zip(*rooms)` regroups the offers by resource.
+    # For each resource, compare the job's need with the offers of all consumers. `zip(*rooms)` regroups the offers by
+    # resource. An offer of None is unlimited, so it counts as exactly what the job needs.
     for need, (format_amount, suffix), offers in zip(
         (*needs, time_ms), RESOURCE_FORMATS, zip(*rooms, strict=True), strict=True
     ):
@@ -319,6 +324,7 @@ def _explain_no_room(name: str, kind: JobKinds, rooms: Sequence[Room]) -> str:
             missing.append(
                 f"it needs {needed[-1]}, and the consumers of {name} have at most {format_amount(best_offer)}"
             )
+    # If each resource is offered by some consumer, then no single consumer offers all of them together.
     return "; ".join(missing) or f"it needs {' and '.join(needed)}, and no consumer of {name} has all of that"
 
 
@@ -347,6 +353,7 @@ def _explain_blockers(
     if owner is not None and owner != offset:
         yield _reason("key", f"{queue.name}/{owner}, which has the same key {key!r}, is not done")
 
+    # A fresh job has never been delivered. The queue is jammed if too many messages wait for their keys.
     if group.keys is not None and group.is_fresh(offset) and group.is_jammed(state.protocol >= TASKS_PROTOCOL):
         busiest = group.keys.busiest()
         key_text = (

@@ -97,8 +97,9 @@ def outcomes(
 ) -> ReadResult | None:
     """Return the outcomes since the cursor `args["after"]`, which is a log index, or None if there are none yet.
 
-    If the scan reaches its limit without a match, the reply is empty and has `more`. `args` is updated in place, so
-    that a waiting request does not repeat its work.
+    With `args["jobs"]`, only these jobs count. With `args["bodies"]`, the payload has their results or errors. If the
+    scan reaches its limit without a match, the reply is empty and has `more`. `args` is updated in place, so that a
+    waiting request does not repeat its work.
     """
     queue = job_queue(state, args["queue"])
     after = args["after"]
@@ -106,6 +107,7 @@ def outcomes(
     size_max = min(args["bytes"], ANSWER_BYTES)
     if "jobs" in args:
         requested = args["jobs"] = _to_range_set(args["jobs"])
+        # Without a cursor, skip the log entries that precede the outcomes of the requested jobs.
         after = after or queue.outcomes.before(requested.start)
         # Stop once all requested jobs have been found, instead of scanning all later outcomes.
         limit = min(limit, max(1, requested.total))
@@ -125,16 +127,18 @@ def outcomes(
             step = list(_select_requested(step, args["jobs"]))
         if user is not None:
             step = _select_by_user(step, queue, user)
-        skipped_steps += not step
+        skipped_steps += not step  # Count the log entries without a matching outcome.
 
+        # Add the results or errors, and subtract their size from the bytes that the reply may still have.
         if step and args["bodies"]:
             sent += step
             parts += (added := list(_body_parts(step, payload)))
             size_max -= sum([part.bounds.size(part.start, part.end) for part in added if part.bounds is not None])
-            # MARK shows that a body may refer to large values, which also count towards the size.
+            # The bytes MARK show that a body may refer to large values, which are stored separately but count as well.
             if state.values.count and added and MARK in added[0].payload:
                 size_max -= sum(map(inline_size, unpack_payload(join_payload(added))[0]))
 
+        # Add one row for each outcome. If there are many, truncate their reasons.
         reason_max = None if len(step) <= WHOLE_REASONS_MAX else REASON_LISTED_MAX
         rows += [[outcome.first, outcome.count, outcome.status, outcome.reason[:reason_max]] for outcome in step]
         limit -= sum([outcome.count for outcome in step])
@@ -149,6 +153,7 @@ def outcomes(
     if not rows:
         return None if limit > 0 else ReadResult({"next": after, "outcomes": rows, "more": True})
 
+    # Build the reply, with the versions of the code that ran the jobs, and the jobs that have logs or saved values.
     body = {"next": after, "outcomes": rows}
     body |= group_by_code(queue, ((outcome.owner, outcome.first, outcome.first + outcome.count) for outcome in sent))
     if queue.job_records.rows and "jobs" not in args:
@@ -213,7 +218,7 @@ def _body_parts(step: list[Outcome], payload: PayloadReader) -> Iterator[Part]:
             yield Part(raw, outcome.start, outcome.start + outcome.count, False, bounds)
             continue
         # The jobs share one body, or have none if `start` is negative. Repeat it for each job.
-        error = payload.messages(index, outcome.start, 1)[0][0] if outcome.start >= 0 else b""
+        error = payload.messages(index, outcome.start, 1)[0][0] if outcome.start >= 0 else b""  # The one body.
         remaining_bytes -= len(error) * outcome.count
         # Errors beyond SHARED_MAX are sent empty. The client can still get them with `job_result`.
         shared = pack_payload([error if remaining_bytes >= 0 else b""] * outcome.count)

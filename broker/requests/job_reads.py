@@ -37,10 +37,11 @@ def job_status(state: State, args: Args, now_ms: int, payload: PayloadReader, ca
     queue = job_queue(state, args["queue"])
     jobs = Jobs(state, queue, now_ms)
     offsets = args["offsets"]
-    state.work += 2 * len(offsets)
+    state.work += 2 * len(offsets)  # Charge two units per job to the main loop's work budget.
     # Read the jobs in the order of the log entries that finished them, so that each entry's outcomes are read only
     # once.
-    unique_offsets = sorted({*offsets} - {-1}, key=queue.outcomes.step_of)  # -1 is never the offset of a job.
+    # The request may contain -1, which is never the offset of a job. It is left out of the sorting, and described last.
+    unique_offsets = sorted({*offsets} - {-1}, key=queue.outcomes.step_of)
     infos = {offset: _truncate_reason(jobs.describe(offset)) for offset in [*unique_offsets, -1]}
 
     if "term_ms" in args:

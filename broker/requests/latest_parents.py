@@ -1,7 +1,7 @@
 """Finds the jobs that a retry waits for: the latest retries of its parents.
 
 A retry is a new job with a higher offset. The *distance* is the retry's offset minus the offset of the job that it
-repeats. A `Range` is (queue, first offset, count).
+repeats. A *run* of a job is the original job or one of its retries. A `Range` is (queue, first offset, count).
 """
 
 from __future__ import annotations
@@ -84,6 +84,8 @@ def _replace_cancelled_retries(
     The original jobs are `distance` offsets before them.
     """
     for outcome in queue.outcomes.between(start, stop):
+        # Jobs that were cancelled by hand have the plain reason CANCELLED, unlike those that a failed parent has
+        # cancelled.
         if outcome.status != JobStatus.CANCELLED or outcome.reason != CANCELLED:
             continue
         # Yield the retries before the cancelled ones as they are, and then a replacement for each cancelled one.

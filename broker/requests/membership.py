@@ -49,7 +49,7 @@ def cluster_info(
             silent_ms = 0
         elif peer is not None:
             # If a node has not replied in this term, its progress is unknown. Reporting 0 would be wrong.
-            match = peer.match if peer.round else None
+            match = peer.match if peer.round else None  # `round` is 0 until the node's first reply.
             silent_ms = _silence_ms(peer.last_received_ms, now_ms)
 
         rows.append(
@@ -205,6 +205,7 @@ def _check_key(args: Args, is_encrypted: bool) -> str:
 
     `is_encrypted` says whether the existing nodes have keys.
     """
+    # A key must be given if and only if the other nodes have keys.
     if is_encrypted != ("public_key" in args):
         raise InvalidArgument(
             "the nodes of this cluster have keys, and public_key is missing"

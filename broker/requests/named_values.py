@@ -4,7 +4,8 @@ The primary lists those values in the log entry, so that the state machine never
 sizes in the command, so that the limits of queues and of deliveries apply to them.
 
 A *stub* is a body that has references (`Ref`) to large values in their place. Its *inline* form has the values filled
-in. A log entry *holds* the values that it names. Until then, the session or job that writes a value *claims* it.
+in. A log entry *holds* the values that it names, which keeps them from being deleted. Until then, the session or job
+that writes a value *claims* it, which has the same effect.
 """
 
 from __future__ import annotations
@@ -64,6 +65,7 @@ def put(args: Args, payload: bytes | None, bounds: Bounds, room_bytes: int, has_
     stored_bytes = 0 if existing is None else existing.stored
     is_file = has_files and id.startswith(f"{FILES}/")
 
+    # Check the limits. A value in a file takes no storage, and room is checked only for a value's first part.
     if existing is None and len(state.values.unheld) >= UNHELD_MAX:
         raise LimitReached(f"{UNHELD_MAX} large values belong to no job", "submit or release some", retryable=True)
     if size > bounds.max_value and not is_file:
@@ -74,11 +76,15 @@ def put(args: Args, payload: bytes | None, bounds: Bounds, room_bytes: int, has_
             "delete results with `penstock job forget`, free some of its disk, or give a larger [storage] map_size",
         )
 
-    # These are the command's last three fields: the queue in whose code table older pools look for the value, whether
-    # the value is code, and the claim of a job.
-    claim = args["queue"] if args["shared"] or args["code"] else "", args["code"], _check_job_claim(state, args)
+    # Collect the last three fields of `PutValue`: the queue in whose code table older pools look for the value, whether
+    # the value is code, and the claim of the job that writes it.
+    last_fields = (
+        args["queue"] if args["shared"] or args["code"] else "",
+        args["code"],
+        _check_job_claim(state, args),
+    )
     if payload is None or is_file:  # No bytes are stored. A value in a file is complete already.
-        return Proposal(cmd.PutValue(id, size, 0, size if is_file else 0, *claim), NO_PAYLOAD)
+        return Proposal(cmd.PutValue(id, size, 0, size if is_file else 0, *last_fields), NO_PAYLOAD)
 
     raw, (part,), _ = check_payload(payload, 1, bounds)
     end = start + len(part)
@@ -89,7 +95,7 @@ def put(args: Args, payload: bytes | None, bounds: Bounds, room_bytes: int, has_
     if start < stored_bytes:  # Another client of this user is writing the same value, so keep only the new bytes.
         raw = pack_payload([part[stored_bytes - start :]]) if end > stored_bytes else NO_PAYLOAD
         start = stored_bytes
-    return Proposal(cmd.PutValue(id, size, start, end, *claim), raw)
+    return Proposal(cmd.PutValue(id, size, start, end, *last_fields), raw)
 
 
 def _check_job_claim(state: State, args: Args) -> tuple[int, int, int] | None:
@@ -124,7 +130,7 @@ def with_values(op: str, proposal: Proposal, bounds: Bounds, caller: Caller | No
     (all_bodies, headers) = unpack_payload(proposal.payload)
 
     # Values are named in two ways: by references in stubs, which give their sizes, and by the header VALUES, which
-    # lists only ids. The dictionaries serve as ordered sets.
+    # lists only ids, so that their sizes are None here. The dictionaries serve as ordered sets.
     refs = [ref for body in filter(is_stub, all_bodies) for ref in _check_refs(body, bounds, op == "restore")]
     id_lists = {header[VALUES]: None for header in headers or () if header and type(header.get(VALUES)) is str}
     listed_sizes: dict[str, int | None] = {id: None for text in id_lists for id in text.split()}
@@ -142,7 +148,8 @@ def with_values(op: str, proposal: Proposal, bounds: Bounds, caller: Caller | No
         value = state.values.get(id)
         if value is not None and value.stored == value.size and size in (None, value.size):
             value_ids[id] = None
-            # Jobs share a listed value, so only its first job counts its size.
+            # A value from the header VALUES is shared by many jobs, so its size counts only while nothing holds it yet.
+            # Code never counts. `_add_value_sizes` takes the sizes of references from the stubs.
             new_bytes += value.size if size is None and not value.holders and not value.is_code else 0
         elif op != "restore":  # An import keeps a job whose value was already lost.
             raise make_missing_error(id)
@@ -179,6 +186,7 @@ def _add_value_sizes(
     if isinstance(command, cmd.AppendMessages | cmd.AddSchedule):
         queue = bounds.state.queues.get(command.queue)
         largest = max(map(inline_size, all_bodies))
+        # If the queue has no limit, `size_max` is `largest` itself, so the check passes.
         if queue is not None and largest > (size_max := queue.options.max_message or largest):
             raise TooLarge(
                 f"a body has {largest} bytes, {queue.name} takes at most {size_max}",

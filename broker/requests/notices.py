@@ -90,7 +90,7 @@ def list_notices(
     may_see_all = caller is None or SEE in caller.on("*")
 
     for key, row in () if table is None else table.scan("", after):
-        state.work += 8 + len(row.value) // 32
+        state.work += 8 + len(row.value) // 32  # Charge a fixed cost per row, plus the cost of unpacking it.
         item = None
         if key.startswith(WATCHES):
             item = _describe_watch(state, key, unpackb(row.value), None if may_see_all else caller)
@@ -120,9 +120,10 @@ def _describe_notice(state: State, value: list[Any], now_ms: int) -> dict[str, A
     # The row under TRIED maps each recipient to the error of the attempt to send the notice, if any.
     attempts_row = state.tables[NOTICES].get_stored(TRIED + id)
     since_ms = round(1000 * written_s)
+    # Join the errors into one text. Recipients without an error are left out.
     errors = {} if attempts_row is None else unpackb(attempts_row.value)
     problem = "; ".join(f"{recipient}: {error}" if recipient else error for recipient, error in errors.items() if error)
-    state.work += len(problem) // 32
+    state.work += len(problem) // 32  # Long error messages count towards the work limit of the page.
     if not problem and state.clock.at(now_ms) > since_ms + LATE_MS:
         problem = "the sender is behind or is not running; see the broker's log"
     return {"to": destination, "subject": subject, "since_ms": since_ms, "problem": problem or None}

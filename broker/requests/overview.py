@@ -99,6 +99,8 @@ class Overview:
 
         # The cursor includes the caller's rights, so that a client starts from scratch when they change.
         cache_id = self._cache_id if caller is None else f"{self._cache_id}-{caller.fingerprint()}"
+        # `client_version` is 0 if the client has to start from scratch. `until` is the number of examined queues at
+        # which the client's current refresh is complete.
         client_version = self._version_of(args["after"], cache_id)
         until = args["until"] if client_version else 0
         # Start a new refresh, unless the client continues one with a valid `until`.
@@ -188,7 +190,7 @@ class Overview:
         for pending in [group.pending for group in queue.groups.values() if group.pending.total]:
             if pending.delayed and (due_ms := pending.next_due_ms(now_ms)) is not None:
                 self._due_ms[queue_id] = min(due_ms, self._due_ms.get(queue_id, due_ms))
-        return QUEUE_WORK + len(queue.groups) - 1
+        return QUEUE_WORK + len(queue.groups) - 1  # Each group after the first costs one more unit.
 
     def _update_row(self, queue_id: int, figures: Figures) -> None:
         if queue_id not in self._rows or self._rows[queue_id].figures != figures:

@@ -89,6 +89,7 @@ class PayloadReader:
         if cached is not None:
             return cached
 
+        # A large payload is taken out of its cache and added again below, which makes it the newest.
         if index in self.large:
             payload, _ = self.large.pop(index)
         else:
@@ -102,7 +103,7 @@ class PayloadReader:
                 and len(payload) + sum([len(other_payload) for other_payload, _ in self.large.values()]) > LARGE_BYTES
             ):
                 del self.large[next(iter(self.large))]
-            self.large[index] = payload, None
+            self.large[index] = payload, None  # `expire` fills in the time of this use.
         else:
             self._cache[index] = payload
             self._cache_bytes += len(payload)
@@ -203,6 +204,7 @@ class PayloadReader:
 
         if len(data := b"".join(chunks)) < end - start:
             raise make_missing_error(id)
+        # Reading a value is charged at four times the usual cost per byte.
         self.state.work += 4 * len(data) // BYTES_OF_WORK
         return value.size, data
 
@@ -222,12 +224,15 @@ class PayloadReader:
         remaining_bytes = size_max + DELIVERY_BYTES
 
         for index, body in enumerate(bodies):
-            # Inline a stub only if it really refers to large values (the sizes differ), and its inline form fits.
+            # Inline a stub only if it really refers to large values, so that `size`, the size of its inline form,
+            # differs from its own, and if that size is within the limits.
             if is_stub(body) and len(body) != (size := inline_size(body)) <= min(size_max, remaining_bytes):
                 pieces = pieces_of(body)
                 remaining_bytes = remaining_bytes - size
                 with suppress(NotFound):
                     if checked_ids.issuperset([ref.id for ref in refs_in(pieces)]):
+                        # Replace each reference with the bytes of its value. If a value is lost, NotFound leaves the
+                        # stub as it is.
                         parts = [
                             self.value(piece.id, 0, piece.size)[1] if isinstance(piece, Ref) else piece
                             for piece in pieces
@@ -258,6 +263,7 @@ def build_delivery(
     # The payloads read so far, by log index. All delivered messages may come from one large entry, which should be read
     # only once.
     raws: dict[int, bytes] = {}
+    # Adding this to a timestamp of the log gives wall-clock time.
     offset_ms = payloads.state.clock.offset_ms
     remaining_bytes = DELIVERY_BYTES
     readable_bytes = READ_BYTES
@@ -291,11 +297,13 @@ def build_delivery(
             parts.append(part)
             remaining_bytes -= len(raw)
 
+        # Stop after a piece that was cut short.
         if count:
             ranges.append([start, count, attempt, extent.stamp_ms + offset_ms, failures])
         if count < end - start:
             break
-    return ranges, payloads.inline_values(join_payload(parts), raws, inline_max) if parts else None
+    payload = payloads.inline_values(join_payload(parts), raws, inline_max) if parts else None
+    return ranges, payload
 
 
 def _build_lease_headers(extent: Extent, payloads: PayloadReader) -> dict[str, Any] | None:
@@ -324,6 +332,7 @@ def _append_fitting(
     count = end - start
     # An extent that is larger than its payload either has large values or was thinned. Charge the large values.
     if extent.size > len(raw) and payloads.state.values.get_held(extent.entry_index).ids:
+        # Give up if the messages' share of the extent's size, `extent.size * count / extent.count`, does not fit.
         if parts and extent.size * count > remaining_bytes * extent.count:
             return 0, remaining_bytes
         remaining_bytes -= extent.size * count // extent.count
@@ -335,6 +344,7 @@ def _append_fitting(
     # The size of the headers that the broker adds to each message, in bytes.
     added_bytes = 0 if extra is None else len(packb(extra))
     size = bounds.size(start, end) + added_bytes * count
+    # Cut the part short if it does not fit. Only the first part of a delivery may exceed the limit, by one message.
     if size > remaining_bytes:
         count = _count_fitting(bounds, start, count, remaining_bytes, added_bytes)
         if not count and parts:
@@ -343,6 +353,7 @@ def _append_fitting(
         size = bounds.size(start, start + count) + added_bytes * count
         part = part._replace(end=start + count)
 
+    # Only headers that are stored with the extent, such as those of dead letters, can differ between its messages.
     if extent.extra_headers is None or extra is None:
         parts.append(part)
     else:

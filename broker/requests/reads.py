@@ -44,7 +44,7 @@ def list_queues(state: State, args: Args, now_ms: int, payload: PayloadReader, c
     if kind == TABLE:
         return _list_tables(state, args, caller)
 
-    state.work += 2 * len(state.queues)
+    state.work += 2 * len(state.queues)  # Charge the scan of all names to the main loop's work budget.
     names = sorted(
         name
         for name, queue in state.queues.named.items()
@@ -87,6 +87,7 @@ def describe(state: State, args: Args, now_ms: int, payload: PayloadReader, call
             for queue_group in queue.groups.values():
                 if queue_group.keys is not None and queue_group.is_jammed(state.protocol >= TASKS_PROTOCOL):
                     info["blocking_key"] = queue_group.keys.busiest()
+    # A queue also gets the statistics on its jobs, which a topic does not have.
     return ReadResult(info | state.job_figures.of(queue.id).info() if queue.kind == QUEUE else info)
 
 
@@ -106,6 +107,7 @@ def describe_schedule(
 ) -> ReadResult:
     """Describe a schedule. The reply's payload is the job that the schedule creates."""
     schedule = schedule_of(state, args["name"])
+    # Read the job from the log entry that added the schedule, and fill in the large values that it refers to.
     job = payload.inline_values(payload(schedule.entry_index), [schedule.entry_index])
 
     # Add the fields that a client needs to find the due times for which the schedule has no job.
@@ -183,15 +185,17 @@ def read(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: 
     if not pieces:
         return None
     ranges, raw = build_delivery(pieces, payload)
-    # The offset after the last message returned. It is less than `offset` if the messages were larger than estimated.
+    # Find the offset after the last message returned. It is less than `offset` if the messages were larger than
+    # estimated. Each range starts with its first offset and its count.
     end = ranges[-1][0] + ranges[-1][1]
     return ReadResult({"lease": None, "ranges": ranges, "first": first, "next": end, "end": topic.next}, raw)
 
 
 def job_status_runs(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
-    """Return consecutive jobs as runs of [first, count, status, run time]. The run time is given only with `times`.
+    """Return the statuses of a range of jobs as runs, which are adjacent jobs with the same status and duration.
 
-    `next` in the reply is the offset to continue from.
+    Each run is [first, count, status, duration]. The duration of the jobs is given only with `times`. The reply has the
+    runs as `courses`, and `next` is the offset to continue from.
     """
     jobs = Jobs(state, job_queue(state, args["queue"]), now_ms)
     end = args["offset"]  # The loop moves this to the end of the last run.
@@ -220,7 +224,7 @@ def job_parts(state: State, args: Args, now_ms: int, payload: PayloadReader, cal
 
     parts: list[tuple[int, int, Counter[str]]] = []
     while offset < end and state.work < work_max:
-        # Count one block at a time. A whole block has stored counts.
+        # Count up to the next multiple of BLOCK. A whole block has stored counts, and a partial one is counted here.
         stop = min(end, (offset // BLOCK + 1) * BLOCK)
         counts = Counter[str]()
         if stop - offset == BLOCK:

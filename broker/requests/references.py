@@ -84,6 +84,8 @@ def check_read_of_task(state: State, args: dict[str, Any]) -> None:
             for span in lease.spans:
                 for extent, _, _ in lease_queue.extents.between(span.first, span.end):
                     state.work += 1
+                    # If a parent range in this queue overlaps the requested jobs, the queue must be the one that the
+                    # job has named.
                     for (name, incarnation), ranges in parents_in(extent.properties).items():
                         if name == queue.name and any(start < end and first < stop for start, stop in ranges):
                             check_incarnation(state, "", name, incarnation)

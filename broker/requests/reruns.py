@@ -41,20 +41,21 @@ def rerun(args: Args, bounds: Bounds, payloads: PayloadReader) -> Proposal:
     queue = job_queue(state, args["queue"])
     first = args["offset"]
 
-    # Collect jobs until one has no kept message, needs other options than the first, or makes the batch too large.
+    # Collect jobs until one has no kept message (None), has other properties or parents than the first, or makes the
+    # batch too large.
     bodies: list[bytes] = []
     headers: list[dict[str, Any] | None] = []
     shared_options: tuple[Any, Any] = None, None  # The (properties, parents) that all jobs of the batch share.
     size = 0
     for message in _read_rerun_messages(state, queue, first, min(args["count"], bounds.max_batch), payloads):
         header = _apply_overrides(unpackb(message.headers, strict_map_key=False) or {}, args) if message else {}
-        options = message and message.properties, client_header(header, AFTER)
+        properties_and_parents = message and message.properties, client_header(header, AFTER)
         size += len(message.body) + len(message.headers) if message else 0
         if message is None or (
-            bodies and (options != shared_options or size > min(RERUN_BYTES, bounds.max_message // 2))
+            bodies and (properties_and_parents != shared_options or size > min(RERUN_BYTES, bounds.max_message // 2))
         ):
             break
-        shared_options = options
+        shared_options = properties_and_parents
         bodies.append(message.body)
         headers.append(header or None)
 
@@ -65,11 +66,13 @@ def rerun(args: Args, bounds: Bounds, payloads: PayloadReader) -> Proposal:
             "keeps larger arguments, unless the queue has a result queue",
         )
 
+    # Build an `append` request with the shared properties, `shared_options[0]`, and parents, `shared_options[1]`.
     append_args = {"queue": queue.name, "count": len(bodies), **(shared_options[0] or {})}
     if shared_options[1]:  # The jobs have parents. Their queues must still exist, and their latest retries are used.
-        for name in state.queues.find_deleted_parents(*shared_options) or _find_replacing_queues(
+        deleted_queues = state.queues.find_deleted_parents(*shared_options) or _find_replacing_queues(
             state, queue, first, shared_options[1]
-        ):
+        )
+        for name in deleted_queues:  # Report the first one, if there is any.
             raise NotFound(
                 f"job {queue.name}/{first} cannot run again, because the queue {name} of its parents was deleted",
                 "submit the jobs again",
@@ -116,7 +119,8 @@ def _read_rerun_messages(
         yield from read_messages(payloads, extent.entry_index, start, 1, select_lasting_properties(extent))
         return
 
-    # Stop where the submitter or the job kind changes, and at the first job that has been retried already.
+    # Stop where the submitter or the job kind changes (the second result of `run_at`), and at the first job that has
+    # been retried already (`record.again`).
     end = min(first + count, queue.submitters.run_at(first)[1] or queue.next)
     end = next(
         (start for start, _, record in queue.job_records.along(first, end) if record and record.again is not None), end
@@ -128,7 +132,7 @@ def _read_rerun_messages(
         if outcome.first != first or outcome.status not in (JobStatus.DONE, JobStatus.CANCELLED):
             return
         state.work += outcome.count
-        due_property = _find_due_time(state, outcome, payloads)
+        due_property = _find_due_time(state, outcome, payloads)  # This is {"due_ms": ...} or empty.
         messages = (
             _read_scheduled_messages(queue, outcome, payloads)
             if has_schedule

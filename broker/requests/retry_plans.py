@@ -52,7 +52,9 @@ def _put_parents_first(state: State, queue: Queue, letters: list[DeadLetters]) -
     The dead letters may be in another order, because a parent's retry may have died later than the child.
     """
     has_changed = cache(partial(_has_changed, state, queue))
-    stale: dict[int, tuple[Range, ...] | None] = {}  # The parents of each dead job, if they are out of date.
+    stale_parents_by_job: dict[
+        int, tuple[Range, ...] | None
+    ] = {}  # The parents of each dead job, if they are out of date.
 
     # Find the jobs whose parents are out of date, because a parent was retried or is dead. `origin` is the offset that
     # a dead letter had as a job.
@@ -65,16 +67,18 @@ def _put_parents_first(state: State, queue: Queue, letters: list[DeadLetters]) -
             is_stale = not state.queues.find_deleted_parents(properties) and any(
                 has_changed(*parent_range) for parent_range in parents
             )
-            stale |= dict.fromkeys(range(origin, origin + end - first), parents if is_stale else None)
+            stale_parents_by_job |= dict.fromkeys(range(origin, origin + end - first), parents if is_stale else None)
 
-    # Before each such job, yield the latest retries of its parents that are among the dead jobs. Each distinct list of
-    # parents is examined only once.
-    ordered = sorted(stale)
+    # Yield the jobs in the order of their dead letters. Before a job whose parents are out of date, yield the latest
+    # retries of those parents, if they are among the dead jobs. Each distinct list of parents is examined only once,
+    # and None, which stands for parents that are up to date, is never examined.
+    dead_offsets = sorted(stale_parents_by_job)
     yielded = set[int]()
     examined = set[tuple[Range, ...] | None]([None])
-    for origin, stale_parents in stale.items():
+    for origin, stale_parents in stale_parents_by_job.items():
         for name, first, count in () if stale_parents in examined else _list_new_parents(state, stale_parents or ()):
-            candidates = ordered[bisect_left(ordered, first) : bisect_left(ordered, first + count)]
+            # Select the dead jobs within the parent range [first, first + count).
+            candidates = dead_offsets[bisect_left(dead_offsets, first) : bisect_left(dead_offsets, first + count)]
             for parent in (offset for offset in candidates if name == queue.name and offset not in yielded):
                 yielded.add(parent)
                 yield parent, 1, True

@@ -141,6 +141,7 @@ def _terms_of(state: State, queue: Queue, offset: int, now_ms: int, payloads: Pa
     """
     group = queue.groups[""]
     extent = queue.extents.at(offset)
+    # Start with the rounded values. They need correcting only if the job has a time limit or needs memory.
     _, needs, limit_ms = kind_of(group.kinds.between(offset, offset + 1) or None)
     if payloads is not None and (limit_ms or needs.memory_bytes):
         # Read the job's header. The list of headers is None if no message in the entry has any.

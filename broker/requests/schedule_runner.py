@@ -30,9 +30,10 @@ REPEAT_MS = 3 * 3_600_000
 class ScheduleRunner:
     """Creates the commands for schedules on the primary.
 
-    `calendar` computes due times. Due times are wall-clock times, but the methods take and return log times. `rate` is
-    the most jobs per second that all schedules together create; further jobs are delayed. `broken` maps the name of
-    each schedule that must be paused to the internal error that stops it from creating jobs.
+    `calendar` computes due times. Due times are wall-clock times, but the methods take and return log times, which are
+    times on the clock that stamps the log's entries. `rate` is the most jobs per second that all schedules together
+    create; further jobs are delayed. `broken` maps the name of each schedule that must be paused to the internal error
+    that stops it from creating jobs.
     """
 
     def __init__(self, state: State, calendar: Calendar, rate: int) -> None:
@@ -59,6 +60,7 @@ class ScheduleRunner:
         if existing is not None and existing.timing[:3] == timing[:3] and "first_ms" not in args:
             timing = timing._replace(first_ms=existing.next_ms)  # Otherwise frequent edits would postpone it forever.
 
+        # Check and describe the job as if it were published now. The schedule stores that description.
         job, raw = append({**args, "count": 1}, payload, bounds)
         assert isinstance(job, cmd.AppendMessages)
         command = cmd.AddSchedule(
@@ -82,8 +84,9 @@ class ScheduleRunner:
             return proposal
         if stored(schedule.entry_index) != payload:
             return proposal
-        check(self.state, schedule.job)
-        # If the broker itself paused the schedule, resume it. The cause, such as a missing queue, may be gone.
+        check(self.state, schedule.job)  # Raise the same errors for the job as adding the schedule would.
+        # Keep the schedule paused only if a user paused it, which leaves no reason. If the broker itself paused it,
+        # resume it, because the cause, such as a missing queue, may be gone.
         return Proposal(cmd.PauseSchedule(schedule.name, schedule.paused and not schedule.reason, ""), b"")
 
     def _parse_timing(self, args: Args, now_ms: int) -> Timing:
@@ -161,7 +164,7 @@ class ScheduleRunner:
         return cmd.FireSchedule(schedule.name, due_ms, run_ms, next_ms)
 
     def set_clock(self, offset_ms: int, now_ms: int) -> cmd.SetClock:
-        """Build the command that records a change of the wall clock.
+        """Build the command that records a change of the wall clock, which is now `offset_ms` ahead of log time.
 
         A cron schedule normally continues with the first due time that has not run yet. But after a large step
         backwards, the old time was evidently wrong, and the schedule must not wait for it to come again, which could

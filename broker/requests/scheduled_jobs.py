@@ -98,7 +98,7 @@ def find_former_queue(state: State, schedule: Schedule) -> str | None:
 
     The result is also None once that queue is deleted or has forgotten the schedule's last job in it.
     """
-    last_run = schedule.former
+    last_run = schedule.former  # The last job that the schedule created in its former queue.
     if last_run is None:
         return None
     queue = state.queues.with_id(last_run.queue_id)

@@ -65,5 +65,6 @@ class SearchText:
                 case dict():
                     stack += [*item, *item.values()]
                 case list() | tuple():  # An extension type, such as a date, is a tuple that holds bytes.
+                    # Skip the first item of such a tuple, which is the number of the type.
                     stack += item[1:] if isinstance(item, tuple) else item
         return False

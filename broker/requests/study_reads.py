@@ -109,12 +109,13 @@ def pool_history(state: State, args: Args, now_ms: int, payload: PayloadReader, 
     Only periods with a queue that the caller may see are listed, and with `queue`, only those that served that queue.
     """
     items: list[dict[str, Any]] = []
-    state.work += len(state.pools.periods.values) >> 2
+    state.work += len(state.pools.periods.values) >> 2  # Scanning four periods costs one unit of work.
     for (index,), period in state.pools.periods.values.items():
         # `index` is the log index at which the period began, and `how` is empty until it has ended.
         if index <= args["after"] or (period.how and period.ended_ms < args["since_ms"]):
             continue
         queues = [name for name in period.queues if caller is None or SEE in caller.on(name)]
+        # Skip the period if none of its queues is visible, or if a queue was requested and is not among them.
         if not queues or args.get("queue", queues[0]) not in queues:
             continue
 
@@ -127,10 +128,14 @@ def pool_history(state: State, args: Args, now_ms: int, payload: PayloadReader, 
 
 
 def job_arrays(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
-    """List the newest ranges of consecutive jobs that one client has submitted, among the jobs that are still known."""
+    """List the newest arrays among the jobs that are still known, newest first.
+
+    An array is a range of at least ARRAY_MIN consecutive jobs that one client has submitted.
+    """
     jobs = Jobs(state, job_queue(state, args["queue"]), now_ms)
     user = only_visible_user(caller, args["queue"])
     queue = jobs.queue
+    # Finding the ranges may use a quarter of the request's work. Leaving out their retries may use another half.
     work_max = state.work + WORK_MAX // 4
     lowest = queue.first_known()
     end = queue.next
@@ -144,7 +149,9 @@ def job_arrays(state: State, args: Args, now_ms: int, payload: PayloadReader, ca
             first = max(lowest, queue.submitters.start_of_run(first - 1))
             state.work += 1
 
+        # Retries have the same submitter as their jobs, but do not belong to the array.
         end = _without_retries(jobs, first, end, work_max + WORK_MAX // 2)
+        # List the range if it is long enough and the caller may see it. `user` is None if it may see all jobs.
         if end - first >= ARRAY_MIN and user in (None, user_of(submitter)):
             outcome = queue.outcomes.at(end - 1)
             if outcome is not None or not jobs.group.has_ended(end - 1):  # The last job has not been forgotten.
@@ -159,7 +166,10 @@ def job_arrays(state: State, args: Args, now_ms: int, payload: PayloadReader, ca
 
 
 def _without_retries(jobs: Jobs, first: int, end: int, work_max: int) -> int:
-    """Return the end of the jobs [first, end) without their own retries, which have the same submitter."""
+    """Return the offset at which the retries of the jobs [first, end) begin within that range, or else `end`.
+
+    The search stops early once `State.work` reaches `work_max`.
+    """
     records = jobs.queue.job_records
     if records.retried or records.has_reruns:
         for start, _, record in records.along(first, end):

@@ -81,6 +81,7 @@ def scan_rows(state: State, args: Args, now_ms: int, payload: PayloadReader, cal
     table = args["table"]
     prefix = args["prefix"]
     names = args["prefix"].split("/")
+    # Translate such a prefix to the id of the value. Any other request, or an unknown value, is a normal scan.
     id = f"{names[0]}/{names[2]}" if table.endswith(TABLE_SUFFIX) and len(names) == 4 and not names[3] else ""
     value = state.values.get(id) if id else None
     if value is None or value.stored < value.size or table.removesuffix(TABLE_SUFFIX) not in value.queues:

@@ -299,7 +299,7 @@ class Rows(Generic[Value]):
             if not count:
                 return
             key = full_key[len(prefix) :]
-            self._swept_key = key + b"\0"
+            self._swept_key = key + b"\0"  # This is the lowest key above `key`.
             if key not in self._superseded:
                 self.remove(key, self._kind.unpack(raw))
                 count -= 1
@@ -375,7 +375,8 @@ class Ranges(Rows[Range]):
         if cached is not None and offset == cached[1].end and self._kind.read_ahead:
             cached = self._read_ahead(key) or cached
 
-        # On a cache miss, read the last row whose key is at most `key`: one row, in reverse order.
+        # On a cache miss, read the last row whose key is at most `key`: one row, in reverse order. The upper bound is
+        # exclusive, and appending a zero byte makes it include `key`.
         if cached is None or offset >= cached[1].end:
             stored = self._store.disk.rows(self._kind.table, prefix, prefix + key + b"\0", 1, True)
             if not stored:
@@ -399,11 +400,12 @@ class Ranges(Rows[Range]):
         match = None
         size = 0
         for full_key, raw in self._store.disk.rows(self._kind.table, prefix + key, prefix + END, self._kind.read_ahead):
+            # Stop if the first row has another key, or once enough bytes have been read.
             if (match is None and full_key != prefix + key) or size > AHEAD_BYTES:
                 break
             row = self._unpack_and_cache(full_key[len(prefix) :], raw)
             size = size + len(raw)
-            match = match or (key, row)
+            match = match or (key, row)  # Only the first row is returned.
         return match
 
     def next_over(self, offset: int, end: int) -> Range | None:

@@ -191,6 +191,7 @@ class AccessTable:
         if not removed:
             return self
 
+        # Append each user's removed keys, oldest first. `dict.fromkeys` drops duplicates and keeps the order.
         former = {**self.former_keys}
         for user, keys in removed.items():
             former[user] = tuple(dict.fromkeys((*former.get(user, ()), *keys)))

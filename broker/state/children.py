@@ -6,7 +6,8 @@ So commands keep it up to date, but never read it.
 
 A `Child` is a batch of such jobs, as (queue id, first offset). An *incarnation* is a string that tells a queue from an
 earlier queue with the same name. It is empty for queues from before protocol 6. A *retained* outcome belongs to a job
-that a user has forgotten, and stays only until no child needs it.
+that a user has forgotten, and stays only until no child needs it. An *orphan* is a child whose parents' queue has been
+deleted.
 """
 
 from __future__ import annotations
@@ -73,7 +74,8 @@ class Children:
                 # Have all retained outcomes of this queue checked again.
                 self.released[queue.id].include(0, queue.next)
 
-            # Skip each finished range, and index each other batch. The floor may rise while the generator is paused.
+            # Skip each finished range, and index each other batch. A queue has one consumer group, "", and all jobs
+            # below its `floor` have finished. The floor may rise while the generator is paused.
             offset = 0
             group = queue.groups[""]
             while queue.has_properties and not queue.deleted and (offset := max(offset, group.floor)) < queue.next:
@@ -92,6 +94,8 @@ class Children:
         """
         child = queue.id, extent.first
         if self._search:
+            # A family has the children whose parents are in one incarnation of a queue. Add the batch to each of its
+            # families.
             for (name, incarnation), ranges in parents_in(extent.properties).items():
                 families = self._families.setdefault(name, {})
                 family = families.get(incarnation) or families.setdefault(incarnation, _Family())
@@ -127,6 +131,7 @@ class Children:
             del family.batches[child]
             self.orphans.pop(child, None)
             parent = self._queues.find(name, incarnation)
+            # Count one child less for each range of parents, and drop the ranges that have no child left.
             for jobs in ranges:
                 family.counts[jobs] -= 1
                 if family.counts[jobs]:  # Another child still names these jobs.

@@ -27,13 +27,13 @@ class DefaultTasks:
         if owner:
             return self.by_owner.get(owner)
 
-        self._state.work += len(self._periods) >> 3
+        self._state.work += len(self._periods) >> 3  # Scanning eight periods costs one unit of the work budget.
         at_ms = self._state.clock.at(stamp_ms)
         # Find the periods that had begun by then. For a job that is older than all of them, use the first period.
         started = [(period, task) for period, task in self._periods if period.began_ms <= at_ms] or self._periods[:1]
 
         # Prefer the periods that had not ended by then. `how` says how a period ended, and is "" while it lasts.
         tasks = {task for period, task in started if not period.how or period.ended_ms > at_ms}
-        # Otherwise, use the periods that were still running when the last of them began.
+        # Otherwise, use the periods that were still running when the last of them, `started[-1]`, began.
         tasks = tasks or {task for period, task in started if period.ended_ms >= started[-1][0].began_ms}
         return tasks.pop() if len(tasks) == 1 else None

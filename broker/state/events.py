@@ -188,9 +188,12 @@ class EventBuffer:
             if is_match and (may_see is None or may_see(event[3])):
                 matches.append(Event(*event))
                 if len(matches) == limit:
+                    # With `newest`, the older matches are skipped for good. Otherwise the client continues after this
+                    # event.
                     if newest:
                         break
                     return matches, event[0]
+        # Return the matches oldest first. The client continues after the last event in the buffer.
         return matches[::-1] if newest else matches, max(position, self.last)
 
     def holds(self, position: EventPosition) -> bool:

@@ -4,6 +4,9 @@ The run that completed a job is stored in its outcome, and earlier runs are stor
 long job while it runs. If the pool never reports the end of that run, because the pool was lost or the job was
 cancelled, the run lasts until the broker ended the attempt, or until the pool was last heard if that was earlier. If
 the job was only returned to its queue, the run lasts until the pool stopped, and at least until its last save.
+
+A *run* is a pool's record of when and for how long it executed a job. A *period* is a time during which a pool ran.
+*Log time* is the time on the clock that stamps the log's entries, and `clock.at` converts it to wall-clock time.
 """
 
 from __future__ import annotations
@@ -43,8 +46,8 @@ def attempts_of(jobs: Jobs, first: int, end: int, outcome: Outcome | None, recor
 
         status, end_ms = _find_attempt_end(jobs, first, stored, outcome, record)
         for run in map(Run._make, slice_runs([stored.run], first, end)):
-            # `open_ms` is when the pool reported a run that was still going, or 0 for a finished run. An unfinished run
-            # is extended to the end of its attempt.
+            # `open_ms` is when the pool reported a run that was still going, or 0 for a finished run. Extend an
+            # unfinished run by `extra_us`, so that it lasts until `end_ms`, the end of its attempt.
             extra_us = 1000 * max(0, end_ms - stored.open_ms) if stored.open_ms else 0
             if stored.open_ms and not end_ms:
                 # The end of the attempt is unknown, so extend the run until its pool stopped or it last saved.
@@ -76,7 +79,7 @@ def _duration_at_stop_us(jobs: Jobs, stored: StoredRun, outcome: Outcome | None,
     # Find the period in which the pool was running at `open_ms`, the time at which it reported the unfinished run.
     open_ms = jobs.clock.at(stored.open_ms)
     periods = jobs.state.pools.periods.values
-    jobs.state.work += len(periods) >> 2
+    jobs.state.work += len(periods) >> 2  # Scanning four periods costs one unit of the work budget.
     matching_periods = (
         candidate
         for candidate in periods.values()
@@ -85,6 +88,7 @@ def _duration_at_stop_us(jobs: Jobs, stored: StoredRun, outcome: Outcome | None,
     if (period := next(matching_periods, None)) is None or period.how != STOPPED:
         return 0
 
+    # Collect the starts of later attempts. The final attempt started with its lease, or else when the job finished.
     later_starts_ms = [
         Run._make(other_run.run).began_us // 1000 for other_run in record.runs if other_run.attempt > stored.attempt
     ]
@@ -139,7 +143,7 @@ def estimate_run(jobs: Jobs, first: int, end: int, outcome: Outcome | None, reco
     if not leased_ms:
         return None
 
-    # The recorded start time may belong to an earlier attempt, which `began_ms` allows for.
-    # `record.start` is the (attempt, time) of the last reported start.
+    # `record.start` is the (attempt, time) of the last reported start. That may belong to an earlier attempt, so
+    # `began_ms` chooses between it and the start of the lease.
     start_ms = int(began_ms(leased_ms, 0 if record is None or record.start is None else record.start[1]))
     return Run(first, end - first, 1000 * jobs.clock.at(start_ms), 1000 * max(0, end_ms - start_ms), ESTIMATED)

@@ -35,6 +35,7 @@ class Jobs:
     """A view of one queue's jobs at the time `now_ms`."""
 
     def __init__(self, state: State, queue: Queue, now_ms: int) -> None:
+        """Index the queue's leased and running jobs, so that the methods can look them up by offset."""
         self.state = state
         self.queue = queue
         self.clock = state.clock
@@ -213,9 +214,11 @@ class Jobs:
         first_fresh = next(group.fresh(self.queue.next, 0, numbers), (self.queue.next, 0))[0]
         # Pending jobs are not delivered in offset order, for example because they have a priority or were returned.
         pending_range = group.pending.at(offset)
+        # Compute the job's sort key. For a fresh job, it is the key that `delivery_order` gives jobs in offset order.
         job_order = (
             (0, 2, 0, offset) if pending_range is None else delivery_order(pending_range, first_fresh, self.clock)
         )
+        # The jobs before this one in its own pending range are ahead of it.
         count = 0 if pending_range is None else offset - pending_range.first
 
         # Count the pending jobs that are sorted before this job.
@@ -230,6 +233,7 @@ class Jobs:
         # fresh jobs with lower offsets are ahead of it too.
         if job_order[:2] == (0, 2):
             count += sum(stop - start for start, stop in group.fresh(offset, 0, numbers))
+        # The count is complete unless ready ranges are left over beyond AHEAD_MAX.
         return count, next(ready, None) is None
 
     def _status(self, item: PendingRange) -> JobStatus:

@@ -34,7 +34,8 @@ class Parents:
     as an unfinished job. `has_letter` says whether a dead job, given with its offset, still has its dead letter.
 
     A job that a parent's failure has cancelled is *stalled* while that parent may still be retried, and until the
-    `result_ttl` after the retry. A stalled job is kept together with its parents and their retries.
+    `result_ttl` after the retry. A stalled job is kept together with its parents and their retries. To *keep* a job
+    means to add it to the next `ranges`, so that its outcome is not deleted.
     """
 
     def __init__(self, state: State, now_ms: int, has_letter: Callable[[State, Queue, int, int], bool]) -> None:
@@ -63,6 +64,7 @@ class Parents:
             self._collected, self._stalled = defaultdict(RangeSet), defaultdict(RangeSet)
             self._started_ms, self._search = now_ms, self._search_queues()
 
+        # Run up to SEARCH_STEP_MAX steps. If there were fewer, the search has finished.
         steps_taken = sum(1 for _ in islice(self._search, SEARCH_STEP_MAX))
         if steps_taken == SEARCH_STEP_MAX:
             return False
@@ -95,7 +97,7 @@ class Parents:
                     continue
                 extent = queue.extents.at(offset)
                 self._keep(parents := (extent.properties or {}).get("after", ()))
-                if queue.name.endswith(DEAD_SUFFIX):
+                if queue.name.endswith(DEAD_SUFFIX):  # These are dead letters, which may still be retried.
                     yield from self._keep_retries([*parents, *_list_first_jobs(extent)], followed)
                 offset = extent.end
                 yield
@@ -148,6 +150,8 @@ class Parents:
             for name, outcome in cancelled:
                 # The last field of `message` holds the job's properties, in which "after" lists its parents.
                 parents = [(*parent,) for parent in ((outcome.message or NO_MESSAGE)[2] or {}).get("after", ())]
+                # Look up each range of parents once per pass. Jobs without a stalling parent are left for the next
+                # pass.
                 for jobs in parents:
                     if jobs not in retries:
                         retries[jobs] = yield from self._find_stalling_retries(jobs)
@@ -160,6 +164,8 @@ class Parents:
                 self._stalled[name].include(outcome.first, outcome.first + outcome.count)
                 self._keep([(name, outcome.first, outcome.count), *parents])
                 for jobs in parents:
+                    # A range that does not stall has None above, so search it again, with True to get its retries
+                    # regardless.
                     retry_ranges = (
                         retries[jobs]
                         if retries[jobs] is not None
@@ -179,13 +185,15 @@ class Parents:
         """
         (name, first, count), retries = jobs, list[Range]()
         queue = self._state.queues.get(name)
+        # Every final status except DONE counts as a failure here.
         failed_statuses = (
             [status for status in queue.outcomes.counts.totals if status != JobStatus.DONE] if queue is not None else []
         )
         if queue is not None:
             for outcome in _iter_outcomes(queue, failed_statuses, first, first + count):
                 assert queue is not None
-                # Follow each chain of retries to its end, because only the latest retry can stall the children.
+                # Follow each chain of retries to its end, because only the latest retry can stall the children. The
+                # stack holds (first, end, whether these jobs are retries).
                 stack = [(outcome.first, outcome.first + outcome.count, False)]
                 while stack and not queue.deleted:
                     start, stop, is_retry = stack.pop()
@@ -206,7 +214,8 @@ class Parents:
         A job does so if it is unfinished, is stalled itself, is a retry that finished less than `result_ttl` ago, or is
         dead and still has its dead letter.
         """
-        # If none of the jobs is stalled, the whole range is a single gap in `_stalled`.
+        # Check for an unfinished job, and for a stalled job. If none of the jobs is stalled, the whole range is a
+        # single gap in `_stalled`.
         if queue.groups[""].count_unfinished_between(first, end) or [*self._stalled[queue.name].gaps(first, end)] != [
             (first, end)
         ]:

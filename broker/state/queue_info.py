@@ -55,13 +55,14 @@ def group_info(group: Group, queue: Queue, now_ms: int) -> dict[str, Any]:
 
 
 def queue_info(state: State, queue: Queue, now_ms: int, group_name: str | None = None) -> dict[str, Any]:
-    """Describe a queue or topic (see section 3 of docs/reference/protocol.md).
+    """Describe a queue or topic: its options, its size, and its message counts, both per group and in total.
 
     If `group_name` is given, only the group with that name is included.
     """
     names = sorted(queue.groups) if group_name is None else [group_name]
     groups = [group_info(queue.groups[name], queue, now_ms) for name in names]
-    # Add the cost of counting the ready messages to the work estimate of this loop iteration.
+    # Add the cost of counting the ready messages to the work estimate of this loop iteration. The count scans the
+    # one-second buckets of delayed messages, and eight of them cost one unit.
     state.work += sum([queue.groups[name].pending.bucket_count for name in names]) >> 3
     info: dict[str, Any] = {
         "name": queue.name,

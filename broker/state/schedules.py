@@ -154,7 +154,7 @@ class Schedule:
         return schedule
 
     def info(self, clock: WallClock, access: AccessTable) -> dict[str, Any]:
-        """Return the description that is sent to clients (see section 10 of docs/reference/protocol.md)."""
+        """Return the description that is sent to clients. Fields about a missing last job or owner are None."""
         timing = self.timing
         last = self.last
         owner = access.users.get(self.user)

@@ -402,9 +402,11 @@ class State(Meter):
         # Submitters are stored once for each run of messages that have the same submitter and kinds of job.
         if (submitter, kinds) != queue.submitters.latest:
             queue.submitters.begin_run(extent.first, submitter, kinds)
+        # Remember the first offset that the queue has used since this node became the primary.
         if queue.id not in self.firsts_of_term and extent.stamp_ms >= self.term_ms:
             self.firsts_of_term[queue.id] = extent.first
 
+        # Keep the log entry that holds the messages for as long as the extent exists.
         self.references.add(extent.entry_index, self.applied)
         queue.extents.append(extent)
         # Record the kind of the new jobs (their task and resource needs) in the queue's only consumer group, "". This
@@ -493,6 +495,7 @@ class State(Meter):
 
         `runs` has the consumer's records of the messages, and is None if it has not worked on them.
         """
+        # Count the messages. A single span is the usual case, and needs no list.
         count = spans[0].end - spans[0].first if len(spans) == 1 else sum([span.end - span.first for span in spans])
         # A fair queue also tracks the leased jobs of each user or tenant.
         if isinstance(lease.group.pending.shares, FairShares):
@@ -548,6 +551,7 @@ class State(Meter):
         # Only the messages below `sizes.end` have known individual sizes, which can be released at once.
         if first < queue.sizes.end:
             queue.release_bytes(queue.sizes.between(first, end))
+        # Update the job arrays that contain these jobs, and the queue's statistics.
         if queue.arrays.unfinished:
             queue.arrays.finish(first, end, self.stamp_ms)
         if (figures := self.job_figures.get_for_update(queue, self.applied)) is not None:
@@ -561,6 +565,7 @@ class State(Meter):
                 if extent.properties is not None:
                     self.children.remove(queue, extent)
 
+        # Queue a notice for the jobs that wait for these jobs.
         if queue.dependents:
             self.parent_ends += queue.dependents.record_ended(first, end, status, self.name_for_parent_end(queue))
 
@@ -620,7 +625,7 @@ class State(Meter):
             for outcome in step:
                 queue.job_records.drop(outcome.first, outcome.first + outcome.count)
             outcomes.forget_step(index, step)
-            for referred in entries_of(index, step):
+            for referred in entries_of(index, step):  # Release the log entries that the outcomes have kept.
                 self.references.drop(referred)
 
         if self._sweep_job_records(queue):

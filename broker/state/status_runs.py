@@ -1,7 +1,8 @@
 """Summarizes ranges of jobs by status and run time.
 
 Tools that display a large job array request this repeatedly. So adjacent jobs with the same status are merged into
-runs, and the jobs of a block are not read individually if they all finished with the same status.
+runs, and the jobs of a block are not read individually if they all finished with the same status. A *run time* is how
+long a job has executed.
 """
 
 from __future__ import annotations
@@ -131,6 +132,7 @@ def _durations(
     estimate = estimate_run(jobs, first, end, outcome, record)
     estimate_ms = None if estimate is None else _round_duration(estimate.took_us // 1000)
 
+    # Here a run is a pool's record of executing some of the jobs. Fill the gaps between the runs with the estimate.
     latest_runs = [
         attempt.run for attempt in attempts_of(jobs, first, end, outcome, record) if attempt.attempt == latest_attempt
     ]

@@ -36,7 +36,7 @@ def has_ended(job: str) -> bool:
             return restarts.isdecimal() and current_restarts.isdecimal() and int(restarts) < int(current_restarts)
         # For any other Slurm job, ask Slurm, and wait for a while if the job's processes are still being killed.
         case ["slurm", id, _, cluster], _ if id.isdecimal():
-            # Another cluster may share the disk, and use the same ids.
+            # Give up unless this is the job's cluster. Another cluster may share the disk, and use the same ids.
             if not re.search(
                 rf"(?m)^ClusterName *= *{re.escape(cluster)} *$", _run_for_output("scontrol", "show", "config")
             ):
@@ -45,6 +45,7 @@ def has_ended(job: str) -> bool:
             while "COMPLETING" in (states := _states_of(id)) and time.monotonic() < deadline_s:
                 time.sleep(1.0)
             return bool(states) and all(map(_WITHOUT_PROCESSES.fullmatch, states))
+        # For a PBS job, `qstat` reports an unknown or finished job with one of these messages.
         case ["pbs", id], _ if id[0].isdecimal():
             return (
                 re.search("Unknown Job Id|Job has finished", _run_for_output("qstat", "-f", id), re.IGNORECASE)

@@ -117,7 +117,7 @@ def _check_file(file: Path, everything: bool) -> None:
             "the data may well be intact: install the py-lmdb version that wrote it, or a newer one",
         )
 
-    # The meta page with the higher transaction id is the valid one.
+    # The meta page with the higher transaction id (the last field) is the valid one. It says how large the file is.
     *_, page_bytes, last_page, _ = max(metas, key=lambda meta: meta[-1])
     expected_size = page_bytes * (last_page + 1)
     try:
@@ -141,7 +141,8 @@ def _read_metas(raw: BinaryIO) -> tuple[int, list[tuple[int, ...]]]:
     # The size of the page header depends on the format, so try each size until the magic number matches.
     for header_bytes in HEADER_BYTES.values():
         first = META.unpack_from(first_page, header_bytes)
-        # Fields 0, 1 and 4 of META are the magic number, the format and the page size.
+        # Fields 0, 1 and 4 of META are the magic number, the format and the page size. The second meta page starts one
+        # page into the file.
         if first[0] == MAGIC:
             raw.seek(first[4])
             second_page = raw.read(length)

@@ -132,6 +132,7 @@ class FolderLock:
         self._descriptors: list[int] = []
         self.host = HostRecord(directory)
         try:
+            # Lock the directory itself first, and then the lock file in it.
             is_new = not os.path.exists(directory)
             make_folder(directory)
             _check_owner(directory)
@@ -259,6 +260,7 @@ def _check_contents(directory: Path) -> None:
     """Raise StartError if the directory has no data file but is not empty, because it was used for something."""
     other_files = set(os.listdir(directory)) - INITIAL_FILES
     # The suffix ".new" marks a temporary file that was still being written.
+    # The directory is fine if it has data, or only the files of a node that has yet to start for the first time.
     if DATA in other_files or all(name.removesuffix(".new") in JOINING_FILES for name in other_files):
         return
     if other_files & FILES_AFTER_USE:

@@ -77,6 +77,7 @@ def recover(disk: Disk, initial_members: Members, cache_bytes: int, directory: P
     # `consensus` is Raft's part of the checkpoint: the log's floor, that entry's term, and the membership history.
     consensus = None if saved.consensus is None else checkpoint.unpack_consensus(saved.consensus)
     # Until the first election, the configuration decides who the members are, even if a checkpoint has been written.
+    # There has been no election as long as the term and the vote (`saved.hard`) are both 0.
     if consensus is None or (not consensus.floor and saved.hard == HardState(0, 0)):
         consensus = checkpoint.Consensus(0, 0, [(0, initial_members)])
         if directory is not None and not initial_members.learners:

@@ -51,7 +51,8 @@ class SpaceAhead:
         disk = os.statvfs(self._descriptor)
         size = max(0, missing_bytes) + self.margin_bytes  # Allocate more than is missing, so that allocations are rare.
         if disk.f_bavail * disk.f_frsize < size + self.margin_bytes:
-            return missing_bytes <= 0  # The disk is nearly full, so leave the remaining space for other files.
+            # The disk is nearly full, so leave the remaining space for other files. That is fine if nothing is missing.
+            return missing_bytes <= 0
         self.is_refused = not self._extend(size)
         # If the larger amount was refused, settle for the bytes that are really missing.
         return not self.is_refused or missing_bytes <= 0 or self._extend(missing_bytes)

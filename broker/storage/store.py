@@ -135,7 +135,8 @@ class Store:
     def _open(self, map_size_bytes: int) -> None:
         """Open the LMDB file and its tables, check the disk format, and preallocate space. Raises StartError."""
         try:
-            # The file is sparse, so it uses only as much disk space as has been written.
+            # Make the map larger than the configured limit: by a quarter, and by the pages that one write may copy. The
+            # file is sparse, so it uses only as much disk space as has been written.
             self._env = lmdb.open(
                 str(self.directory), map_size=map_size_bytes + map_size_bytes // 4 + self._headroom_bytes, max_dbs=16,
                 max_readers=16, sync=True, metasync=True, writemap=False, mode=0o600,
@@ -280,6 +281,7 @@ class Store:
         # The journal can hold only log entries. Any other change needs an LMDB commit.
         may_journal = has_only_entries(writes)
         is_empty = may_journal and not writes.entries
+        # Wait for a flush that is running in the background, unless there is nothing to write and it may continue.
         may_keep_flushing = is_empty and may_flush_later
         if self._is_flushing and not may_keep_flushing:
             self._await_flush()
@@ -298,6 +300,7 @@ class Store:
                     raise AssertionError(f"log entry {entry.index} is not behind the last one")
                 self._open_bytes += len(raw)
                 command = entry.command
+                # A new protocol may raise the disk format, which the journal cannot record.
                 if type(command) is SetProtocol:
                     rows.raise_protocol(txn, self._state, command.protocol)
                     may_journal = False

@@ -174,6 +174,8 @@ class Raft(RaftState):
         heartbeats, which gives `node` enough time to reply if it is still alive.
         """
         if node == self.primary and self.role is Role.REPLICA:
+            # Count the primary as silent since forever, and start the pre-vote after a random delay of at most half a
+            # heartbeat.
             self.last_received_ms = -FOREVER_MS
             self.primary = 0
             self.election_due_ms = min(
@@ -262,6 +264,7 @@ class Raft(RaftState):
         if message.term > self.term and not _has_prospective_term(message):
             if type(message) is RequestVote and not message.transfer and self.has_primary(now_ms):
                 return  # The sender has only lost contact with a working primary, so ignore its term (thesis 4.2.3).
+            # Follow a very high term only by TERM_STEP. The second argument is the new primary, or 0 if it is unknown.
             if message.term > self.term + TERM_STEP:
                 self.become_replica(self.term + TERM_STEP, 0, now_ms)
                 return
@@ -337,6 +340,8 @@ class Raft(RaftState):
         if (self.term, self.vote) != self.hard:
             new_hard = self.hard = HardState(self.term, self.vote)
 
+        # Record how far the log is applied: up to the entries that are returned, or as the caller says, but at most up
+        # to the commit index.
         committed = self._read_committed() if applied is None else []
         if committed:
             log.applied = committed[-1].index

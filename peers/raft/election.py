@@ -104,6 +104,7 @@ def handle_request_vote(raft: RaftState, request: RequestVote, now_ms: int) -> N
         )
         if is_granted:  # Let the sender finish its election before this node starts one.
             raft.election_due_ms = max(raft.election_due_ms, now_ms + 2 * raft.timing.heartbeat_ms)
+        # A granted pre-vote names the sender's future term. The last field says whether the reply is for a pre-vote.
         raft.send(
             request.sender, RequestVoteResponse(request.term if is_granted else raft.term, raft.node, is_granted, True)
         )

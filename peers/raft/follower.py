@@ -57,7 +57,8 @@ def handle_append(raft: RaftState, append: AppendEntries, now_ms: int) -> None:
     if not raft.has_room:
         entries = ()
 
-    if prev_index < log.commit:  # Committed entries are the same on all nodes, so compare only later entries.
+    # Committed entries are the same on all nodes, so drop them from the message, and compare only later entries.
+    if prev_index < log.commit:
         skipped = log.commit - prev_index
         entries = entries[skipped:]
         prev_index = min(log.commit, prev_index + len(append.entries))
@@ -67,6 +68,7 @@ def handle_append(raft: RaftState, append: AppendEntries, now_ms: int) -> None:
             _respond(raft, append, log.commit)
             return
 
+    # If this log lacks the entry that precedes the new ones, there is a gap or a conflict.
     if log.term_at(prev_index) != prev_term:
         _fetch_missing(raft, append, prev_index, now_ms)
         return

@@ -100,13 +100,14 @@ def tick(raft: RaftState, now_ms: int) -> None:
 
     if now_ms >= raft.quorum_check_ms:
         raft.quorum_check_ms = now_ms + raft.timing.election_ms
-        # A replica is silent while it writes large entries.
+        # Step down unless a majority has answered recently. Allow extra time for the uncommitted bytes, because a
+        # replica is silent while it writes large entries.
         timeout_ms = raft.timing.election_ms + raft.log.bytes_after(raft.log.commit) // HANDLED_BYTES_PER_MS
         answering = [node for node, peer in raft.peers.items() if peer.last_received_ms + timeout_ms > now_ms]
         alive = {*answering, raft.node}
         alive_voter_count = sum(1 for voter in raft.members.voters if voter in alive)
         if alive_voter_count < quorum.size(raft.members.voters):
-            raft.become_replica(raft.term, 0, now_ms)
+            raft.become_replica(raft.term, 0, now_ms)  # 0 means that there is no known primary.
             return
 
     if now_ms >= raft.next_heartbeat_ms:

@@ -42,7 +42,7 @@ class MessageFilter:
         `route` is the connection's routing id, which must be the node id. `key_owner` is the node whose key it uses, or
         None if keys are not in use.
         """
-        node = int(route) if route.isdigit() else 0
+        node = int(route) if route.isdigit() else 0  # No node has the id 0.
         if node == self._identities.node:
             self._log(f"another node also has the node.id {node}", "give each node a unique id")
         elif key_owner not in (None, node):

@@ -51,7 +51,7 @@ class Subscribers:
         """Close the connections whose backlog of undelivered broadcasts is too large.
 
         `uncommitted_bytes` is added to the allowed backlog, because the primary already limits the size of the
-        uncommitted entries (rule 17).
+        uncommitted entries. The check is skipped until CHECK_INTERVAL_BYTES more have been published.
         """
         published = self._published_bytes
         if published - self._checked_bytes < CHECK_INTERVAL_BYTES:
@@ -65,6 +65,7 @@ class Subscribers:
             if not queued:
                 self._connections[descriptor] = connection, published, arrived or 0
                 continue
+            # The backlog is what has been published since then, minus what has arrived since then.
             backlog_bytes = published - published_then - ((arrived or 0) - arrived_then)
             if backlog_bytes > WAITING_BYTES + uncommitted_bytes:
                 del self._connections[descriptor]

@@ -382,6 +382,7 @@ class PeerTransport:
         while self._to_disconnect:
             self.remove_peer(self._to_disconnect.pop())
 
+        # Read one message from each ready socket per round, with the function that `_sources` has for that socket.
         count = self.received_bytes = 0
         # The sockets keep their order, so that a peer's last messages come before the news that it is lost.
         while ready := self._ready.find():
@@ -482,7 +483,7 @@ class PeerTransport:
 
         connection = self._incoming.record(route, sender)
         # This connection carries this node's messages to the sender, so follow its progress if the kernel counts its
-        # bytes.
+        # bytes. Do that only for a known node, which has a listed key or is a peer.
         if has_counters(self.address.listen) and (key_owner or sender in self._peers):
             self._track_transfer(sender, Direction.TO_PEER, connection)
         return self._accept(frames, sender, is_proven=key_owner is not None)
