@@ -167,10 +167,12 @@ def _fetch(job: Job[Any]) -> tuple[Mapping[str, Any], bytes, dict[str, Any]]:
     # Drop REUSE, which would make the run compare its code with the submitter's, and add the headers that the broker
     # reports separately.
     (body,), headers = wire.unpack_payload(reply.data)
-    job_headers = {name: value for name, value in ((headers or [None])[0] or {}).items() if name != REUSE}
+    sent_headers = (headers or [None])[0] or {}
+    job_headers = {name: value for name, value in sent_headers.items() if name != REUSE}
     job_headers[TENANT] = reply.body.get("tenant") or reply.body.get("properties", {}).get("tenant")
     if "scheduled" in reply.body:
         job_headers[SCHEDULED] = reply.body["scheduled"]
+    # PARENT_QUEUES tells which of the queues that have had the same name the job's parents belong to.
     job_headers[PARENT_QUEUES] = reply.body.get(INCARNATIONS)
 
     # If the body is only a reference to a large value, download the value.

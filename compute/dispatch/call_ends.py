@@ -108,6 +108,8 @@ class CallEnds:
         for job, result in zip(ended_jobs, results, strict=True):
             if result is not None:
                 group = self._in_flight.group(job.batch)
+                # `job.seconds` is the job's share of a rank that runs several jobs at once, so scale it back to a
+                # duration.
                 self._jobs.time_left.record_run(group.task, job.seconds * self._scheduler.concurrency[group.task])
                 self._jobs.renewals.record_success(group)
 
@@ -206,7 +208,8 @@ class CallEnds:
         for fault in culprits:
             if not fault.final:
                 self._jobs.culprits.add(messages[fault.job_index - end.first])
-        if in_delivery_order and not faults:  # In their order of delivery, the jobs form few ranges.
+        # Reorder the jobs and their results as they were delivered, because consecutive jobs are reported as one range.
+        if in_delivery_order and not faults:
             by_job = dict(zip(map(id, messages), results, strict=True))
             messages = in_delivery_order
             results = [by_job[id(message)] for message in in_delivery_order]
@@ -221,6 +224,8 @@ class CallEnds:
         is_cancelled = self._jobs.settlement.cancelled.holds
         if end.chunk.is_alone:
             return []
+        # If the call has returned, each job has its own error. Only errors of the task itself may come from the
+        # sharing.
         if end.kind is EndKind.RETURNED:
             faults = [fault for fault in faults if fault.is_of_task]
         failed_indexes = (

@@ -67,7 +67,9 @@ class CollectiveJobs(MpiStrategy):
         else:
             results, faults, runs = unpack_results(frame.payload)
             used = Used(runs[0].cpu_us, runs[0].memory_bytes) if runs else Used()
-            # If only the first rank's value is at fault, the other ranks are not waiting for it, and may finish.
+            # After a failure, the other ranks get MEMBER_GRACE_S to finish, since they may be waiting for the failed
+            # rank. But if the function has returned and only its value is at fault, nobody is waiting, so there is no
+            # limit.
             self._record_reply(
                 job, frame, faults, used, math.inf if faults and faults[0].has_returned else MEMBER_GRACE_S
             )

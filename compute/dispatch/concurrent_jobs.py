@@ -54,7 +54,8 @@ class ConcurrentJobs(DispatchStrategy):
         super().__init__(jobs, ends)
         # The chunks that had long-running jobs at the last call of `check_running`.
         self._long_chunks: set[int] = set()
-        # For each rank that is being killed because of a time limit, the jobs that it had when that was decided.
+        # For each rank that is being killed because of a time limit: its process, and the jobs that it had when that
+        # was decided, as (chunk, (first index, count)).
         self._jobs_at_kill: dict[int, tuple[Running, list[tuple[Assignment, tuple[int, int]]]]] = {}
         # For each rank, the jobs whose threads have exceeded their time limits. They keep their leases until the
         # process is dead, so that they can save while they clean up.
@@ -74,6 +75,7 @@ class ConcurrentJobs(DispatchStrategy):
         if (doubt := self._jobs.scheduler.doubts.get(frame.rank)) is not None:
             for job, result in zip(ended_jobs, results, strict=True):
                 task = self._jobs.in_flight.group(job.batch).task
+                # `job.seconds` is the job's share of the rank's time, so scale it back to a duration.
                 doubt.record_call(task, job.seconds * self._jobs.scheduler.concurrency[task], result is not None)
 
         for batch, run in runs:
@@ -138,6 +140,7 @@ class ConcurrentJobs(DispatchStrategy):
             if limit_s is not None and now_s - chunk.since_s > limit_s + LATE_S:
                 overdue[chunk.rank] = chunk.process, limit_s
         for rank, (process, limit_s) in overdue.items():
+            # Keep the first record for a process, because the kill is repeated at each check until the process is dead.
             if rank not in self._jobs_at_kill or self._jobs_at_kill[rank][0] != process:
                 unfinished = [
                     (chunk.assignment, span) for chunk in chunks if chunk.rank == rank for span in chunk.unfinished
@@ -183,6 +186,7 @@ class ConcurrentJobs(DispatchStrategy):
                 self._ends.report_concurrent([job], [None], [fault._replace(job_index=0)])
             chunks = [*scheduler.chunks_of(death.rank)]
 
+        # Settle the jobs whose tasks had already raised. Settling changes the rank's chunks, so read them again.
         since_s = 0.0 if running is None else running.started_ns / 1e9
         if has_failed_jobs := self._settle_failed(chunks, since_s):
             chunks = [*scheduler.chunks_of(death.rank)]
@@ -200,10 +204,10 @@ class ConcurrentJobs(DispatchStrategy):
         end = CallEnd(EndKind.SUSPECTED, chunk, index, sum(size for _, (_, size) in unfinished), earlier=chunks[:-1])
         # Blame a job only if it was the only one. After a kill, it must also have been the only one when the kill was
         # decided, because the job that caused the kill may have finished since, and left an innocent job behind.
-        process, jobs_at_kill = self._jobs_at_kill.pop(death.rank, (None, unfinished))
+        killed_process, jobs_at_kill = self._jobs_at_kill.pop(death.rank, (None, unfinished))
         if not has_crashed:
             end = end._replace(kind=EndKind.STOPPED)
-        elif end.size == 1 and not has_failed_jobs and (process != running or jobs_at_kill == unfinished):
+        elif end.size == 1 and not has_failed_jobs and (killed_process != running or jobs_at_kill == unfinished):
             record = partial(self._jobs.record_aborted, next(self._iter_calls(chunk, since_s)))
             end = end._replace(kind=EndKind.CRASHED, faults=[Fault(index, death.error)], record=record)
         self._ends.report(end)

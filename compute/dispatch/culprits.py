@@ -47,8 +47,11 @@ class Culprits:
         """
         if not group.batch_max:
             return [group]
-        # The keys are the offsets of last retries. A value says whether the job failed with its whole list.
+        # The keys are the offsets of last retries, which are the retries that no other retry can follow. A value says
+        # whether the job failed with its whole list, that is, with all other jobs of its call.
         last_retries = self._source.find_last_retries(group.messages)
+        # Skip the sorting if no job can be special: there are no last retries and no culprits, or no job has failed
+        # before.
         if not (last_retries or self._latest):
             return [group]
         metadata = self._source.metadata_of(group.messages)
@@ -59,6 +62,7 @@ class Culprits:
         last_attempts = []
         other_jobs = []
         for message, job in zip(group.messages, metadata.iter_jobs(), strict=True):
+            # A last retry is compared with all remembered culprits, and any other retry only with the latest ones.
             culprits = self._earlier if job.offset in last_retries else self._latest
             if job.failures and (job.queue, job.offset) in culprits:
                 single_jobs.append(message)

@@ -55,7 +55,7 @@ class Renewals:
             self._accounts[group.queue, group.task] = _Account()
 
     def allows(self, group: Group, now_s: float) -> bool:
-        """Return whether the last retries among these jobs may have their process replaced.
+        """Return whether the jobs of `group` that are on their last retry may have their process replaced.
 
         Return False if the task has never succeeded in this pool, or has too many unpaid replacements. In the second
         case, log a warning at most once in WARN_S.
@@ -83,7 +83,8 @@ class Renewals:
         single attempts do, and must not use up the replacements that save jobs. So the first such replacement of each
         rank is free.
         """
-        # A new process may ask to be replaced before it has reported a call. Finish the earlier replacement first.
+        # A new process may ask to be replaced before it has reported a call. Finish the earlier replacement first, as
+        # if a call that took no time had been assigned as soon as the old process was done.
         if earlier := self._by_rank.get(rank):
             self.record_call(rank, earlier.drained_s, 0.0, now_s)
 
@@ -91,6 +92,7 @@ class Renewals:
         if is_after_sharing and rank not in account.excused:
             account.excused.add(rank)
             return
+        # Replacements are repaid one after another, so this one starts after the previous one is repaid.
         account.repaid_s.append(max(now_s, account.repaid_s[-1]) + COST_MIN_S / TIME_SHARE)
         self._by_rank[rank] = _Replacement(group.queue, account, now_s, now_s)
 

@@ -73,10 +73,12 @@ class SearchTurns:
 
         paused = self._waiting.paused
         for jobs in sorted(standings, key=sort_key):
+            # `paused` is empty until the first suspects are reached, and from then on takes all jobs.
             if paused or jobs.is_apart:
                 paused.append(jobs)
             else:
                 self._waiting.add(jobs)
+        # A smaller `order` is more urgent, and `paused[0]` is the first suspects.
         self._is_outranked = any(standings[jobs].order < standings[paused[0]].order for jobs in self._waiting)
 
     def end_pause(self) -> None:

@@ -57,6 +57,7 @@ def decide(end_kind: EndKind, jobs: int, faults: Sequence[Fault], seconds: float
 
     # The call has failed as a whole. `has_returned` means that the task returned a value that cannot be stored.
     (fault,) = faults
+    # A task that returns an unusable value for a grown call may not cope with that size.
     if fault.has_returned and sizing.is_grown:
         return Verdict.STOP_GROWING
     if jobs == 1 or fault.interrupted or fault.has_returned:
@@ -64,7 +65,9 @@ def decide(end_kind: EndKind, jobs: int, faults: Sequence[Fault], seconds: float
     # One of several jobs is to blame, so choose how to search for it.
     if end_kind is EndKind.RAISED or sizing.is_on_mpi:
         return Verdict.HALVE
-    # Halving repeats the crash about log2(jobs) times, and single calls pay the fixed cost for every job.
+    # The call has crashed a worker process. Take the cheaper search: halving repeats the crash about log2(jobs) times,
+    # and single calls pay the fixed cost for every job. Single calls are also chosen if they take at most CALL_S in
+    # all.
     if jobs * sizing.single_s > max(CALL_S, log2(jobs) * seconds):
         return Verdict.HALVE
     return Verdict.RUN_SINGLY

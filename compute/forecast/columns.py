@@ -123,6 +123,7 @@ def _parse_named_month(cell: str) -> Moment | None:
 
     Return (year, month) or (year, month, day), with months counted from 0. Return None if the cell is no such date.
     """
+    # A date is short, so only the start of the cell is searched for words and numbers.
     names = re.findall(r"[^\W\d]+", cell[:40])
     numbers = re.findall(r"\d+", cell[:40])
     if len(names) != 1 or not 1 <= len(numbers) <= 2:

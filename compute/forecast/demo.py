@@ -133,6 +133,7 @@ def largest_error(dataset: Series, arguments: list[dict[str, Any]], results: lis
         slope, intercept = np.polyfit(np.arange(window), dataset.values[:, -window:].T, 1)
         assets = np.array([arguments[index]["assets"] for index in indexes])
         horizons = np.array([arguments[index]["horizon"] for index in indexes])[:, None]
+        # The window's steps are numbered from 0, so its last step is `window - 1`.
         expected = intercept[assets] + slope[assets] * (window - 1 + horizons)
         max_error = max(max_error, float(np.abs(expected - np.array([results[index] for index in indexes])).max()))
     return max_error
@@ -216,6 +217,7 @@ def _build_report(
         failed=len(submitted) - len(succeeded),
         seconds=seconds,
         jobs_per_second=len(succeeded) / seconds if seconds > 0 else 0.0,
+        # Compare the results of the jobs that have succeeded (item 2) with a new fit for their arguments (item 1).
         max_error=largest_error(dataset, [entry[1] for entry in succeeded], [entry[2] for entry in succeeded])
         if succeeded
         else 0.0,

@@ -39,6 +39,7 @@ class PoolCode(NamedTuple):
         sources = Sources()
         for module_name in module_names(tasks):
             package = module_name.partition(".")[0]
+            # `imported_with` has the names of the modules that were loaded while the tasks module was imported.
             imported = imported_with.get(module_name, frozenset())
             loaded = {
                 name: source
@@ -48,6 +49,7 @@ class PoolCode(NamedTuple):
             sources |= modules.collect_reachable(loaded, [module_name, *allow], sources, package)
 
         # Add the other modules in the same directories of the import path, until SIBLING_BYTES_MAX is used up.
+        # A root is the directory from which a module is imported. `own_path` has the user's part of the import path.
         roots = {root_of(name, source.path) for name, source in sources.items()} & {*modules.own_path()}
         siblings = Sources()
         free_bytes = SIBLING_BYTES_MAX

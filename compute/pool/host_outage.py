@@ -69,16 +69,17 @@ class HostOutage:
             if process.poll() is not None or now_s > end_s:
                 self._failed += [host] * bool(_stop(process))  # Add the host if the exit status is not 0.
                 del self._running[host]
+        # The round is over when no probe is waiting or running.
         if not self.is_suspected:
             self._conclude(sorted(self._failed), now_s)
 
     def _conclude(self, failed_hosts: list[str], now_s: float) -> None:
         """End a round of probes: update `missing`, log any change, and schedule a new round for the failed hosts."""
         # Unless an outage is already known, check whether this host is among the failed ones, by their short names.
-        if not self.missing and {"localhost", socket.gethostname().partition(".")[0]} & {
-            host.partition(".")[0] for host in failed_hosts
-        }:
-            failed_hosts = []  # The launcher does not even work on this host, so the network is not the cause.
+        if not self.missing:
+            own_names = {"localhost", socket.gethostname().partition(".")[0]}
+            if own_names & {host.partition(".")[0] for host in failed_hosts}:
+                failed_hosts = []  # The launcher does not even work on this host, so the network is not the cause.
 
         if failed_hosts and not self.missing:
             log.warning(
@@ -89,7 +90,7 @@ class HostOutage:
             log.info("%s can be reached again", self.missing)
 
         # `_since_s` keeps the start of the outage for as long as any host is missing.
-        self.missing, self._since_s = ", ".join(failed_hosts), min(self._since_s, now_s) if failed_hosts else math.inf
+        self.missing, self._since_s = ", ".join(failed_hosts), (min(self._since_s, now_s) if failed_hosts else math.inf)
         self._hosts_to_probe = failed_hosts
         self._failed = []
         self._next_round_s = now_s + PAUSE_S

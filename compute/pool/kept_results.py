@@ -133,6 +133,7 @@ class KeepingSender(AckSender):
     def _send(self, settlement: Settlement) -> None:
         """Send a settlement, keep it until its lease is reclaimed, or end it if its jobs have been taken away."""
         delivery = self.unconfirmed.get(settlement)
+        # A settlement that is not tracked here is sent as in an ordinary consumer.
         if delivery is None:
             super()._send(settlement)
         elif delivery.lost_reason:
@@ -163,6 +164,8 @@ class KeepingSender(AckSender):
         if self._is_abandoned:
             return
         delivery = self.unconfirmed.get(settlement)
+        # Nothing is left to try if the broker has accepted it, if it is untracked, or if its jobs or the connection are
+        # gone.
         if error is None or delivery is None or delivery.lost_reason or self.connection.dead is not None:
             self._end(settlement, error)
         elif isinstance(error, (LeaseLost, SessionExpired)):
@@ -180,7 +183,7 @@ class KeepingSender(AckSender):
             settlement.op, settlement.args, settlement.bodies = (
                 "reject",
                 reject_args("", make_unstorable_error(error)),
-                None,
+                None,  # A rejection has no results.
             )
             self._send(settlement)
         elif error.message.startswith(MISSING) and settlement.op == "complete":
@@ -249,7 +252,8 @@ class KeepingSender(AckSender):
         if not reclaimed and not delivery.lost_reason:
             self._on_lost(delivery.lease)
 
-        # The broker has taken the other jobs away, so a new delivery of them is no longer a duplicate.
+        # The broker has taken the other jobs away. Mark them as settled, so that a new delivery of them is no longer a
+        # duplicate. `settle` returns a true value if the job was still open.
         if reclaimed and delivery.unsettled_count:
             for index in range(len(delivery.settled)):
                 if delivery.offset_of(index) not in reclaimed and delivery.settle(index, index + 1):
@@ -376,7 +380,8 @@ class KeepingPrefetcher(Prefetcher):
                 ):
                     deliveries.append(delivery)
 
-        # Offsets repeat between queues, so keep only the deliveries of the same queue that are not lost.
+        # Offsets repeat between queues, so keep only the deliveries of the same queue that are not lost. If the reply
+        # names no queue, every delivery matches.
         return [
             candidate
             for candidate in deliveries

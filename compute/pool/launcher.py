@@ -177,6 +177,8 @@ def start_mpi(
 
     # Choose how the launcher is killed with the pool: by a watching process, or by a signal from the kernel.
     if remote or not system.HAS_PRCTL:
+        # The watching process is `program_runner`. It gets this pool's pid, and stops the launcher when that process
+        # exits.
         runner = [sys.executable, "-I", "-S", program_runner.__file__, program_runner.PATIENT, str(os.getpid())]
         command = [*runner, command[0], *command]  # The runner takes the executable, and then the full argv.
     elif setpriv is not None:  # setpriv sets the parent-death signal without running Python code between fork and exec.

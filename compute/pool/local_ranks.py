@@ -99,12 +99,13 @@ class LocalRanks:
         fatal_signal_number = None if self._first_exit is None else fatal_signal(stack_files[self._first_exit[0]])
         stacks = take_stacks(stack_files)  # Ranks that have crashed or were interrupted have dumped their stacks.
 
-        if not self._has_begun:
+        if not self._has_begun:  # No rank has connected, so report the launcher's own error message.
             self._output.copy()
             return Cause(text=self._output.error_line, is_refusal=True)
         if self._first_exit is None:
             return Cause(stacks=stacks)
 
+        # Say how the first rank has ended. The signal in its stack file is preferred to the launcher's exit status.
         rank = self._first_exit[0]
         ending = "ended"
         if fatal_signal_number is not None:

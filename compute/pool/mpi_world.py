@@ -161,6 +161,7 @@ class MpiWorld:
                 text = f"only {self.connected} of {self._size} MPI ranks had started"
             cause = cause._replace(text=text)
 
+        # Kill the launcher's group, and then each remaining process. `remaining` maps pids to their start times.
         remaining = self._ranks.processes  # The ranks may outlive the launcher.
         if self._process.poll() is None:
             # Suspend the processes first, so that they create no more files while their files are listed.

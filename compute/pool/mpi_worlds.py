@@ -140,6 +140,7 @@ class MpiWorlds:
                 shared.is_spent = self._is_check_due = True
             return Team(shared, {rank: rank for rank in ranks}) if shared.ready else None
 
+        # Otherwise the call gets a world of its own. The team maps each rank in that world to a rank of the pool.
         world = self._find_world(ranks, bundle) or self._add_world(ranks, bundle)
         world.ranks, world.used_s = ranks, time.monotonic()
         is_ready = world.is_verified and world.processes.ready
@@ -159,6 +160,7 @@ class MpiWorlds:
         if self._is_check_due:
             return
 
+        # Forget the dismissed worlds whose processes have exited. `processes.world` is None if no `mpiexec` is running.
         for world in [*self._leaving]:
             world.processes.check()
             if world.processes.world is None:
@@ -188,6 +190,7 @@ class MpiWorlds:
                 )
                 break
 
+        # Check again soon if a world has yet to be started, unless the pool is waiting for hosts.
         self._is_check_due |= not self.missing_hosts and any(entry.processes.world is None for entry in self._worlds)
         self._checked_s, self.state = time.monotonic(), self._describe()
 
@@ -200,6 +203,8 @@ class MpiWorlds:
         if self.missing_hosts:  # The worlds that have died must stay, because `check` reports the outage through them.
             return
         ranks = self._plan.config.ranks
+        # Go from the most recently used world to the oldest, and add up what the idle worlds cost. Their memory may be
+        # a fixed fraction of the pool's.
         process_count = 0
         free_bytes = self._plan.resources.memory_bytes // MEMORY_SHARE
         for world in sorted(self._list_idle(), key=lambda world: -world.used_s):
@@ -272,6 +277,7 @@ class MpiWorlds:
         if current is not None and (current.processes.ready or self._calls.in_world(current.processes)):
             return current
 
+        # The ranks have no usable world of their own. Any idle world whose processes are in the same places will do.
         locations = self._locations_of(ranks)
         requested = self._calls.requested_ranks
         fitting = [
@@ -330,6 +336,7 @@ class MpiWorlds:
         if is_trial and processes.world is not None and processes.world.foreign_library:
             return "it started another number of ranks"
 
+        # An error during a trial is blamed on the launcher. Any other error is raised, or is reported through `failed`.
         try:
             processes.check()
         except NoMpi as error:
@@ -343,11 +350,13 @@ class MpiWorlds:
         if world.is_verified or processes.world is None or not processes.ready:
             return ""
 
+        # The world is ready for the first time.
         world.is_verified = True
         locations = [location for _, location in sorted(processes.world.locations.items())]
         if not self._locations:  # This is the first world, which has all ranks.
             start_s = time.monotonic() - processes.world.started_s
             self._trial_s = TRIAL_S + TRIAL_FACTOR * start_s
+            # On several hosts, prepare the probes that look for unreachable hosts.
             if (hosts := self._plan.config.hosts) and self.outage is None:
                 names = dict.fromkeys(names_of(hosts) or launcher_names(hosts, locations, os.environ).values())
                 self.outage = HostOutage([*names], partial(start_probe, self._plan, self._settings.folder), start_s)

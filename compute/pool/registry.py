@@ -141,6 +141,7 @@ class StateWriter:
             self._due_s = math.inf
             return
 
+        # Schedule the write, or keep an earlier schedule, and write if that time has come.
         self._due_s = now_s if at_once else min(self._due_s, now_s + WRITE_INTERVAL_S)
         if now_s >= self._due_s:
             until_ms = time.time_ns() // 1_000_000

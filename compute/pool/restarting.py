@@ -206,7 +206,10 @@ class Restarter:
         return self._environment | self._directory.move_variables(self._environment, target)
 
     def _describe_successor(self, supervisor: Supervisor, target: WorkingDirectory) -> dict[str, Any]:
-        """Return what a trial needs in order to load the code as the successor will. `reloading.check` reads it."""
+        """Return what a trial needs in order to load the code as the restarted pool (the successor) will.
+
+        `target` is the directory in which the successor will run. `reloading.check` reads the result.
+        """
         from .lazy_modules import find_syntax_error  # Most pools never need this module.
 
         # A syntax error does not fail the trial if the module is unchanged, or already had such an error.
@@ -223,17 +226,20 @@ class Restarter:
         # Work out the entries that will come first in the successor's `sys.path`.
         script = self._directory.move_program(sys.argv[0], target)
         first_paths = [target.real] if self._searches_here_first else []
+        # Python puts the working directory first for `python -m`, and otherwise the directory of the script.
         if not sys.flags.safe_path:
             is_module = getattr(sys.modules["__main__"], "__spec__", None) is not None
             script_directory = os.path.dirname(os.path.realpath(os.path.join(target.real, script)))
             first_paths.append(target.real if is_module else script_directory)
         description["first_paths"] = first_paths
+        # A framework's command, such as `manage.py penstock_pool`, loads settings, so the trial has to run it too.
         if own_main.is_pool_command:
             description["command"] = [script, *sys.argv[1:]]
         return description
 
     def _run_trial(self, edited: Sequence[str], supervisor: Supervisor) -> str:
         """Import the code in a separate process, and store it if that works. Return the error, or ""."""
+        # If the working directory is a link that now leads to another release, move all paths into that release.
         target = self._directory.follow()
         python = self._directory.move_program(sys.executable, target)
         search_path = [self._directory.move(path, target) for path in sys.path]

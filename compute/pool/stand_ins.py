@@ -136,7 +136,8 @@ class StandIns:
 
         for message in messages:
             queue, name = key = message.queue, client_header(message.all_headers, TASK)
-            # The job needs no adoption if it names no task, the pool's own task, a full name or a built-in task.
+            # The job needs no adoption if it names no task, the pool's own task, a full name or a built-in task. In a
+            # queue without an only task, `get` returns `name` itself, so every job passes.
             if name is None or name == self.only_tasks.get(queue, name) or key in self._in_use or pool_option(name):
                 runnable.append(message)
                 continue
@@ -150,6 +151,7 @@ class StandIns:
                 self._warn(message, key)
                 runnable.append(message)
                 continue
+            # The adoption is over, or the submitter knew several tasks. Leave the job to other pools.
             self._adopted.pop(key, None)
             message.release()
         return runnable
@@ -169,7 +171,8 @@ class StandIns:
         kinds = self._client._run(operations.demand(queues))
         self._in_use |= self.full_names.keys() & {(kind.queue, kind.task) for kind in kinds}
         waiting = {(kind.queue, kind.task) for kind in kinds if kind.ready and kind.task and not pool_option(kind.task)}
-        # Each key is (queue, task name). Keep the names that differ from the queue's only task, if it has one.
+        # Each key is (queue, task name). Keep the names that differ from the queue's only task. If the queue has none,
+        # `get` returns its default, which is the name itself, so the name is dropped.
         unknown = sorted(
             key for key in waiting - {*self._adopted, *self._in_use} if key[1] != self.only_tasks.get(*key)
         )

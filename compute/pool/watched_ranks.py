@@ -131,11 +131,13 @@ class WatchedRanks:
         if not self_exits:
             connected_hosts = ", ".join(sorted({watcher.host for watcher in self._watchers.values()}))
             is_hung = status is None and not self._by_rank  # The launcher is running, but no rank became ready.
-            text = f"MPI did not start, and only {connected_hosts or 'no host'} answered" * is_hung
+            text = (
+                f"MPI did not start, and only {connected_hosts or 'no host'} answered" * is_hung
+            )  # "" unless it has hung.
             return Cause(text=text, stacks=stacks)
 
-        # Blame a rank that died from a signal, if any. The other ranks probably exited because they lost contact with
-        # it.
+        # Blame a rank that died from a signal, if any: its status is negative, so it sorts first. The other ranks
+        # probably exited because they lost contact with it.
         rank, end = min(self_exits, key=lambda entry: entry[1].status >= 0)
         return Cause(rank, f"MPI rank {rank} on {self.hosts[rank]} {describe_status(end.status)}", stacks)
 

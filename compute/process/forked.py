@@ -94,6 +94,7 @@ def fork_ahead(title: str, load: Callable[[], Main], closes: Iterable[int] = ())
         return
 
     sys.stdout.flush()
+    # Hide the existing objects from the garbage collector, so that the child can keep sharing their memory.
     gc.freeze()
     try:
         (parent_socket, child_socket), parent = socket.socketpair(), os.getpid()

@@ -79,6 +79,7 @@ class JobMeter:
             self._since_s = time.perf_counter()
             self._runner = 0
             if self._was_read or self._sampled_bytes:
+                # `_reset_peak` returns 0, or the old peak if the kernel does not allow a reset.
                 self._was_read, self._sampled_bytes, self._old_peak = False, 0, _reset_peak()
                 if self._publish is not None:
                     self._publish(Used())
@@ -122,6 +123,7 @@ class JobMeter:
 
     def peak_bytes(self) -> int | None:
         """Return the peak memory since the last `start` or `lap`, or None if it is unknown."""
+        # Note that the peak has been used, so that it is reset before the next job.
         self._was_read = self._was_read_in_series = True
         if not self._is_enabled:
             return None
@@ -165,6 +167,7 @@ class JobMeter:
                 self._sleep()
             elif since_s is not None and time.perf_counter() - since_s >= MEASURED_S:
                 children = self._sample(since_s, children)
+            # Pause for longer if sampling is slow, so that it takes only a small share of the CPU.
             pause_s = max(SAMPLE_S, PAUSE_FACTOR * (time.thread_time() - cpu_before_s))
 
     @property
@@ -186,7 +189,9 @@ class JobMeter:
         """
         children = _read_children_cpu()
         runner = self._runner
-        # Collect candidates for the peak in `sizes`: first the peak of each process that this job has started.
+        # Collect candidates for the peak in `sizes`: first the peak of each process that this job has started. If the
+        # job runs a command, only the descendants of the runner count, and `[1:]` drops the runner itself. A pid in
+        # `_children_us` belongs to an earlier job.
         pids = [*system.with_descendants([runner])][1:] if runner else [*children]
         sizes = [system.peak_bytes(pid) for pid in pids if pid not in self._children_us]
         if runner:  # Until the command has started, its process shows the peak of the runner.
@@ -197,6 +202,7 @@ class JobMeter:
         shared_pids = [pid for pid in pids if pid in previous_children] + ([] if runner else [os.getpid()])
         if len(shared_pids) > 1:
             sizes.append(sum([system.proportional_bytes(pid) for pid in shared_pids]))
+        # Last, this process's own peak, or its current size if the peak is still that of an earlier job.
         if not runner:
             peak = system.peak_bytes()
             sizes.append(peak if peak > self._old_peak else system.resident_bytes(os.getpid()))

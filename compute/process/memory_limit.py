@@ -53,11 +53,14 @@ class MemoryLimit:
         used_bytes = sum(map(system.resident_bytes, pids))
 
         warning = ""
+        # Ask Slurm how it enforces the limit only once half of the memory is used, since that starts a process.
         if used_bytes > self._limit_bytes / 2 and "overmemorykill" in self._enforcement:
             # Slurm kills the whole pool at the limit. Measure as Slurm does, and kill the largest tree before that.
+            # With the settings UsePSS and NoShare, Slurm does not count shared memory in full.
             measure = (
                 system.proportional_bytes if re.search("usepss|noshare", self._enforcement) else system.resident_bytes
             )
+            # Resident sizes are an upper bound, so measure again only if they exceed the limit.
             trees = (
                 {root: [*system.with_descendants([root])] for root in roots} if used_bytes > self._limit_bytes else {}
             )

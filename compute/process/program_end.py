@@ -67,6 +67,7 @@ class ProgramEnd:
 
         try:
             yield
+            # Wait for at most THREADS_S, and not beyond half of the job's time limit.
             _wait_for_threads(threads, min(half_limit_deadline_s, time.monotonic() + THREADS_S))
         finally:
             self._handlers = outer_handlers
@@ -89,6 +90,7 @@ class ProgramEnd:
                 sys.stdin, sys.stdout, sys.stderr = streams
                 sys.argv = arguments
 
+                # Redirected streams and new log handlers would affect the next job.
                 self.is_spoiled |= bool(self._wrappers) or _identify_streams() != stream_identities
                 for log_handler in _find_new_log_handlers(log_handlers):
                     self.is_spoiled = True

@@ -142,7 +142,7 @@ def serve(parent: int) -> None:
     events = _Events(parent, orders)
 
     while not events.is_orphan:
-        # Wait until there is an order. Signals are ignored while no command is running.
+        # Wait until there is an order, which is item 1 of the result. Signals are ignored while no command is running.
         if not events.wait(None)[1]:
             continue
 
@@ -150,6 +150,7 @@ def serve(parent: int) -> None:
         order, outputs, _, _ = socket.recv_fds(orders, ORDER.size, 2)
         if len(order) < ORDER.size:
             return
+        # The second field of an order is the size of the command that follows.
         if size := ORDER.unpack(order)[1]:  # Otherwise it is a signal for a command that has already exited.
             data = bytearray()
             while len(data) < size:
@@ -187,7 +188,7 @@ def _run_order(data: bytearray, outputs: Sequence[int], events: _Events) -> byte
 
     os.chdir("/")  # Do not keep the command's file system busy.
     if pid:
-        exit_code, peak_memory = _finish(pid, events, False, outputs[1])
+        exit_code, peak_memory = _finish(pid, events, False, outputs[1])  # Not patient, and with the command's stderr.
     for descriptor in outputs:  # The worker process reads until now, even if the command has closed its output.
         os.close(descriptor)
 
@@ -266,10 +267,11 @@ def _finish(pid: int, events: _Events, patient: bool, stderr: int | None = None)
 
     With `patient`, SIGTERM is ignored. If a successful command has left processes running, write a note to `stderr`.
     """
+    # `exits` gets (wait status, peak memory) for each process that is reaped, by pid.
     exits: Ended = {}
     _wait(pid, events, exits, patient)
     if _HAS_PRCTL:
-        # The command has exited with status 0, but other children are still running.
+        # Note whether the command has exited with status 0 while other children are still running, and kill these.
         has_leftovers = pid in exits and exits[pid][0] == 0 and _reap_children(exits)
         kill_descendants(exits)
         if has_leftovers and stderr is not None:
@@ -313,6 +315,7 @@ def _wait(program: int, events: _Events, exits: Ended, patient: bool) -> None:
         _wait_patiently(program, events, exits)
         return
 
+    # Wait without a limit until SIGTERM or the command's exit sets a deadline. ASK passes on SIGTERM, but sets none.
     deadline_s: float | None = None
     while deadline_s is None or monotonic() < deadline_s:
         numbers = events.signals(None if deadline_s is None else max(0.0, deadline_s - monotonic()))

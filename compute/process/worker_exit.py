@@ -102,6 +102,7 @@ def close_files() -> None:
     ):
         try:
             with suppress(AttributeError, ValueError):  # The file is closed or detached, or has no descriptor.
+                # Close all HDF5 files. Of the others, close only regular files that are open for writing.
                 if type(file) is hdf5_class or (
                     file.writable() and file.fileno() > 2 and os.path.isfile(file.fileno())
                 ):

@@ -106,6 +106,7 @@ class Link:
         self._handle = handle
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         sockets = Sockets(self._context, int(silence_s * 1000), MESSAGE_MAX, keys)
+        # The 0 is the high-water mark, so there is no limit on the messages that wait to be sent.
         self._socket = sockets.open(zmq.DEALER if server_key else zmq.ROUTER, 0, endpoint, server_key)
 
         self._socket.set(zmq.LINGER, LINGER_MS)

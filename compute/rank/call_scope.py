@@ -88,6 +88,7 @@ class CallScope:
         """
         running = self._running
         ranks = self._ranks
+        # RECORDED marks a job that asks for a record. `start_recorded_call` returns None if there is nothing to record.
         if call.is_batch or RECORDED in running.headers:
             self._recorder = self._recorder or start_recorded_call(self.first)
             if self._recorder is not None:
@@ -106,6 +107,8 @@ class CallScope:
         if ranks is None:
             return call.args
 
+        # Note whether this rank sends results: in a batch if it has jobs, and in a collective job if it is the first
+        # rank.
         self._is_sent = bool(running.metadata) if call.is_batch else ranks.comm.Get_rank() == 0
         guard = ranks.guard(call.is_final())
         guard.__enter__()
@@ -126,6 +129,8 @@ class CallScope:
             if not self._has_begun:  # The call could not be loaded.
                 return False
             call = self._call
+            # Turn the function's exception, or a value that is not allowed, into the failure of the call's first job
+            # (index 0).
             try:
                 if error is not None or self._guard is not None:
                     self._leave_function(call, error)
@@ -179,7 +184,8 @@ class CallScope:
             mark_returned()
             return
 
-        # A call of a study must not have stopped early because the pool's time was ending.
+        # The call belongs to a study, which saves results for later runs. So it must not have stopped early because the
+        # pool's time was ending.
         for saved in running._saved or ():  # A call that has never asked for its job cannot have seen `ending`.
             saved.check_return(call.name)
         mark_returned()
@@ -255,6 +261,7 @@ class CallScope:
         call = self._call
         running = self._running
         origin = self._running.origin
+        # Check the number of results. The first argument is only the name for the error message.
         results = check_batch(task if call.package else call.name, self.value, len(indexes))
 
         self._store_record()

@@ -77,6 +77,8 @@ class CollectiveMember:
             is_silent = comm.Get_rank() != 0 and (not pool_option(name) or without_suffix(name) == BUNDLED)
             reporter = JobReporter(self._link.reports, frame.batch, is_silent)
             span = nullcontext() if self._tracing is None else self._tracing.member(job.headers)
+            # Load the arguments and the task, and make the call. Only the first rank gets a result: the others get
+            # `b""`.
             running = Running(calling.origin, (job,), reporter, frame.first, comm=comm, task=name)
             # A stub is a reference to a large body that is stored in the broker.
             body = _broadcast_body(carrier, calling.origin, job, bodies[0]) if is_stub(bodies[0]) else bodies[0]
@@ -91,7 +93,7 @@ class CollectiveMember:
         # Record the outcome, because a failure may have broken this process. `b""` counts as a successful result.
         self._world.failures.record_call(name, (job,), faults or [b""], self._world.failures.count)
         seconds = time.perf_counter() - started_s
-        # The supervisor fills in the times, because the clocks of the ranks' hosts may differ.
+        # The supervisor fills in the times (0, 0 and None here), because the clocks of the ranks' hosts may differ.
         payload = pack_results(results, faults, [Run(frame.first, 1, 0, 0, ALONE, None, *meter.read_usage())])
         self._world.end(frame._replace(kind=Kind.MEMBER_RESULT, seconds=seconds, payload=payload), bool(faults))
 

@@ -216,6 +216,7 @@ class ConcurrentRunner:
         """
         frame = job.frame
         failures = self._caller.failures
+        # Refuse the job silently if the process is about to be killed, or has already handed this job back.
         if (
             self._is_doomed()
             or (frame.chunk, job.job_index) >= self._stop_position
@@ -329,6 +330,7 @@ class ConcurrentRunner:
 
     def _judge_error(self, job: _Job, running: Running, error: BaseException, is_late: bool) -> Fault:
         """Return the failure of a coroutine that has raised `error`. `is_late` is true after its time limit."""
+        # Find out why the job has stopped. It is cancelled only if it has also reacted to that, or had failed already.
         has_failed = running.failure is not None  # The task had already raised, and was waiting for its running steps.
         is_stopped = has_failed or isinstance(error, asyncio.CancelledError | JobCancelled)
         is_cancelled = is_stopped and self._caller.is_cancelled(job.frame.batch, job.job_index)
@@ -361,6 +363,7 @@ class ConcurrentRunner:
         else:
             return
 
+        # Let the jobs that have already arrived finish, and accept none after them.
         self._close(self._latest_frame, self._latest_frame.first + self._latest_frame.size)
         if not self.is_spoiled:
             with outside_job_logs():
@@ -426,7 +429,8 @@ class _EndedJobs:
 
         # Sort by job index, so that the supervisor can report consecutive jobs to the broker together.
         ended.sort(key=lambda entry: (entry.job.frame.batch, entry.job.job_index))
-        # `run_s * is_stuck` is the run time of a job whose thread is stuck, and otherwise 0.
+        # Each job reports its share of the rank's time. `run_s * is_stuck` is the run time of a job whose thread is
+        # stuck, and otherwise 0.
         jobs = [
             EndedJob(job.frame.chunk, job.frame.batch, job.job_index, run_s / job.task.concurrency, run_s * is_stuck)
             for job, run_s, _, is_stuck, *_ in ended
@@ -460,6 +464,7 @@ def _runs_of(ended: list[_Ended]) -> BatchRuns:
         count = 1
         started_us = wall_us(started_s, now_s)
         if seconds >= MEASURED_S:
+            # A job with its own record has both its duration and its share of the rank's time (`charged_s`).
             run = Run(
                 job.job_index,
                 1,
@@ -480,6 +485,7 @@ def _runs_of(ended: list[_Ended]) -> BatchRuns:
                     break
                 count = count + 1
                 charged_s = charged_s + neighbor.charged_s
+            # Such jobs are recorded as if they had run in turn, for the sum of their shares.
             run = Run(job.job_index, count, started_us, int(1e6 * charged_s), IN_TURN)
         runs.append((batch, run))
         position += count

@@ -110,7 +110,8 @@ class CountedCalls:
         """
         intracomm = self._mpi.Intracomm
         spelling = method.__name__
-        # The variants for buffers are spelled differently from the base name, and use the second entry of ROOTS.
+        # The variants for buffers are spelled differently from the base name, and use the second entry of ROOTS (True
+        # is 1).
         root_position = ROOTS[name][spelling != name] if name in ROOTS else None
 
         @wraps(method)
@@ -118,7 +119,9 @@ class CountedCalls:
             """Count the call, add its weight to the balance, and make it."""
             if (use := self._use) is None or not comm:  # A freed or null communicator is false.
                 return method(comm, *args, **kwargs)
+            # Only the calls on the task's own communicator count as `collectives`.
             use.collectives += comm is self._comm
+            # The weights of all ranks cancel out if they all make the same call with the same root.
             if isinstance(comm, intracomm):
                 root = (
                     args[root_position]
@@ -154,6 +157,7 @@ class CountedCalls:
             if (use := self._use) is None:
                 return method(comm, *args, **kwargs)
 
+            # The peer may be passed by position or by name. PROC_NULL as the peer means that no message is transferred.
             if dest is not None and (args[dest] if dest < len(args) else kwargs.get("dest")) != null_rank:
                 self.balance += 1
             if source is not None and (args[source] if source < len(args) else kwargs.get("source")) != null_rank:

@@ -34,7 +34,8 @@ def has_unread_messages(mpi: Any, comm: Any, carrier: Any) -> bool:
     receives = [comm.Irecv(_NOTHING, rank, tag) for rank in ranks]
     for send in [comm.Issend(_NOTHING, rank, tag) for rank in ranks]:
         wait(send)
-    # Only after the first exchange is it certain that the markers of the other ranks have been delivered.
+    # Only after the first exchange is it certain that the markers of the other ranks have been delivered, so a finding
+    # counts only if a second exchange repeats it. `exchange` returns the flag of every rank.
     for _ in range(2):
         (unread_flags,) = exchange(carrier, not mpi.Request.Testall(receives) or comm.Iprobe())
         if not any(unread_flags):

@@ -71,6 +71,7 @@ class RecentFailures:
             # The call has succeeded, and all failures before it are already known to be harmless.
             return False
 
+        # List the failed jobs as (index, fault). A success proves that the failures before the call were harmless.
         faults = (
             [(index, outcome) for index, outcome in enumerate(outcomes) if isinstance(outcome, Fault)]
             if has_faults
@@ -82,6 +83,8 @@ class RecentFailures:
                 self._record_survival(task, start_count)
             for index, fault in faults:
                 if fault.is_of_task and fault.refused_names is None:  # A task that has not run breaks nothing.
+                    # The error of a whole call of several jobs names no job. A failure is a suspect only if the call
+                    # had no results.
                     failure = identify_failure(jobs[index], fault) if len(jobs) == len(outcomes) else None
                     self._entries.append(_FailureEntry(failure, not has_succeeded))
                     self.count += 1
@@ -135,6 +138,8 @@ class RecentFailures:
             if excused < self.count - len(self._entries):
                 # Some failures that need a check have already been forgotten.
                 return True
+            # Check each failure after the excused ones. A suspect is a failure whose call has returned no results at
+            # all.
             for number, (failure, is_suspect) in enumerate(self._list_between(excused, self.count), excused + 1):
                 if is_suspect and (task, failure) not in self._harmless:
                     if not _is_of_job(failure, queue, offset) or self._follows_other_job(task, number, queue, offset):
@@ -166,7 +171,7 @@ class RecentFailures:
     def refuse_concurrent(self, task: str, job: JobMetadata) -> bool:
         """Return whether the last attempt of a concurrent job has to wait, and if so, be in doubt about its task.
 
-        A job with a single attempt waits only while a last retry is waiting too.
+        A job with a single attempt waits only while a last retry (the last of several attempts) is waiting too.
         """
         with self._lock:
             if task not in self.doubts and (job.failures or self.doubts) and self.may_harm(task, job.queue, job.offset):
@@ -190,7 +195,7 @@ class RecentFailures:
                     self._excused[task] = self.count
                 if not self.may_harm(task):
                     del self.doubts[task]
-            # Jobs with a single attempt wait only while a last retry is waiting too.
+            # Jobs with a single attempt wait only while the last attempt of a retried job is waiting too.
             if not any(doubt.is_of_retry for doubt in self.doubts.values()):
                 self.doubts.clear()
             return len(self.doubts) < old_count

@@ -221,6 +221,7 @@ class Watcher:
 
         # The variables have the settings, the rank's thread counts, and the paths of the host files and the token.
         variables = {VARIABLE: pool.to_text()}
+        # Divide this host's cores among its ranks. MPICH gives their number, and otherwise each rank gets one core.
         threads = share_cores(os.environ, int(os.environ.get("MPI_LOCALNRANKS", os.cpu_count() or 1)))
         variables |= {name: value for name, value in threads.items() if name not in os.environ}
         for name, text in start.host_files.items():
