@@ -301,6 +301,7 @@ def _parse_destination(name: str, table: Any) -> Destination:
         raise InvalidArgument(f"[{section}] needs exactly one of email, webhook and command", "use a section for each")
     if destination.ca_file and not (destination.email or destination.webhook.startswith("https:")):
         raise InvalidArgument(f"{section}.ca_file is only for e-mail and for webhooks with https", "leave it out")
+    # Apart from these three, all keys are mail settings.
     if not destination.email and (mail_keys := sorted(table.keys() - {"webhook", "command", "ca_file"})):
         raise InvalidArgument(f"{section}.{mail_keys[0]} is only for e-mail", "leave it out")
     if bool(destination.user) != bool(destination.password_file):

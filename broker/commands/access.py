@@ -282,6 +282,7 @@ def add_key(state: State, entry: Entry, command: cmd.AddKey) -> Body:
     keys = {public_key: key for public_key, key in access.keys.items() if not _is_forgotten(key, now_ms)}
     expires_ms = command.expires_ms
     if command.kind == PASSWORD:
+        # Drop the user's old password and logins.
         keys = {public_key: key for public_key, key in keys.items() if key.user != user.id or key.kind == TOKEN}
     elif command.kind == LOGIN:
         # A login lasts for at most LOGIN_MS, which is also the default.
@@ -291,6 +292,7 @@ def add_key(state: State, entry: Entry, command: cmd.AddKey) -> Body:
     # The names of a user's tokens must be unique.
     user_keys = [key for key in keys.values() if key.user == user.id]
     same_name_tokens = [key for key in user_keys if (key.kind, key.name) == (TOKEN, command.name)]
+    # Only an expired token that another token issued does not block its name.
     if command.kind == TOKEN and not all(_is_expired_issued_token(key, now_ms) for key in same_name_tokens):
         raise AlreadyExists(
             f"{user.name} has a token {command.name!r} already", "choose another name, or revoke the existing token"

@@ -43,6 +43,7 @@ def take_over_saved_values(
             known_id = queue.message_ids.find(id)
             if known_id is None or (saved := find_leftover_values(queue, known_id.offset)) is None:
                 continue
+            # `run_at(...)[0]` is the record of who submitted the earlier job.
             submitter = queue.submitters.run_at(known_id.offset)[0].submitter
             if user_of(submitter) != user:
                 continue

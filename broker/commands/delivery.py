@@ -155,6 +155,7 @@ def take_from_lease(
 
     queue = state.queues.of(lease)
     count = sum([span.end - span.first for span in spans])
+    # A last argument of None means that the consumer has not worked on the messages.
     state.count_returned(lease, spans, runs if is_settled or runs else None)
     # Add the run time to the statistics of each kind of job. A kind is a task with its resource needs.
     if is_settled and (statistics := state.job_figures.get_for_update(queue, entry.index)) is not None:
@@ -163,6 +164,7 @@ def take_from_lease(
         if len(kind_names) == 1:
             statistics.count_run(kind_names[0], run_ms, count)
         else:
+            # `span[:2]` is (first, end).
             for kind_index, kind_count in lease.group.kinds.count([span[:2] for span in spans]).items():
                 statistics.count_run(kind_names[kind_index], run_ms, kind_count)
 

@@ -191,18 +191,23 @@ def end_orphans(state: State, entry: Entry, command: cmd.EndOrphans) -> Body:
 
     # An incarnation is a string that tells a queue from an earlier queue with the same name. If a new queue looks like
     # the deleted one, store an incarnation that no queue has, so that the parent counts as deleted from now on.
-    if command.parent not in state.queues.find_deleted_parents(properties := extent.properties or {}):
+    properties = extent.properties or {}
+    if command.parent not in state.queues.find_deleted_parents(properties):
         new_properties = {INCARNATIONS: (*properties.get(INCARNATIONS, ()), (command.parent, "deleted"))}
         queue.extents.replace(extent, new_extent := extent._replace(properties=properties | new_properties))
         state.children.remove(queue, extent)
         state.children.add(queue, new_extent)
 
-    # If the queue was deleted before protocol 6, the batch still counts its jobs as unfinished parents.
+    # If the queue was deleted before protocol 6, the batch still counts its jobs as unfinished parents. The count can
+    # be corrected only when no finished parents are waiting in `parent_ends` to be subtracted from it.
     if batch is not None and not state.parent_ends:
         # Count the parents that the batch still waits for in existing queues, and report all others as finished.
         still_awaited = 0
         for name_and_incarnation, ranges in parents_in(properties).items():
-            awaited = parent.dependents.awaited.values if (parent := state.queues.get(name_and_incarnation[0])) else {}
+            # `awaited` maps (range of parent jobs, waiting batch) to the number of those jobs that are unfinished, and
+            # to how many times the batch has listed that range.
+            parent = state.queues.get(name_and_incarnation[0])
+            awaited = parent.dependents.awaited.values if parent else {}
             still_awaited += sum(
                 [
                     awaited_range.unfinished * awaited_range.times

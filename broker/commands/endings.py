@@ -246,6 +246,7 @@ def drop_oldest(state: State, queue: Queue, count: int, size: int | None) -> Non
         end = min(extent.end, first + excess_messages) if excess_messages > 0 else extent.end
         if excess_messages <= 0 and queue.sizes.is_measured(first):
             # Only `max_bytes` is exceeded, so find the shortest range that frees `excess_bytes`.
+            # This is a binary search over the possible ends from `first + 1` on, by the size of [first, end).
             end = bisect_left(range(end), excess_bytes, first + 1, key=partial(queue.sizes.size, extent, first))
 
         # The oldest message is either in the pending set, or it is fresh, which means that it was never delivered.

@@ -49,17 +49,20 @@ def keep_array(state: State, entry: Entry, command: cmd.KeepArray) -> Body:
     if command.ended_ms is not None and queue.next:
         raise InvalidArgument(f"ended_ms is given, but {queue.name} has jobs", "import arrays before their jobs")
 
-    # With a very short `result_ttl`, the array may have expired between two requests.
+    # Start a new array unless `id` names an array of this user. With a very short `result_ttl`, that array may have
+    # expired between two requests.
     if (existing := arrays.get(id)) is None or existing.user != user:
         id = entry.index
         if command.ended_ms is None:
-            # If the user already has an array with exactly these jobs, reuse it.
+            # If the user already has an array with exactly these jobs, reuse it. It must be among the arrays of the
+            # first job. `[:2]` selects an array's user and jobs.
             for other_id in next(arrays.along(*jobs[0])).ids:
                 if arrays[other_id][:2] == (user, jobs):
                     _set_dead_limit(state, queue, other_id, command.max_dead)
                     return {"array": other_id}
 
-    if command.ended_ms is None:  # The exporting broker has applied the limits already.
+    # Enforce the limits on overlapping arrays. For an imported array, the exporting broker has done that already.
+    if command.ended_ms is None:
         parts = [*islice((part for job_range in jobs for part in arrays.along(*job_range)), RANGES_MAX + 1)]
         # Find the parts that are already in the maximum number of arrays. At least one of those arrays must have
         # finished.
@@ -69,6 +72,7 @@ def keep_array(state: State, entry: Entry, command: cmd.KeepArray) -> Body:
 
     if command.ended_ms:
         # Convert the wall-clock time to the broker's log time. An array that has ended has no unfinished jobs.
+        # The time must be at least 1 and must not be in the future.
         ended_ms = min(state.stamp_ms, max(1, command.ended_ms - state.clock.offset_ms))
         arrays.add(id, user, jobs, ended_ms, lambda first, end: 0)
     else:

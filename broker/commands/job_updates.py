@@ -35,8 +35,8 @@ from .endings import holder_of, record_runs
 def progress(state: State, entry: Entry, command: cmd.Progress) -> Body:
     """Mark a leased job as running, and record its run so far and its progress, if the command has them."""
     queue = _mark_running(state, entry, command.lease, command.offset)
+    # `split` returns the leased messages inside and outside of the range, so `parts[0]` holds just this job.
     if command.runs and (parts := (lease := state.leases[command.lease]).split(((command.offset, 1),))):
-        # `parts[0]` holds just this job.
         record_runs(queue, parts[0], command.runs, holder_of(state, lease), state.stamp_ms)
     if command.progress is None:
         return {}
@@ -216,17 +216,19 @@ def forget_jobs(state: State, entry: Entry, command: cmd.ForgetJobs) -> Body:
         state.touched_queues.add(queue.id)
         needed = RangeSet((start, start + count) for start, count in command.held)
         # Within [first, end), replace the retained jobs with the needed jobs that have an outcome.
-        for jobs in [*retained_jobs.within(first, end)]:
-            retained_jobs.cut(*jobs)
-        for jobs in (
-            jobs for outcome in outcomes for jobs in needed.within(outcome.first, outcome.first + outcome.count)
+        for job_range in [*retained_jobs.within(first, end)]:
+            retained_jobs.cut(*job_range)
+        for job_range in (
+            job_range
+            for outcome in outcomes
+            for job_range in needed.within(outcome.first, outcome.first + outcome.count)
         ):
-            retained_jobs.add(*jobs)
+            retained_jobs.add(*job_range)
         # Forget only the outcomes that are not needed.
         outcomes = [
-            outcome.part(*jobs)
+            outcome.part(*job_range)
             for outcome in outcomes
-            for jobs in needed.gaps(outcome.first, outcome.first + outcome.count)
+            for job_range in needed.gaps(outcome.first, outcome.first + outcome.count)
         ]
         body["held"] = body["forgotten"] - sum([outcome.count for outcome in outcomes])
 

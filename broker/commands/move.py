@@ -131,27 +131,28 @@ def _headers_for(target: Queue, headers: dict[str, Any] | None, shift: int, is_f
 
 
 def _record_retry(
-    state: State, letters: Extent, first: int, end: int, target: Queue, new_offset: int, is_fresh: bool
+    state: State, letter_extent: Extent, first: int, end: int, target: Queue, new_offset: int, is_fresh: bool
 ) -> None:
     """Record that the dead letters [first, end) are retried as new jobs in `target`, starting at offset `new_offset`.
 
     The retry is stored in the records of the original dead jobs. If `target` is their original queue and `is_fresh` is
-    false, the new jobs inherit the dead jobs' saved values. `letters` is the extent that holds the dead letters.
+    false, the new jobs inherit the dead jobs' saved values. `letter_extent` holds the dead letters.
     """
-    headers = letters.extra_headers or {}
+    headers = letter_extent.extra_headers or {}
     origin_queue = state.queues.get(headers.get(ORIGIN_QUEUE, ""))
     if origin_queue is None or origin_queue.kind != QUEUE:
         return
 
     # The offset of the first dead job in its original queue. Adding `new_offset - origin_offset` to the offset of a
     # dead job gives the offset of its new job.
-    origin_offset = headers[ORIGIN_OFFSET] + first - letters.first
+    origin_offset = headers[ORIGIN_OFFSET] + first - letter_extent.first
     for outcome in origin_queue.outcomes.between(origin_offset):
         start = max(origin_offset, outcome.first)
         stop = min(origin_offset + end - first, outcome.first + outcome.count)
         if start >= stop:
             return
         # The dead letters may come from a deleted queue with the same name, in which case they belong to other jobs.
+        # The test checks that the outcome names exactly these offsets in the dead-letter queue.
         if outcome.dead_offset >= 0 and outcome.dead_offset - outcome.first == first - origin_offset:
             # If `inherited` is a dictionary, `with_retry` moves the saved values into it, keyed by the dead job's
             # offset.

@@ -228,6 +228,7 @@ def add_to_pending(state: State, queue: Queue, span: Span, properties: dict[str,
     if not (priority or after or expires_ms or attempt or any(due_times)):
         return
 
+    # A batch that has to wait for its parents gets its real due time when they have finished.
     if after is not None and wait_for_parents(state, queue, first, end - first, after, properties, due_times[0]):
         due_times = [AWAITING_PARENTS] * (end - first)
     group = queue.groups[""]

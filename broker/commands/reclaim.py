@@ -51,7 +51,8 @@ def _restore(state: State, entry: Entry, queue: Queue, command: cmd.Reclaim) -> 
         if span.attempt > 1
         for offset in range(span.first, span.end)
     }
-    state.work += len(newer_leases) + (len(state.leases) >> 4)  # Charge the cost of this scan.
+    # Charge the cost of this scan: one unit of work per redelivered job, and one per 16 leases.
+    state.work += len(newer_leases) + (len(state.leases) >> 4)
 
     # Take back the jobs whose attempts since the original delivery have all expired with this consumer.
     for first, count, attempt, failures in command.jobs:
@@ -71,7 +72,7 @@ def _restore(state: State, entry: Entry, queue: Queue, command: cmd.Reclaim) -> 
         if group.suspects is not None:
             group.suspects.forget(span.first, span.end)
         state.emit("job.leased", queue.name, span.first, span.end - span.first, attempt=span.attempt)
-    group.suspects = group.suspects or None
+    group.suspects = group.suspects or None  # Drop the set if it is now empty.
     group.pending.shares = None  # Discard the index for fair delivery, so that it is rebuilt.
 
     ends_ms = entry.stamp_ms + command.lease_ms
@@ -89,6 +90,7 @@ def _find_last_expired_attempt(record: JobRecord | None, session: Session, attem
     is_same_consumer = all(
         (failure.how, failure.owner) == (EXPIRED, session.client[:OWNER_MAX]) for failure in failures
     )
+    # The length shows whether an attempt is missing from the record.
     return max(attempts) if failures and is_same_consumer and len(attempts) == max(attempts) - attempt + 1 else 0
 
 
@@ -104,6 +106,7 @@ def _take_back_jobs(
     offset = offsets.start
     while offset < offsets.stop:
         state.work += RANGE_WORK
+        # The job is in the range `waiting` of the pending set, or in the range `leased` of `lease`, or in neither.
         waiting = pending.at(offset)
         (lease, leased) = newer_leases.get(offset, (None, None))
         # Handle the rest of the waiting or leased range at once. If the job is in neither, skip just this offset.

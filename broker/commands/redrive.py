@@ -179,9 +179,10 @@ def _submit_again(state: State, queue: Queue, letters: list[DeadLetters], is_fre
     for dead_queue, first, end, origin in letters:
         new_offset = hand_over(state, dead_queue, queue, first, end, is_fresh)
         # Extend the previous range if both the dead jobs and the new jobs directly follow it.
-        previous = retried[-1] if retried else [0, 0, 0]
-        if previous[1] and (previous[0] + previous[1], previous[2] + previous[1]) == (origin, new_offset):
-            previous[1] += end - first
+        last_range = retried[-1] if retried else [0, 0, 0]
+        # `last_range[1]` is the count, which is 0 only if there is no previous range.
+        if last_range[1] and (last_range[0] + last_range[1], last_range[2] + last_range[1]) == (origin, new_offset):
+            last_range[1] += end - first
         else:
             retried.append([origin, end - first, new_offset])
 

@@ -28,11 +28,13 @@ def replace(state: State, entry: Entry, command: cmd.Replace) -> Body:
 
     # Run all checks before changing anything. The id is left out of `publish.check`, because it may be in use.
     old_offset = _find_unfinished_holder(queue, id)
+    # `run_at(...)[0]` is the record of who submitted the old job.
     if old_offset is not None and user_of(queue.submitters.run_at(old_offset)[0].submitter) != user:
         raise AlreadyExists(f"the id {id!r} belongs to a job of another user", "give another id")
     is_waiting = old_offset is not None and any(waiting_ranges(state, queue, old_offset, old_offset + 1))
     publish.check(state, queue, {**properties, "ids": ()})
     queue.groups[""].check_kinds(queue.next, job.kinds, user, state.protocol)
+    # Replacing a waiting job does not increase the number of messages.
     check_room(queue, 0 if is_waiting else 1, job.size, may_exceed=True)
 
     # The new job waits for the leased job with the same id. If a waiting job is replaced, the new job waits for the job

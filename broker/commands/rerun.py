@@ -36,9 +36,11 @@ def rerun(state: State, entry: Entry, command: cmd.Rerun) -> Body:
     headers = None
     if dead_letter is not None:
         extent = dead_letter.queue.extents.at(dead_letter.first)
+        # The copy of a dead job gets the same headers as after an ordinary retry.
         headers = (
             headers_of_retried(extent.extra_headers or {}, dead_letter.first - extent.first, command.fresh) or None
         )
+    # `run_at(...)[0]` is the record of who submitted the first old job.
     submitter = queue.submitters.run_at(first)[0].submitter
     new_offset = publish.append(state, entry, batch, None, headers, submitter)["offset"]
 

@@ -89,11 +89,15 @@ def restore(state: State, entry: Entry, command: cmd.Restore) -> Body:
         _check_messages(state, queue, message_part)
     _check_groups(queue, command, groups)
 
-    # Older protocol versions send no details, or no incarnation. An incarnation is a string that tells a queue from an
-    # earlier queue with the same name.
+    # Unpack the details: the measurements (`runs`) of finished jobs, the earlier attempts of each job record, the
+    # properties that are only stored, and the acked ranges. The last item is the queue's incarnation, a string that
+    # tells it from an earlier queue with the same name. Older protocol versions send no details, or no incarnation.
     runs, attempts, stored_properties, acked, *incarnation = command.details or ((),) * 4
-    if not command.first:  # Adopt the exported queue's incarnation, because imported jobs and replies refer to it.
+    # In the first part of an import, adopt the exported queue's incarnation, because imported jobs and replies refer to
+    # it.
+    if not command.first:
         queue.incarnation = incarnation[0] if incarnation else ""
+    # Index the properties and the attempts by their first offset.
     stored_properties = dict(stored_properties)
     attempts = {first: attempt_details for first, *attempt_details in attempts}
 
@@ -114,6 +118,7 @@ def restore(state: State, entry: Entry, command: cmd.Restore) -> Body:
     for first, count in acked:
         queue.outcomes.record_acked(first, first + count)
 
+    # `starts[-1]` is the index after the last body, where the saved values begin.
     values = unpack_payload(entry.payload)[0][starts[-1] :] if command.saved else []
     for (offset, name), value in zip(command.saved, values, strict=True):
         state.save_value(queue, SavedValues(offset, (name,)), name, value)
@@ -164,7 +169,7 @@ def _check_parts(queue: Queue, command: cmd.Restore, parts: list[Part]) -> None:
             "messages were published to it in the meantime: delete it, and restart the import",
         )
 
-    # Only topics have groups, and only queues have data about jobs.
+    # Only topics have groups, and only queues have data about jobs. All details but the fifth are about jobs.
     job_data = command.ended, command.records, command.saved, command.ids, *command.details[:4]
     if queue.kind == QUEUE and command.groups:
         raise InvalidArgument(f"{queue.name} is a queue and has no groups", "leave groups out")
@@ -181,6 +186,7 @@ def _check_parts(queue: Queue, command: cmd.Restore, parts: list[Part]) -> None:
         if queue.kind != QUEUE and part.first > next_offset and next_offset > 0:
             raise InvalidArgument(f"{queue.name} is a topic and lacks offset {next_offset}", "a topic has no gaps")
         next_offset = part.first + part.count
+    # `end` must not lie before the end of the last part. In a topic that has messages, it must not lie after it either.
     if next_offset > command.end or (queue.kind != QUEUE and command.end > next_offset and next_offset > 0):
         raise InvalidArgument(
             f"end is {command.end}, and the messages end at {next_offset}", "end must match the last message"
@@ -272,9 +278,12 @@ def _add_messages(
     end = part.first + part.count
     properties = part.properties or {}
     stored_properties = extra_properties | publish.select_stored_properties(properties, state)
+    # NEVER means that the messages have no TTL.
     expires_ms = translator.expires_ms(part.expires_ms)
+    # Merging again lets the extra properties win, because a waiting job may also have parents in a deleted queue. Older
+    # protocol versions keep the precedence above.
     if state.protocol >= LONG_LIFE_PROTOCOL:
-        stored_properties |= extra_properties  # A waiting job may also have parents in a deleted queue.
+        stored_properties |= extra_properties
     if expires_ms != NEVER:
         stored_properties["expires_ms"] = expires_ms
 
@@ -283,13 +292,16 @@ def _add_messages(
     extent = Extent(
         first, part.count, *bodies, part.size, stamp_ms, is_headerless, headers, stored_properties or None, part.keys
     )
-    # A dead letter of a topic must point to the same place in the log as its original message.
+    # Only a dead letter of a topic has the header ORIGIN_GROUP. It must point to the same place in the log as its
+    # original message.
     if ORIGIN_GROUP in part.headers and (location := _locate_in_topic(state, part)) is not None:
         extent = extent._replace(**location)
 
+    # An unknown user becomes the user id 0.
     state.append(queue, extent, submitter_of(part.submitter, translator.users.get(part.user, 0)), part.kinds)
     if queue.kind == QUEUE:
         publish.add_to_pending(state, queue, Span(first, end, part.attempt, part.failures), properties, expires_ms)
+        # The messages were delivered before the export.
         if part.attempt:
             _claim_keys(queue, queue.groups[""], first, end)
 
@@ -334,12 +346,15 @@ def _add_outcome(
     """
     submitter = submitter_of(part.submitter, translator.users.get(part.user, 0))
     kind = JobKind(part.task).text
+    # Submitters are stored once for each series of jobs with the same submitter and kind, so start a series if they
+    # change.
     if (submitter, kind) != queue.submitters.latest:
         queue.submitters.begin_run(part.first, submitter, kind)
 
     # A status of None means that only the submitter is known. In an outcome, a `start` of -1 means no result or error.
     if part.status is not None:
         outcome = Outcome(
+            # The fifth field says whether every job has its own body, which is true for results.
             part.first, part.count, state.applied, start if part.bodies else -1, part.status == JobStatus.DONE,
             part.status, part.reason, part.attempt, part.failures, translator.stamp_ms(part.ended_ms), part.dead_offset,
             translator.stamp_ms(part.submitted_ms), translator.stamp_ms(part.leased_ms), part.owner,
@@ -363,8 +378,8 @@ def _add_record(
     a value. `runs` has the measurements of earlier attempts, and `holders` has the attempt and the consumer of each
     run.
     """
-    first, count, failures, error, progress, lines, dropped, again, start, saved, interruptions = fields
-    # `progress` is (fraction, text, time), `start` is (attempt, time), and `saved` is (first offset, names).
+    first, count, failures, error, progress, lines, dropped, again, started, saved, interruptions = fields
+    # `progress` is (fraction, text, time), `started` is (attempt, time), and `saved` is (first offset, names).
     record = JobRecord(
         first, first + count,
         tuple([
@@ -372,13 +387,14 @@ def _add_record(
             for at_ms, since_ms, *details in failures
         ]),
         error, None if progress is None else (*progress[:2], translator.stamp_ms(progress[2])), lines, dropped, again,
-        None if start is None else (start[0], translator.stamp_ms(start[1])),
+        None if started is None else (started[0], translator.stamp_ms(started[1])),
         None if saved is None else SavedValues(saved[0], saved[1], translator.stamp_ms(saved_ms)), interruptions,
         tuple([
             StoredRun(attempt, owner, run, translator.stamp_ms(open_ms), saved_us)
             for run, (attempt, owner, open_ms, saved_us) in zip(runs, holders, strict=True)
         ]),
     )  # fmt: skip
+    # Replace whatever records these jobs have.
     queue.job_records.change(first, first + count, lambda part: record._replace(first=part.first, end=part.end))
 
 
@@ -388,6 +404,7 @@ def _add_group(topic: Queue, stored: cmd.StoredGroup, translator: _Translator) -
     group.user = translator.users.get(stored.user, 0)
     position = stored.next
     # Give the finished ranges the same form as the attempted ranges, so that both can be handled in offset order.
+    # That form is (first, count, attempt, failures, due time).
     done = [(first, count, 0, 0, DONE) for first, count in stored.done]
     for first, count, attempt, failures, due_ms in sorted([*done, *stored.tried]):
         # The group's cursor is about to move past these undelivered messages, so make them pending or they would be

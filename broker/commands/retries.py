@@ -68,8 +68,10 @@ def is_isolated(queue: Queue, group: Group, piece: Piece) -> bool:
     deaths = 0 if group.suspects is None else group.suspects.deaths(span.first, span.end)
     if deaths < ISOLATED_MIN:
         return False
+    # Add the retry options of the first job's task to the properties.
     _, properties = next(_split_by_task(queue, span, extent.properties or NO_PROPERTIES))
     max_failures = retry_policy(queue.options, properties).max_failures
+    # The count of crashes stops at DEATHS_MAX, so that count isolates a message whatever `max_failures` is.
     return deaths == DEATHS_MAX or (max_failures is not None and deaths >= max_failures - 1)
 
 

@@ -134,6 +134,7 @@ def fail_leases(state: State, session: Session | None, leases: list[Lease], caus
     """
     # Find the groups in which the session has several leases now, because the loop below ends the leases.
     groups_with_several_leases = set() if session is None else _find_groups_with_several_leases(state, session, leases)
+    # A lease is "guilty" if it holds a single message that is to blame for the loss of the consumer.
     guilty_flags = [
         lease.group not in groups_with_several_leases and _is_guilty(state, session, lease) for lease in leases
     ]
@@ -151,6 +152,7 @@ def fail_leases(state: State, session: Session | None, leases: list[Lease], caus
             if group.suspects is not None:
                 (span,) = spans
                 spans = [span._replace(failures=max(span.failures, group.suspects.deaths(span.first, span.end)))]
+            # None means that the usual retry delay applies.
             fail(state, queue, group, spans, None, FailureReason(describe_loss(cause), EXPIRED, holder, cause))
             continue
 
@@ -190,6 +192,7 @@ def _is_guilty(state: State, session: Session | None, lease: Lease) -> bool:
     # A client that has gone silent may have held other messages whose leases have already expired.
     if session is None or (session.leased == 1 and not session.is_silent):
         return True
+    # The lease has one message, so `pieces_of` returns exactly one item.
     return is_isolated(state.queues.of(lease), lease.group, *pieces_of(state, lease))
 
 

@@ -193,6 +193,7 @@ class StateMachine:
                 answer = Answer("ok", HANDLERS[type(entry.command)](state, entry, entry.command))
                 if state.stopping:  # The command has brought job arrays to their limit of dead jobs.
                     job_arrays.stop_arrays(state)
+                # The entry may also carry large values, an idempotency key or an audit record (`act`).
                 if entry.values or entry.once or entry.act is not None:
                     _store_extras(state, entry, answer)
             # If dependent jobs were already waiting to be released or cancelled, leave them all to later

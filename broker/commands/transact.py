@@ -109,6 +109,7 @@ def _plan_writes(
     for increment in (cmd.Add(*fields) for fields in command.adds):
         table, stored, live_row = _check_row_version(state, increment.table, increment.key, None)
         sums.append(_compute_sum(increment, live_row))
+        # The final 0 means that the row is not bound to a lease.
         row = _make_row(entry, msgpack.packb(sums[-1]), live_row, table.options.ttl_ms, 0)
         if live_row is not None:
             # An increment keeps the expiry time and the lease of an existing row.
@@ -184,6 +185,7 @@ def _check_tables(writes: list[Write]) -> None:
         if table.options.max_rows is None and table.options.max_bytes is None:
             continue
         _, count, size = growth.get(table.name, (table, 0, 0))
+        # A write adds a row (+1), replaces one (0) or deletes one (-1).
         count += (row is not None) - (old_row is not None)
         size += (0 if row is None else size_of(key, row.value)) - (
             0 if old_row is None else size_of(key, old_row.value)

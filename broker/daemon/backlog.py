@@ -109,6 +109,7 @@ class Backlog:
         active_fds = self._traffic.poll_changed(len(self._arrivals) + 1)
         now_s = time.monotonic()
         if now_s >= self.next_full_check_s:
+            # Allow one millisecond per connection between two full checks, but at least ALL_MS.
             self.next_full_check_s = now_s + max(ALL_MS, len(self._arrivals)) / 1000
             if (cpu_time_s := time.process_time()) - self._cpu_time_s >= BUSY_S:
                 self._cpu_time_s = cpu_time_s
@@ -122,6 +123,7 @@ class Backlog:
 
         # Some estimates may be outdated, so update all of them before choosing a connection.
         self._bytes = {fd: arrival.backlog_bytes() for fd, arrival in self._arrivals.items()}
+        # Consider only the connections below `number_limit`. If they alone exceed the limit, choose the largest.
         sizes = {
             self._arrivals[fd]: size for fd, size in self._bytes.items() if self._arrivals[fd].number < number_limit
         }

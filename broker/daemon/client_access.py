@@ -69,9 +69,9 @@ class ClientAccess:
         state = self._node.context.state
 
         if not self._knows_all_keys:
-            # A replica may still lack the newest user keys and refuse a client. That is harmless, because clients try
-            # all nodes and the primary has the keys.
-            # The primary is 0 while it is unknown, so the second test means that another node is the primary.
+            # The keys are complete enough once this node has committed an entry as the primary, or knows that another
+            # node is the primary (`raft.primary` is 0 while that is unknown). A replica may still lack the newest keys
+            # and refuse a client. That is harmless, because clients try all nodes and the primary has the keys.
             self._knows_all_keys = raft.has_committed or raft.primary not in (0, raft.node)
 
         needs_first_user = not state.access.realm and self._first_user_command is not None and raft.has_committed
@@ -93,6 +93,7 @@ class ClientAccess:
             self._on_users_changed(state.access)
             self._files.write(ADDRESS_FILE, f"{Address(state.access.realm, nodes, raft.member_history[-1][0])}\n")
 
+        # Update the set of the nodes' own keys.
         old_node_keys = {*node.surroundings.node_keys}
         node_keys = {raw(key) for key in (self._public_key, *nodes.values()) if key}
         node.surroundings.node_keys.clear()
@@ -121,10 +122,11 @@ class ClientAccess:
         passwords = {public for public, key in access.keys.items() if (key.kind, key.user) == (PASSWORD, ADMIN_ID)}
         command = self._first_user_command
         self._first_user_command = None
-        # Another node may have created the initial admin user first, with a different password.
         had_proposed = self._has_proposed
         self._node.first_user = None
 
+        # The password is obsolete if one of its keys is gone, or if another node has created the first user before this
+        # one, with a different realm and password.
         is_password_obsolete = self._passwords - passwords or (
             had_proposed and command is not None and access.realm != command.realm
         )

@@ -308,6 +308,7 @@ class ClientSocket:
             if is_full or self._is_drained:
                 break
 
+        # If it was the turn of the new requests to go first, add postponed requests now.
         if self._reads_new_first and flow.lines and size < bytes_max:
             received += flow.take(messages_max, bytes_max - size)
         return received
@@ -416,6 +417,7 @@ class ClientSocket:
                 lost.append(name)
 
             # Estimate the bytes on the wire, so that flow control can pause a client that does not read its replies.
+            # The estimate allows for the encryption of four frames.
             connection.sent_bytes += HEADERS_BYTES + 4 * connection.seal_bytes + size
             if connection.sent_bytes > connection.allowed_bytes:
                 self.flow.check(connection)

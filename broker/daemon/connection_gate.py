@@ -207,17 +207,19 @@ class ConnectionGate:
                     self._on_monitor_event(event)
 
                 # Answer the new requests, those that were waiting for the keys, and the delayed requests that are due.
-                # The items of `_delayed_requests` and `revoked` start with their due time.
                 if self._undecided:
                     requests = [*self._undecided, *requests]
                     self._undecided.clear()
                 for request in requests:
                     self._admit(request)
+                # The items of `_delayed_requests` are (due time, number, request).
                 while self._delayed_requests and time.monotonic() >= self._delayed_requests[0][0]:
                     self._admit(heappop(self._delayed_requests)[-1], has_waited=True)
+                # Close the revoked connections that are due. The items are (due time, socket).
                 while self.revoked and time.monotonic() >= self.revoked[0][0]:
                     self.close_connection(self.revoked.popleft()[1], "its key was revoked, or its client was kicked")
 
+                # Enforce the limits on connections that have not sent a hello, and on unread requests.
                 if self._ungreeted:
                     self._check_ungreeted(number_limit)
                 if self._backlog.fileno() in ready or time.monotonic() >= self._backlog.next_full_check_s:
@@ -244,6 +246,7 @@ class ConnectionGate:
         poller.register(backlog.fileno(), 0 if is_resting else zmq.POLLIN)
         # This short timeout also serves delayed authentication requests, whose connections have not sent a hello yet.
         if self._ungreeted or self.revoked:
+            # Poll less often if there are many connections to check: one more interval for every 20.
             return dict(poller.poll(POLL_INTERVAL_MS * (1 + len(self._ungreeted) // 20)))
         # Wake up for the next backlog check. Without connections, there is no timeout.
         until_s = backlog.next_check_s if is_resting else backlog.next_full_check_s
@@ -277,8 +280,9 @@ class ConnectionGate:
         # mechanism and credentials. The reply repeats the first four.
         *envelope, _, address, _, _ = request[:8]
         key = request[8] if request[8:] else NO_KEY  # With CURVE, the only credential is the public key.
-        # A private broker has no users, but may have guests. A guest has a key that is listed in `guests`, or connects
-        # to the read-only endpoint, whose domain is READERS. The guest's role is appended to the key.
+        # A broker without users (`keys` is None) may have guests. A guest has a key that is listed in `guests`, or
+        # connects to the read-only endpoint, whose domain (`request[4]`) is READERS. The guest's role, which is READERS
+        # or empty for full access, is appended to the key.
         if self.keys is None and (key or request[4] == READERS):
             if (role := self.guests.get(key) if key else READERS) is None:
                 self._refuse(request, BAD_KEY, f"a client at {address.decode()}", "its key is not of this run")
@@ -318,6 +322,7 @@ class ConnectionGate:
                 )
                 return False
             if wait_s:
+                # The number keeps requests with the same due time in order.
                 heappush(self._delayed_requests, (now_s + wait_s, next(self._numbers), request))
                 return False
 

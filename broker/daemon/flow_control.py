@@ -114,6 +114,7 @@ class FlowControl:
 
         This asks the kernel how much has been delivered, and updates the connection's byte counts and `progress_s`.
         """
+        # `acked` is the total that the client has received, and `queued` is what still waits in the kernel.
         send_counters = acked, queued = connection.arrival.socket.count_outgoing_bytes()
         # Everything was delivered. Correct `sent_bytes`, which assumes the largest possible frame headers.
         if not queued:
@@ -158,6 +159,7 @@ class FlowControl:
         if not connection.is_served:
             return
         connection.arrival.held_bytes += _size_of(frames)
+        # The connection is neither paused nor rate-limited, so the request only has to wait for the earlier ones.
         if connection.name not in self.held_connections:
             connection.line.append(frames)
             return

@@ -314,6 +314,7 @@ class Daemon:
     def _between_turns(self, now_ms: int) -> None:
         """Do the work that is not part of a turn: logging, periodic flushes and checks, cleanup, and signals."""
         if self.peer_io is not None:
+            # While a new cluster is being founded, the log also says which nodes have not answered yet.
             awaited = self.peer_io.awaited if self.peer_io.founders else ()
             self._cluster_log.log_changes(now_ms, self.node.surroundings.connected, awaited)
         if self.store.durability == "interval" and now_ms >= self._flush_ms:

@@ -129,6 +129,7 @@ class PeerIo:
 
         peer_messages: list[RaftMessage] = []
         for message in self.transport.receive(now_ms):
+            # Keep the newest list of members that a known node has sent.
             if isinstance(message, MemberList):
                 if message.index > self._reported_index and message.sender in self.transport.addresses:
                     self._reported_members = unpack_members(message)
@@ -153,9 +154,11 @@ class PeerIo:
 
         lost = self.transport.take_lost()
         self._new_bytes += self.transport.received_bytes
+        # Check the disk space periodically, and earlier if much data has arrived or the data may not fit.
         if now_ms >= self._room_ms or self._new_bytes > min(LARGE_BYTES, self.disks.local_report.room_bytes):
             self._check_disk_space(now_ms)
 
+        # Discard everything while this node is starting. In a new cluster, it must not start an election either.
         if self.awaited:
             if self.founders:
                 self.node.raft.postpone_election(now_ms)
@@ -244,11 +247,13 @@ class PeerIo:
         In a new cluster, all nodes must confirm it. Otherwise the wait also ends after a fixed number of attempts.
         """
         self.awaited -= self.disks.confirmed_by
+        # `founders` is not empty only while a new cluster is being formed.
         if self.founders and not self.awaited:
             self.founders.clear()
             self.disks.founders = 0
             self.disks.admit()
             logger.info("all nodes of the new cluster have met")
+        # Count one attempt each time that a greeting is due.
         elif not self.founders and now_ms >= self._greet_ms:
             if self._greetings_left:
                 self._greetings_left -= 1
@@ -276,6 +281,7 @@ class PeerIo:
         self.transport.send(turn.peer_messages)
         self._follow_members()
 
+        # Usually there is no snapshot or repair to work on.
         if not (
             self._snapshot_messages
             or self._repair_messages
@@ -328,11 +334,12 @@ class PeerIo:
         raft = self.node.raft
         state = self.node.context.state
         transport = self.transport
-        change = raft.member_history[-1]  # The latest change, as (log index, members).
-        is_final = change[0] <= min(raft.log.commit, state.applied)
-        if self._synced_members == (change, is_final, self._reported_index):
+        latest_change = raft.member_history[-1]  # The latest change, as (log index, members).
+        is_final = latest_change[0] <= min(raft.log.commit, state.applied)
+        # Do nothing if these inputs are the same as in the last call.
+        if self._synced_members == (latest_change, is_final, self._reported_index):
             return
-        self._synced_members = change, is_final, self._reported_index
+        self._synced_members = latest_change, is_final, self._reported_index
 
         # Disconnect the removed nodes, once the change is committed and applied.
         addresses = state.addresses | raft.addresses
@@ -348,7 +355,7 @@ class PeerIo:
         current_members = {node: addresses.get(node, NO_ADDRESS) for node in members}
         # Other nodes have reported a newer member list than this node's log has. Use it, because it may include the
         # primary.
-        if self._reported_index > change[0]:
+        if self._reported_index > latest_change[0]:
             current_members = self._reported_members
         # Connect to new members, after dropping any other node that had the same address.
         for node in find_superseded_peers(transport.addresses, current_members, current_members):

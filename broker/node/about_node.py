@@ -105,6 +105,7 @@ class AboutNode:
         surroundings = self.surroundings
         if primary and primary != self.raft.node:  # `primary` is 0 if no primary is known.
             primary_endpoint = self._client_of(primary)
+            # A client needs the primary's public key only if the broker has users, which is when it has a realm.
             primary_key = (
                 nodes_for_clients(self.raft, state, surroundings.node_info).get(primary_endpoint or "", "")
                 if state.access.realm
@@ -146,6 +147,7 @@ class AboutNode:
         counters = {**vars(context.counters), "internal_errors": context.errors.count}
         activity = {"refuses_results": context.refuses_results, "thinning": self._is_thinning()}
         # The durations of the slow disk commits of the last minute.
+        # `latest_slow` and `commit_times` are popped from the counters, because the reply has them in another form.
         slow_commits_ms = [
             round(ms) for at_ms, ms in counters.pop("latest_slow") if abs(context.wall_ms - at_ms) < 60_000
         ]

@@ -151,12 +151,13 @@ class Applier:
         figures = state.job_figures
         # Reset the state in place, but keep the job statistics. They must not count the replayed entries again.
         state.__init__(state.rows.disk)  # type: ignore[misc]
-        state.job_figures, figures.after = figures, max(figures.after, end)
+        state.job_figures, figures.after = figures, max(figures.after, end)  # Only entries above `after` are counted.
 
         try:
             saved = self._disk.read_saved_state()
             checkpoint.restore(self.state_machine, saved.meta, saved.queues, saved.sessions)
             state.addresses = self._with_configured(state.addresses, state.applied)
+            # Find the entries to skip: those that this node has given up, and those that a `SkipEntries` command names.
             skipped = self._given_up | {
                 index for entry in self._read_unapplied(final_index) for index in _get_skipped_indexes(entry)
             }

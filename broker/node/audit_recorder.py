@@ -102,6 +102,7 @@ class AuditRecorder:
             if name not in CONTENTS and value not in (None, {}) and (name not in defaults or value != defaults[name])
         }
 
+        # Add who owns a removed key, the fingerprint of a key, and who is behind a kicked session.
         access = self._context.state.access
         sessions = self._context.state.sessions
         if op == "key_remove" and (key := access.keys.get(args.get("public", b""))) is not None:

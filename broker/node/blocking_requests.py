@@ -137,6 +137,7 @@ class BlockingRequests:
         self._serve_older_pulls(sources)
         if self._try_pull(waiter):
             return
+        # Let the pull wait. If it was denied jobs that other pools may get, it waits apart, so that it blocks nobody.
         self._wait_or_answer(_with_private_sources(waiter) if waiter.is_passed_over else waiter)
         for source in sources:
             if not leasing.may_serve(waiter, source):
@@ -154,6 +155,8 @@ class BlockingRequests:
         has_users = bool(self.context.state.access.realm)
         for source in sources:
             name, group, *_ = source
+            # `lines` are the sources for which pulls on this group are waiting. `_try_pull` already keeps the order
+            # within this pull's own line.
             has_other_lines = any(line != source for line in self.waiting.lines(name, group))
             # A group in `to_wake` has new messages in this turn. The group None stands for all groups.
             if has_other_lines and (
@@ -211,6 +214,8 @@ class BlockingRequests:
         filters = {source.job_filter for source in waiting_sources}
         busy = {lease.session for lease in state.leases_of(queue)}
         recent_ms = self.context.now_ms - PULL_GAP_MS
+        # `granted_ms` is the time of the queue's latest delivery. `grants` has the latest one for each consumer and
+        # filter.
         granted_ms = 0
         for (id, _, job_filter, session), at_ms in self._leasing.grants.items():
             if id == queue.id:
@@ -226,13 +231,15 @@ class BlockingRequests:
                 source.job_filter for source in self._latest_sources.get(session, ()) if source.queue_id == queue.id
             }:
                 filters |= latest_filters
-            # The pool is starting, has been busy since this node became the primary, or has filled a call elsewhere.
+            # The pool has not pulled from this queue lately. It still counts if it has not pulled at all since this
+            # node became the primary, or if it is busy with other jobs. None stands for jobs without a task.
             elif tasks and (
                 session not in self._latest_sources or (session in state.sessions and state.sessions[session].leased)
             ):
                 filters.add(JobFilter(tasks | {None}))
 
-        state.work += (len(self._leasing.grants) + len(waiting_sources) + len(pools)) >> 3  # Charge the cost.
+        # Charge the cost: one unit of work per eight items.
+        state.work += (len(self._leasing.grants) + len(waiting_sources) + len(pools)) >> 3
 
         # The most messages that may be leased at once. It is 0 if all waiting users have used up their share.
         window = self.context.limits.in_flight_max
@@ -256,7 +263,7 @@ class BlockingRequests:
         grants = self._leasing.grants
         queue = state.queue(name)
         after_ms = self.context.now_ms - PULL_GAP_MS
-        state.work += (len(state.leases) + len(grants)) >> 5  # Charge the cost of the scans below.
+        state.work += (len(state.leases) + len(grants)) >> 5  # Charge one unit of work per 32 scanned items.
 
         waiting = [
             waiter
@@ -486,8 +493,8 @@ class BlockingRequests:
         # Build a heap with the first pull of each line, as (messages that its user holds, arrival number, index of the
         # line).
         heads = [
-            (leased_by_user.get(lines[index].user, 0), first.number, index)
-            for index, first in enumerate(first_waiters)
+            (leased_by_user.get(lines[line_index].user, 0), first.number, line_index)
+            for line_index, first in enumerate(first_waiters)
             if first is not None
         ]
         heapify(heads)
@@ -497,12 +504,14 @@ class BlockingRequests:
                 self._unanswered[queue, group] = None
                 self.has_more = True
                 return
-            index = heads[0][-1]
-            line = lines[index]
-            waiter = waiting.first(lines[index])
+            # Serve the pull at the top of the heap.
+            line_index = heads[0][-1]
+            line = lines[line_index]
+            waiter = waiting.first(lines[line_index])
             if waiter is not None and not self._leasing.may_serve(waiter, line):
                 waiting.hold(line)  # This client cannot take messages now, so set its pull aside.
             elif waiter is not None and not self._try_answer(waiter) and not self._move_to_private_lines(waiter):
+                # The pull got nothing and stays first in its line, so this line is finished.
                 heappop(heads)
                 # Nothing is left for this pull, so skip all pulls that accept the same tasks and resource needs. There
                 # may be a thousand of them.
@@ -515,7 +524,7 @@ class BlockingRequests:
             if (waiter := waiting.first(line)) is None:
                 heappop(heads)
             else:
-                heapreplace(heads, (leased_by_user.get(line.user, 0), waiter.number, index))
+                heapreplace(heads, (leased_by_user.get(line.user, 0), waiter.number, line_index))
 
     def _move_to_private_lines(self, waiter: Waiter) -> bool:
         """Move a pull that was passed over to lines of its own, and return whether it was still in shared lines."""

@@ -257,7 +257,9 @@ def _restore_queue(state: State, row: QueueRow, with_cells: set[int]) -> None:
     `with_cells` has the ids of the queues with additional rows, such as pending messages or job dependencies.
     """
     # Old releases did not store the counts of job outcomes. That does not matter if the queue has no outcomes.
+    # It has none if `steps_after(0)`, which goes through all stored outcomes, yields nothing.
     is_counted = has_counts(row.outcomes) or next(Outcomes(row.id, state.rows).steps_after(0), None) is None
+    # A queue with nothing going on stays on disk, and only a placeholder is kept in memory.
     if row.id not in with_cells and row.is_quiet() and is_counted:
         state.queues.add(IdleQueue(row))
         return

@@ -80,6 +80,7 @@ class CheckpointPolicy:
             self._applied = applied
             self._applied_ms = now_ms
 
+        # `entries` is the number of log entries since the last checkpoint.
         entries = applied - self.covered
         if not entries:
             return self.is_overdue

@@ -53,6 +53,7 @@ def due_commands(context: TurnContext) -> Iterator[cmd.Command]:
     # Handle orphans until the work budget is used up. Pending notices to dependent jobs (`parent_ends`) go first.
     while children.orphans and state.protocol >= LONG_LIFE_PROTOCOL and state.work < work_max and not state.parent_ends:
         (queue_id, first), _ = children.orphans.popitem()
+        # Charge a fixed amount for each batch, so that a turn handles at most COMMANDS_MAX batches.
         state.work += WORK_MAX // COMMANDS_MAX
         queue = state.queues.with_id(queue_id)
         if queue is not None and not queue.deleted:
@@ -66,15 +67,18 @@ def _forget_released(state: State) -> Iterator[cmd.Command]:
         if not released:
             return
         # Take the first range of released jobs from the first queue.
-        jobs = released[queue_id := next(iter(released))]
+        queue_id = next(iter(released))
+        jobs = released[queue_id]
         (first, end), queue = jobs.pop_first(), state.queues.with_id(queue_id)
         if queue and not queue.deleted:
-            # Handle only the first retained range within it, if any, and at most CANCEL_MAX jobs. Put the rest back.
+            # Handle only the first retained range within it, so this loop runs at most once.
             for start, stop in [*islice(queue.outcomes.retained.within(first, end), 1)]:
                 assert queue is not None
+                # Limit the range to CANCEL_MAX jobs, and put the jobs behind it back for later.
                 jobs.include(stop := min(stop, start + CANCEL_MAX), end)
                 # A command is useful only if some of these jobs are no longer needed.
-                if (needed := state.children.find_needed(queue, start, stop)).total < stop - start:
+                needed = state.children.find_needed(queue, start, stop)
+                if needed.total < stop - start:
                     yield cmd.ForgetJobs(queue.name, start, stop - start, needed.to_count_pairs())
         if not jobs:
             del released[queue_id]
@@ -98,6 +102,8 @@ def _end_orphans(context: TurnContext, queue: Queue, batch: Extent) -> Iterator[
         jobs_to_cancel = (
             () if queue.name.endswith(DEAD_SUFFIX) else _find_jobs_using_results(context.payload, queue, batch, name)
         )
+        # The command has an effect if it cancels jobs, records the replaced queue, or ends the batch's wait for its
+        # parents.
         is_needed = jobs_to_cancel or has_same_incarnation or (batch.first,) in queue.waiting_batches.values
         if is_needed and queue.groups[""].count_unfinished_between(batch.first, batch.end):
             yield cmd.EndOrphans(queue.name, batch.first, jobs_to_cancel, name)

@@ -238,6 +238,7 @@ class ClientConnections:
         context = self.context
         args = check_hello(request, bool(context.state.access.realm))
         token = args.get("session")
+        # To resume, the rule for `hello` applies, which accepts a recently expired key. The rule ANYONE does not.
         caller = self.caller(route, ANYONE if token is None else OPERATIONS["hello"].rule)
         user = NODE_USER if caller is None else caller.user
 
@@ -251,6 +252,7 @@ class ClientConnections:
             session = self._resume(token, user)
             # Use up the request's sequence number, unless the request is a repeat.
             if sequence > 0 and session.recall(sequence) is None:
+                # The command has an empty payload.
                 context.propose(session.id, sequence, cmd.UseSequence(), b"", request_crc)
 
         # Attach the connection to the session, which no longer counts as disconnected.

@@ -35,6 +35,7 @@ def handle_fairly(
     postponed: list[Message] = []
     work_by_payer: dict[Payer, int] = {}
     state = context.state
+    # The value of `state.work` up to which work has been charged to payers.
     counted_work = context.state.work
     is_any_share_spent = False  # Until a share is used up, there is no need to look up the payer of each request.
 

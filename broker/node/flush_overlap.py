@@ -34,6 +34,7 @@ class FlushOverlap:
 
     def plan(self, writes: Writes) -> tuple[Writes, bool]:
         """Return what to write in this turn, and whether the turn may end while the disk is flushing."""
+        # Votes, truncations and checkpoints are always written at once, and the turn waits for them.
         if not has_only_entries(writes):
             return writes, False
         if not self.is_flushing:

@@ -38,6 +38,7 @@ def check_growth(context: TurnContext, op: str, command: cmd.Command, size: int)
     If the storage is full, the command is still accepted if it frees space, or if it is small and fits into the
     reserve.
     """
+    # A transaction that completes no jobs stores no results, so it is not checked here.
     if type(command) is cmd.Transact and not command.completes:
         return
     try:
@@ -45,6 +46,8 @@ def check_growth(context: TurnContext, op: str, command: cmd.Command, size: int)
     except StorageFull as error:
         count, freed_bytes = _measure_settled_jobs(context.state, command)
         needed_bytes = size + RECORD_BYTES * count
+        # The command frees space if the completed jobs are much larger than what it stores. Otherwise it may use the
+        # reserve (`_take_spare`) if it is small.
         is_freeing = FREEING_RATIO * needed_bytes <= freed_bytes and context.disk.can_write(
             needed_bytes + _unwritten_bytes(context)
         )
@@ -55,6 +58,7 @@ def check_growth(context: TurnContext, op: str, command: cmd.Command, size: int)
         if op not in OUTCOME_OPERATIONS:
             raise
         context.result_refused_ms = context.now_ms
+        # Keep the part of the original message before the colon. If some room is left, say how much instead.
         message = f"{error.message.partition(':')[0]}: no results are stored until there is room again"
         if (free_bytes := context.room_bytes - ACK_ROOM_BYTES) > 0:
             node_suffix = f" of node {context.full_node}" if context.raft.peers else ""
@@ -104,4 +108,5 @@ def _measure_settled_jobs(state: State, command: cmd.Command) -> tuple[int, int]
                     count += end - first
                     # An extent is a batch of messages. Assume that they all have the same size.
                     size += extent.size * (end - first) // extent.count
-    return max(1, count), 0 if isinstance(command, (cmd.Nack, cmd.Reject)) else size
+    freed_bytes = 0 if isinstance(command, (cmd.Nack, cmd.Reject)) else size
+    return max(1, count), freed_bytes

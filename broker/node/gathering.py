@@ -31,6 +31,7 @@ class Gathering:
         """Record that a single job was submitted, and let the queue's jobs gather if it is part of a loop."""
         name = queue.name
         last_ms, streak = self._streaks.get(name, (now_ms, 0))
+        # Limit the memory by forgetting all queues at once.
         if len(self._streaks) > QUEUES_MAX:
             self._streaks.clear()
             self.until_ms.clear()

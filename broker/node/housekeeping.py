@@ -203,10 +203,13 @@ class Housekeeping:
 
         `spare_bytes` returns the free space, which is 0 if the storage is full.
         """
+        # The first call starts the history of message rates.
         if self.rates.since_ms is None:
             self.rates.begin(now_ms)
+        # Commands that failed a while ago may be proposed again.
         if self._failed:
             self._try_failed_again(now_ms)
+        # If this process has stalled, give the clients extra time.
         if now_ms - self._last_due_ms >= PAUSE_MS:
             self._forgive_pause(now_ms, now_ms - self._last_due_ms)
         self._last_due_ms = now_ms
@@ -481,6 +484,7 @@ class RetentionScan:
             self._start_ms = now_ms
             self._rates.forget_deleted()
             self._remaining_ids = self.state.queues.ids()[::-1]
+            # Drop the notes on queues that are no longer loaded.
             self._retained = {id: retained for id, retained in self._retained.items() if id in self.state.queues.loaded}
 
         behind: list[int] = []  # The ids of the queues that have more to delete.
@@ -542,7 +546,7 @@ class RetentionScan:
         # Arrays of acked messages have no outcomes to keep. But a paused queue may be about to import the outcomes.
         if queue.paused or any(queue.outcomes.counts.totals.values()):
             until_ms -= queue.options.result_ttl_ms
-        expired_ids = arrays.find_ended_by(until_ms, ARRAYS_MAX)[0]
+        expired_ids = arrays.find_ended_by(until_ms, ARRAYS_MAX)[0]  # The first item of the result has the ids.
         expired = {id: arrays[id].jobs for id in expired_ids}
         if not expired and not arrays.purged:
             return False
@@ -552,6 +556,8 @@ class RetentionScan:
         for id, jobs in expired.items():
             if (remainder := arrays.get(id)) is not None:
                 # The command has forgotten only a portion of this array. Review just the ranges that it has reached.
+                # `remainder.jobs` has the ranges that are left. The first of them may have been shortened, so include
+                # it.
                 jobs = jobs[: len(jobs) - len(remainder.jobs) + 1]
                 is_behind = True
             if queue.id in self._retained:
@@ -574,6 +580,8 @@ class RetentionScan:
         for step_index, step in islice(queue.outcomes.after(retained.index), STEPS_MAX):
             # Imported outcomes share a log entry but can have different finish times.
             ended_ms = max([outcome.stamp_ms for outcome in step], default=0)
+            # Compare with the time at which the dependencies between jobs were last searched, and not with the current
+            # time.
             if ended_ms + queue.options.result_ttl_ms > self._parents.since_ms:
                 break
             last_index = step_index
@@ -597,7 +605,8 @@ class RetentionScan:
 
     def _review(self, queue: Queue, retained: RetainedOutcomes) -> Generator[Command, None, bool]:
         """Yield commands that forget outcomes which were kept beyond their TTL. Return whether there may be more."""
-        # Stop reviewing this queue once no outcome up to the log entry `retained.index` is left.
+        # Stop reviewing this queue once no outcome up to the log entry `retained.index` is left. `steps_after` yields
+        # tuples that start with a log index, oldest first. The default only has to be higher than any index.
         oldest_index = next(queue.outcomes.steps_after(0), (NEVER_MS,))[0]
         if oldest_index > retained.index:
             del self._retained[queue.id]
@@ -622,6 +631,8 @@ class RetentionScan:
         )
         has_more = yield from self._forget(queue, unneeded)
         if not has_more:
+            # If the limit on outcomes was reached, the check has ended after the last outcome, and otherwise at the end
+            # of the last range.
             retained.to_review.cut_below(
                 outcomes[-1].first + outcomes[-1].count if len(outcomes) == STEPS_MAX else ranges[-1][1]
             )
@@ -639,11 +650,13 @@ class RetentionScan:
         for outcome in outcomes:
             # The TTL may have been raised since the scan passed this outcome.
             is_expired = outcome.stamp_ms + queue.options.result_ttl_ms <= self._parents.since_ms
+            # Split the outcome's jobs into parts that belong to the same job arrays.
             for first, end, arrays in queue.arrays.along(outcome.first, outcome.first + outcome.count):
                 if not arrays:  # The jobs of an array are skipped here, and reviewed when the array expires.
                     if is_expired:
                         for free_range in self._find_unneeded_ranges(queue, outcome.part(first, end)):
                             unneeded.add(*free_range)
+                    # The jobs that cannot be forgotten yet need another review.
                     for needed_range in unneeded.gaps(first, end):
                         retained.needed.include(*needed_range)
         return unneeded

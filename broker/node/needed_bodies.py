@@ -70,6 +70,7 @@ class NeededBodies:
 
     def outcomes(self, key: bytes) -> dict[int, list[Outcome]]:
         """Return the outcomes of a step by the log entries to which they refer. A deleted step has none."""
+        # The result for the latest key is cached in `_step`.
         if self._step[0] != key:
             by_entry: dict[int, list[Outcome]] = {}
             if (raw := self._disk.row(STEPS.table, key)) is not None:
@@ -91,6 +92,7 @@ class NeededBodies:
         if table == STEPS.table:
             return self._find_needed_by_step(key, index)
 
+        # The row is an extent. It needs nothing if it has been deleted, or refers to another log entry.
         if (raw := self._disk.row(table, key)) is None or (extent := EXTENTS.unpack(raw)).entry_index != index:
             return 0, []
         # The unfinished messages are needed. Adding `shift` converts an offset to a position in the payload.
@@ -170,9 +172,11 @@ def _find_newly_ended(old_released: Released, new_released: Released) -> Iterato
     )
     for index in range(0, len(starts), COMPARE_BATCH):
         new_slice = slice(index, index + COMPARE_BATCH)
+        # Compare with the old ranges from the same offset on.
         old_slice = slice(old_index := bisect_left(old_starts, starts[index]), old_index + COMPARE_BATCH)
         if starts[new_slice] != old_starts[old_slice] or ends[new_slice] != old_ends[old_slice]:
             old_ranges = {*zip(old_starts[old_slice], old_ends[old_slice], strict=True)}
             for ended_range in zip(starts[new_slice], ends[new_slice], strict=True):
                 if ended_range not in old_ranges:
+                    # A new range may include old ranges, so yield only its new parts.
                     yield from old_released.ended.gaps(*ended_range)

@@ -297,11 +297,13 @@ class Node:
 
         self.counters.turns += 1
         self.counters.heard += len(received)
+        # While requests are waiting unread, the hello of a reconnecting client may be among them, so wait longer.
         if self.housekeeping.disconnected and (self._postponed or self.pauses_requests):
             until_ms = now_ms + self._log_time.ahead_ms + self.context.limits.reconnect_timeout_ms
             self.housekeeping.await_clients(until_ms)
         self._postponed = []
 
+        # Pass the other nodes' messages to Raft. The primary's timestamps tell this node the log's time.
         for message in peer_messages:
             self.raft.step(message, now_ms)
             if message.sender == self.raft.primary:
@@ -321,6 +323,7 @@ class Node:
         if is_primary:
             self.primary_contact_ms = now_ms
 
+        # Run the turn in this node's role. `_primary_term` is set if this node has acted as the primary so far.
         self._begin_turn(now_ms)
         if self.checkpoint_policy.finished:
             self.about_node.answer_checkpoints()
@@ -343,6 +346,7 @@ class Node:
         The first call after an election also makes this node act as the primary. `lost` lists the connections to which
         the previous turn's replies could not be sent.
         """
+        # If this node has just won an election, it takes up the role now. Until that succeeds, it behaves as a replica.
         if not self._primary_term and (self.raft.transferee or not self._become_primary(now_ms)):
             self._turn_as_replica(received, may_answer=False)
             return
@@ -450,12 +454,14 @@ class Node:
             self.requests.recorder.write_sums()
         if context.applier.rebuilt:
             context.applier.rebuilt = False
+            # The timers belong to the old state.
             self.housekeeping.renew_timers()
             # The state was just rebuilt from the log. Make a checkpoint soon, so that another rebuild has fewer entries
             # to replay.
             self.checkpoint_policy.is_overdue = True
 
         # The node's own commands are proposed with 0 as the session and the sequence number.
+        # Give a vote to a non-voting member that has caught up.
         if self.raft.peers and (promotion := self._plan_promotion(now_ms)) is not None:
             context.propose(0, 0, promotion)
 
@@ -465,8 +471,8 @@ class Node:
         # `child_care` cleans up after jobs that depend on other jobs.
         if child_care.has_work(context.state):
             commands = chain(child_care.due_commands(context), commands)
-        # A private broker, which serves a single program, has `files`. Its pools end with it, and this run may be too
-        # short for their timeout.
+        # Only a private broker, which serves a single program, has `files`. It also gives up the pools from before its
+        # start, because they ended with the earlier broker, and it may not run long enough for their timeout.
         for command in chain(self.housekeeping.lose_earlier_pools(), commands) if self.surroundings.files else commands:
             if self.housekeeping.is_failed(command, context.now_ms):
                 continue
@@ -638,6 +644,8 @@ class Node:
             # This turn writes a checkpoint. Announce the commit first, so that the replicas write their checkpoints at
             # the same time. Otherwise the next requests would wait for one after the other.
             raft.request_round()
+        # A primary has applied its entries already, and a node that is stuck on an entry can apply no more. Both pass
+        # their last applied index, so that Raft gives them no committed entries to apply.
         ready = raft.take_ready(now_ms, state.applied if self._primary_term or applier.failed else None)
 
         if ready.committed and not deposed:

@@ -32,7 +32,7 @@ def describe_for_pool(queue: Queue, pieces: Sequence[Piece]) -> dict[str, Any]:
 
 
 def _find_only_attempts(queue: Queue, pieces: Sequence[Piece]) -> Iterator[tuple[int, int]]:
-    """Yield (first offset, count) for the jobs that have a single attempt."""
+    """Yield (first offset, count) for the jobs that have not failed yet and whose `max_failures` is 1."""
     # A job without its own `max_failures` uses the value of its queue or task.
     may_default_to_one = 1 in (
         queue.options.max_failures,

@@ -47,6 +47,7 @@ class PoolRestarts:
         if "restart" not in report:
             raise InvalidArgument("this pool cannot restart itself", "stop it on its host, and start it again")
 
+        # The report names the latest request that the pool has answered. If that is another one, pass this request on.
         answered_number, error, directory = report["restart"]
         if answered_number == number:
             return {"error": error, "directory": directory} if directory else {"error": error}

@@ -107,13 +107,13 @@ class SizeScan:
                     self._state.request_measurement(queue)
                     break
 
-                # Take the next (first, end) run of unfinished messages. Only the extents at its two ends can be partly
-                # finished.
+                # Take the next (first, end) range of unfinished messages. Only the extents at its two ends can be
+                # partly finished.
                 group = queue.groups[""]
-                if (run := next(group.ended.gaps(max(offset, group.floor), queue.next), None)) is None:
+                if (unfinished_range := next(group.ended.gaps(max(offset, group.floor), queue.next), None)) is None:
                     break
-                offset = run[1]
-                extent_keys = {(id, first) for first in _find_partly_finished(queue, *run)}
+                offset = unfinished_range[1]
+                extent_keys = {(id, first) for first in _find_partly_finished(queue, *unfinished_range)}
                 self._seen |= extent_keys
                 offsets = tuple(sorted(first for _, first in extent_keys & seen_earlier))
                 yield cmd.Measure(id, offsets) if offsets else None
@@ -173,17 +173,22 @@ def with_sizes(command: cmd.Measure, payloads: PayloadReader, work: int = STEP_W
 def _sizes_of(queue: Queue, extent: Extent, payloads: PayloadReader) -> tuple[int, ...]:
     """Return the size in bytes of each message of an extent. Finished messages have the size 0."""
     group = queue.groups[""]
-    runs = [*group.ended.gaps(max(extent.first, group.floor), extent.end)]
+    unfinished_ranges = [*group.ended.gaps(max(extent.first, group.floor), extent.end)]
+    # Charge one unit of work per eight messages.
     payloads.state.work += extent.count >> 3
     # There is no need to read the payload if all messages have finished, or if it has only one message.
-    if not runs or extent.total == 1:
-        return (extent.size if runs else 0,) * extent.count
+    if not unfinished_ranges or extent.total == 1:
+        return (extent.size if unfinished_ranges else 0,) * extent.count
 
     # Read the unfinished messages from the log, and get the sizes of their bodies, headers and large values.
     raw = payloads(extent.entry_index)
+    # Adding `shift` converts an offset to a position in the payload.
     shift = extent.start - extent.first
     bounds = payloads.bounds(extent.entry_index, raw)
-    unfinished = join_payload([Part(raw, first + shift, end + shift, False, bounds) for first, end in runs])
+    unfinished = join_payload(
+        [Part(raw, first + shift, end + shift, False, bounds) for first, end in unfinished_ranges]
+    )
+    # Charge one unit of work per 2 KiB.
     payloads.state.work += len(unfinished) >> 11
     weights = weights_of(payloads.state, *unpack_payload(unfinished))
 
@@ -193,5 +198,11 @@ def _sizes_of(queue: Queue, extent: Extent, payloads: PayloadReader) -> tuple[in
         # A listed value counts only as far as the extent has counted it, because other batches may share it.
         bodies_size, headers_size, values_size = map(sum, zip(*weights, strict=True))
         total = max(bodies_size + headers_size, min(total, bodies_size + headers_size + values_size))
-    sizes = dict(zip((offset for run in runs for offset in range(*run)), shares_of(total, weights), strict=True))
+    sizes = dict(
+        zip(
+            (offset for offset_range in unfinished_ranges for offset in range(*offset_range)),
+            shares_of(total, weights),
+            strict=True,
+        )
+    )
     return tuple([sizes.get(offset, 0) for offset in range(extent.first, extent.end)])

@@ -145,9 +145,10 @@ class Thinning:
         if not self.is_busy or now_ms < self.next_ms():
             return []
 
-        # Spend the budget on the changed rows first. Examining entries still gets at least half of the budget.
+        # The budget grows with the bytes and the number of entries that this turn writes.
         self._turn_bytes = sum([len(entry.payload) for entry in written])
         budget = STEP_BYTES + 2 * self._turn_bytes + ROW_BYTES * len(written)
+        # Spend the budget on the changed rows first. Examining entries still gets at least half of the budget.
         remaining = self._run(self._tracking, budget + ITEM_BYTES * self._new_rows)
         self._new_rows = 0
         if not self._examining:
@@ -170,6 +171,7 @@ class Thinning:
                         return 0
             # Even a damaged row is only reported. No client has asked for it, and it would stop every later start, too.
             except Exception as error:
+                # A fatal type of exception would stop the node, so it is wrapped in an ordinary one.
                 reported = RuntimeError(error) if isinstance(error, self._disk.fatal) else error
                 self._context.errors.error_of(reported, "thinning the log")
             works.popleft()
@@ -191,6 +193,7 @@ class Thinning:
 
         If `old_row` is None, include everything that the queue has ever released.
         """
+        # A `release` of None only offers a chance to pause.
         for release in self._bodies.scan_releases(queue_key, old_row):
             yield ROW_BYTES
             if release is not None:
@@ -201,6 +204,7 @@ class Thinning:
                     if extent is None
                     else [self._track_holder(EXTENTS.table, key, extent.entry_index)]
                 )
+        # Charge for reading and unpacking the two versions of the queue's row.
         yield 4 * ROW_BYTES + len(old_row or b"")
 
     def _track_rows(self, table: str, rows: Iterable[tuple[bytes, bytes | None]]) -> Work:
@@ -233,6 +237,7 @@ class Thinning:
             # Measure the entry. Read it from disk only if the cached positions of its bodies do not show that it is
             # large.
             bounds = self._context.payload.get_cached_bounds(index)
+            # The last position in `bodies` is where the bodies end.
             is_large = bounds is not None and bounds.bodies[-1] >= min_gain_bytes
             if not is_large and (size := len(self._disk.raw_entry(index) or b"")) < min_gain_bytes:
                 return ITEM_BYTES
@@ -244,6 +249,7 @@ class Thinning:
         if has_dropped:
             self._dropping.add(index)
         self._examine_later(index)
+        # Reading an entry counts as a quarter of the cost of thinning it.
         return ITEM_BYTES + size // 4
 
     def _examine_later(self, index: int) -> None:
@@ -302,8 +308,8 @@ class Thinning:
         """
         bounds = self._context.payload.get_cached_bounds(index)
         min_gain_bytes = min(GAIN_BYTES, DROPPED_GAIN_BYTES) if index in self._dropping else GAIN_BYTES
-        # Avoid reading the entry if the cached positions of its bodies show too little gain. The entry may also have
-        # been deleted.
+        # Avoid reading the entry if the cached positions of its bodies (`bounds`) show too little gain. The entry may
+        # also have been deleted. Each return value below is an estimate of the work done so far.
         if (bounds is not None and not _is_sparse(bounds, needed, min_gain_bytes)) or (
             raw := self._disk.raw_entry(index)
         ) is None:
@@ -316,7 +322,8 @@ class Thinning:
         except CorruptEntry:  # A new checksum would hide the damage from the reader that has to report it (rule 24).
             return len(raw)
 
-        if _is_sparse(bounds := bounds or bounds_of(payload), needed, min_gain_bytes):
+        bounds = bounds or bounds_of(payload)
+        if _is_sparse(bounds, needed, min_gain_bytes):
             if list_due_bodies(self._context.state, decode(index, raw)):  # A retry needs the entry's command.
                 return len(raw)
             thinned = encode_thinned(index, raw, thin_payload(payload, bounds, needed), self.applied)
@@ -329,6 +336,7 @@ class Thinning:
                 self._context.payload.forget(index)
             else:
                 self._without_space.add(index)
+        # The cost has one part for the entry's bytes, one for each body, and a fixed part.
         return len(raw) + 64 * len(bounds.bodies) + 4 * ROW_BYTES
 
 

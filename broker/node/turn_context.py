@@ -278,7 +278,7 @@ class TurnContext:
 
     def reserve_bytes(self, size: int) -> None:
         """Reserve space for a publish of `size` bytes. Raises StorageFull."""
-        # Charge the bytes to the work budget, because writing them takes longer than reading them.
+        # Charge one unit of work per KiB, because writing the bytes takes longer than reading them.
         self.state.work += size >> 10
         size += ACK_ROOM_BYTES
 

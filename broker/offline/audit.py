@@ -57,20 +57,21 @@ def _verify(txn: Any, dbs: dict[bytes, Any], journaled: dict[int, bytes], expect
     """
     raw = txn.get(b"meta", db=dbs[b"state"])
     meta = {} if raw is None else msgpack.unpackb(unseal(b"meta", raw, "state"))
-    # These are the fields of the audit log's `pack`. Only the first record's number and the newest record's hash
-    # matter.
+    # The checkpoint stores the audit log's state as a tuple. Only the first record's number and the newest record's
+    # hash matter here.
     first, _, _, newest, *_ = meta.get("audit", (None, None, None, ""))
 
     # Read the records in batches. Appending a zero byte to a key gives the next possible key.
     verifier = Verifier(first)
     records = txn.cursor(dbs[b"cells"])
     start = AUDIT
+    # The final False is `is_reverse`.
     while rows := read(records, "cells", start, AUDIT + END, READ_MAX, False):
         for _, packed in rows:
             verifier.add(Record(*msgpack.unpackb(packed)).line)
         start = rows[-1][0] + b"\0"
 
-    # An entry has an `act` if it is audited.
+    # Count the audited entries, which have an `act`: first in the journal, then in the log after the checkpoint.
     unwritten = sum(decode(index, raw).act is not None for index, raw in journaled.items())
     cursor = txn.cursor(dbs[b"log"])
     if cursor.set_range(INDEX.pack(meta.get("applied", 0) + 1)):

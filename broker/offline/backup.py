@@ -65,7 +65,8 @@ def back_up(data: Path, target: Path, with_files: bool = False, key: Path | None
         make_folder(partial_directory)
         try:
             files = ValueFiles.of(data) if with_files else None
-            if files is not None:  # A running study may delete a file after the copy of its jobs, or add one before.
+            # Copy the large values both before and after the data, because a running study may add or delete files.
+            if files is not None:
                 files.copy_to(partial_directory)
             report = _copy_and_check(data, partial_directory)
             if files is not None:

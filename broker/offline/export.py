@@ -220,6 +220,7 @@ class Reader:
                 if (tried := table.get_stored(tried_key)) is not None:
                     yield {"notice": tried_key, "body": tried.value}
                 yield {"notice": key, "body": row.value}
+            # A watch's row has the queue's id and name. Both are removed from the exported fields.
             elif key.startswith(WATCHES) and (fields := unpack(row.value)).pop("id") in names:
                 queue = self.state.queues[fields.pop("queue")]
                 owner = key.split("/")[1]  # The key has the user's id after its prefix.
@@ -272,8 +273,10 @@ class Reader:
             ((outcome.first, outcome) for outcome in queue.outcomes.between(0)),
             key=itemgetter(0),
         )
+        # The first offsets of the batches that wait for parent jobs.
         batches = sorted(first for (first,) in queue.waiting_batches.values)
         offset = queue.first_known()
+        # `defaults.of` tells which task a pool has used for a job that names none.
         defaults = DefaultTasks(self.state, queue)
 
         # `offset` is the end of what has been exported. The jobs in the gap before the next part have been forgotten.
@@ -351,6 +354,8 @@ class Reader:
             after = (extent.properties or {}).get("after", ())
             deleted_parents = self.state.queues.find_deleted_parents(extent.properties)
             wait_fields = _non_empty(incarnations=(extent.properties or {}).get(INCARNATIONS))
+            # For a job that still waits for its parents, export those that exist, and the due time that applies
+            # afterwards.
             if item.due_ms == AWAITING_PARENTS:
                 # Find the batch that contains these jobs. It is the last one that starts at or before `first`.
                 batch = queue.waiting_batches.values[(batches[bisect_right(batches, first) - 1],)]
@@ -406,6 +411,7 @@ class Reader:
                 "message": f"{queue.name}/{start + index}", "body": body, **shared_fields, **submitter,
                 **_non_empty(
                     headers=_filter_client_headers(headers[index] if headers else None),
+                    # `added` has the headers that the broker has added, such as those of a dead letter.
                     added=headers_at(extent.extra_headers or {}, shift + index),
                     id=ids[shift + index] if len(ids) == extent.count else None,
                 ),
@@ -454,6 +460,8 @@ class Reader:
                 body_count = 1
             bodies = self.payloads.messages(part.entry_index, part.start, body_count)[0] if body_count else []
 
+            # Yield a record for each job if the jobs have their own results or messages, and otherwise one for all of
+            # them.
             if part.is_per_job and bodies:
                 headers = build_export_headers(part, self.payloads)
                 for offset, body, header in zip(range(first, stop), bodies, headers, strict=True):
@@ -489,9 +497,9 @@ class Reader:
         """Convert a `JobRecord` (failures, progress, log lines) to an export record, whose body is the last error."""
         to_wall_ms = self.to_wall_ms
         progress = record.progress
-        start = record.start
+        started = record.start
         # Convert all times to wall-clock time. A failure starts with its two times, `progress` is (fraction, text,
-        # time), and `start` is (attempt, time). `saved[:2]` is the offset and the names of the saved values. `again`
+        # time), and `started` is (attempt, time). `saved[:2]` is the offset and the names of the saved values. `again`
         # says where the job was retried.
         failures = [
             [to_wall_ms(failure.at_ms), to_wall_ms(failure.leased_ms), *failure[2:]] for failure in record.failures
@@ -502,7 +510,7 @@ class Reader:
                 count=record.end - record.first, failures=failures, body=record.error,
                 progress=None if progress is None else [*progress[:2], to_wall_ms(progress[2])],
                 lines=list(record.lines), dropped=record.dropped, again=record.again,
-                start=None if start is None else [start[0], to_wall_ms(start[1])],
+                start=None if started is None else [started[0], to_wall_ms(started[1])],
                 saved=record.saved and record.saved[:2], interruptions=record.interruptions,
                 saved_ms=record.saved and to_wall_ms(record.saved.stamp_ms), runs=[run.run for run in record.runs],
                 holders=[[run.attempt, run.owner, to_wall_ms(run.open_ms), run.saved_us] for run in record.runs],

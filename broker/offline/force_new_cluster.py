@@ -86,7 +86,7 @@ def _rewrite(store: Store, config: Config, only_if_alone: bool) -> Forced:
     # This node's address may have changed, if its data was restored on another machine.
     addresses |= {peer.id: (peer.id, *peer.address) for peer in config.cluster.peers if peer.id == node_id}
 
-    # This node is the only voter, and there are no learners.
+    # The fields are the voters (only this node), the learners (none), the addresses and the disk identities.
     change = SetMembers((node_id,), (), tuple(addresses.values()), ((node_id, saved.disk),))
     # `act` is the audit record. The entry belongs to no session, so its session id and sequence number are 0.
     act = Act(None, NODE, "", None, FORCE_NEW, {"node": node_id, "voters": [*log_end.members.voters]})

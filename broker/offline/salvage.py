@@ -114,6 +114,7 @@ class _Salvage:
             damage.entry for damage in self._damaged if damage.entry is not None and (cut is None or damage.entry < cut)
         }
         lost = _Lost(sorted(indexes), [] if cut is None else list(self._read_raw_entries(cut)))
+        # `lost.cut` is empty if `cut` is None, so the 0 is never used.
         given_up = self._damaged + _describe_cut_entries(cut or 0, lost.cut)
 
         now_s = time.time()
@@ -175,9 +176,11 @@ class _Salvage:
         timestamp = time.strftime("%Y%m%dT%H%M%S", time.gmtime(at_ms // 1000))
         file = directory / f"set-aside-{timestamp}.{at_ms % 1000:03d}Z.msgpack"
 
+        # Group the descriptions of the lost messages and results by log entry.
         contents: dict[int, list[tuple[Any, ...]]] = {}
         for damage in given_up:
             contents.setdefault(damage.entry or 0, []).append((damage.holds, damage.queue, damage.first, damage.count))
+        # The raw bytes of the damaged entries, and of the entries that are cut off, as (index, bytes).
         raws = [(index, self._store.raw_entry(index) or b"") for index in lost.damaged] + lost.cut
         header = {"penstock": "set-aside", "version": 1, "node": self._node, "at_ms": at_ms}
         rows = (
@@ -209,6 +212,7 @@ class _Salvage:
                     headers = {**(extent.extra_headers or {}), LOST: LOST_REASON}
                     put(txn, db.extents, key, msgpack.packb(extent._replace(extra_headers=headers)))
 
+            # Delete each damaged entry, or replace it if a topic refers to it.
             for index in damaged:
                 if (topic_extent := topic_extents.get(index)) is None:
                     txn.delete(INDEX.pack(index), db=db.log)

@@ -72,9 +72,11 @@ class StoredData:
         meta = full_meta(msgpack.unpackb(self.state.get(b"meta", b"\x80")))
         self._journaled = read_journal_entries(self._txn, self._dbs["state"], self.directory)
 
-        # Find the time of the last log entry. That entry is in the journal if the journal has any entries.
+        # Find the time of the last log entry.
         stamp_ms = meta.get("stamp_ms", 0)
         cursor = self._txn.cursor(self._dbs["log"])
+        # That entry is in the journal if the journal has any entries, and otherwise in the data file. The index 0 means
+        # that there is no entry.
         last_index = max(self._journaled, default=INDEX.unpack(cursor.key())[0] if cursor.last() else 0)
         if last_index:
             stamp_ms = max(stamp_ms, decode(last_index, self.raw_entry(last_index) or b"").stamp_ms)

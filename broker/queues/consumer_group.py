@@ -136,6 +136,7 @@ class Group:
         """
         pending = self.pending
         if numbers is not None:
+            # Start with the cheaper question of whether any message is ready.
             if not numbers or not self.has_ready(next_offset, now_ms):
                 return False
             return self._first_fresh(next_offset, numbers) < next_offset or pending.has_ready_of(now_ms, numbers)
@@ -192,6 +193,7 @@ class Group:
                     continue
                 take_count = 1  # The next message may have another key.
 
+            # Report how long the messages have waited, if that is known.
             if count_wait is not None:
                 since_ms = extent.stamp_ms if item is None else self._ready_since(extent, item)
                 if since_ms is not None:
@@ -280,14 +282,16 @@ class Group:
         if key is None or keys.owner_of(key) in (None, start):
             return False
 
-        # A blocked range never crosses a multiple of BLOCKED_RUN, so stop at the next multiple.
+        # A blocked range never crosses a multiple of BLOCKED_RUN, so stop at the next multiple. The bit operation
+        # rounds up to it, because BLOCKED_RUN is a power of 2.
         stop = min(stop, (start | BLOCKED_RUN - 1) + 1)
         while end < stop and extent.key_of(end) == key:
             end += 1
 
         item = PendingRange(start, end, 0, 0, 0, BLOCKED, NEVER)
         previous = self.pending.at(start - 1)
-        # If the messages extend the previous blocked range, and all fields after the two offsets are equal, merge them.
+        # `keys.block` records the messages, and returns whether they extend the key's previous blocked range. If so,
+        # and if all fields after the two offsets are equal, merge the two ranges.
         if keys.block(key, start, end) and previous is not None and previous[2:] == item[2:]:
             self.pending.remove(previous)
             item = item._replace(first=previous.first)
@@ -320,7 +324,8 @@ class Group:
         """
         first = max(first, self.floor)
         while first < end:
-            # Find the end (`stop`) of the run of messages at `first`. They are finished, fresh, pending or leased.
+            # Find the end (`stop`) of the range of messages at `first`. The first test skips finished messages. The
+            # others are fresh, pending or leased, in the order of the branches.
             if (stop := self.ended.end_at(first) if self.ended.total else None) is None:
                 if first >= self.cursor and self.skipped.end_at(first) is None:
                     yield first, (stop := self._fresh_end(first, end, None)), None
@@ -346,12 +351,13 @@ class Group:
             for priority in filter(None, pending.priorities()):
                 yield from self._candidates_with_priority(extents, priority, now_ms, kinds)
 
-        # In a queue ordered by key, `grant` must also see the jobs that the pull does not accept, because they hold up
-        # their keys.
+        # `searched` has the kinds of fresh jobs to look for. In a queue ordered by key, `grant` must also see the jobs
+        # that the pull does not accept, because they hold up their keys.
         searched = numbers if self.keys is None else None
         while True:
             fresh = self._first_fresh(next_offset, searched)
             is_jammed = pending.blocked and self.is_jammed(joins_blocked)
+            # The identity test is true if the search includes jobs that the pull does not accept.
             has_many_unaccepted = searched is not numbers and pending.ready >= BLOCKED_MAX
             if is_jammed or has_many_unaccepted:
                 # Too many messages already wait for their ordering key or for another consumer, so look at no further
@@ -588,6 +594,7 @@ class Group:
         """
         freed = keys.finish(first, end)
         for key in freed:
+            # Skip the key's blocked messages that are no longer waiting, and make the first other one ready.
             while (offset := keys.next_blocked(key, self._next_unfinished)) is not None:
                 item = self.pending.at(offset)
                 if item is not None and item.due_ms == BLOCKED:

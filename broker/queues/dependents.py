@@ -134,6 +134,7 @@ class Dependents:
         # Name the first failed parent in each notice.
         if has_failed and queue:
             notices = [
+                # `key[0]` is the first offset of the awaited range.
                 (key, notice._replace(cause=describe_cause(queue, max(first, key[0]), status)))
                 for key, notice in notices
             ]

@@ -152,6 +152,7 @@ class FairShares:
         range_count = 0
         for start, stop, item in self._group.waiting_between(first, end):
             range_count += 1
+            # The jobs are delayed, or wait for their parents or their key.
             if item is not None and item.due_ms != READY and not self._group.pending.is_ready(item, now_ms):
                 self._delay(item, start, stop)
             else:
@@ -168,6 +169,7 @@ class FairShares:
             number = kinds.number_at(first)
             stop = end if len(kinds.names) == 1 else next(kinds.within(first, end, (number,)))[1]
             hints = tenant.lanes.setdefault((-priority, number), [])
+            # A hint is (first, end). If the last one ends here, extend it.
             if hints and hints[-1][1] == first:  # Extending a leaf keeps the heap in order.
                 hints[-1] = hints[-1][0], stop
             else:
@@ -234,17 +236,18 @@ class FairShares:
         elapsed_ms = now_ms - self._settled_ms.pop(lease.id, lease.since_ms)
         # If the lease keeps other jobs, remember from when their time counts. Time that nobody was charged for carries
         # over.
-        if lease.spans and lease.spans is not spans:
+        if lease.spans and lease.spans is not spans:  # `spans` is the lease's own list if the whole lease ends.
             self._settled_ms[lease.id] = now_ms - (elapsed_ms if runs is None else 0)
         # Sort the runs in descending order, so that those before the current jobs can be popped from the end.
-        records = sorted([Run(*fields) for fields in runs or ()], key=lambda run: -run.first)
+        sorted_runs = sorted([Run(*fields) for fields in runs or ()], key=lambda run: -run.first)
 
         for span in sorted(spans):
             for tenant, first, end in self._split_by_tenant(span.first, span.end):
-                while records and records[-1].first + records[-1].count <= first:
-                    records.pop()
+                # Drop the runs that end before these jobs.
+                while sorted_runs and sorted_runs[-1].first + sorted_runs[-1].count <= first:
+                    sorted_runs.pop()
                 if runs is not None:
-                    measured_ms = _sum_run_times_ms(records, first, end)
+                    measured_ms = _sum_run_times_ms(sorted_runs, first, end)
                     self._charge(tenant, first, end - first, measured_ms or elapsed_ms * (end - first) / count)
                 tenant.leased -= end - first
                 tenant.since_ms -= (end - first) * lease.since_ms
@@ -328,6 +331,7 @@ class FairShares:
             key = tenant.key
             chosen_count = chosen_counts.get(key, 0)
             job_count = tenant.leased + chosen_count
+            # A tenant that has no competitor left may get all remaining jobs.
             share = portion if rivals or self._turns else count
             pick = self._pick(tenant, min(count, share, leased_max - job_count), numbers, now_ms)
 
@@ -340,6 +344,7 @@ class FairShares:
                 pass_counts[key] = pass_counts.get(key, 0) + (not admitted_count)
                 if pass_counts[key] < PASSED_MAX:
                     account_ms = self._account_ms(tenant, job_count + admitted_count, now_ms)
+                    # The 1 and the pick's number only break ties: the tenant goes behind others with the same account.
                     heappush(rivals, (account_ms, 1, len(picks), tenant))
             elif key not in chosen_counts:  # A tenant earns no credit while its jobs cannot run.
                 tenant.used_ms = max(tenant.used_ms, self._level_ms)
@@ -417,7 +422,8 @@ class FairShares:
             # Find the first jobs in the hint that still wait. `rest_start` is where the unused rest of the hint begins.
             start, stop, item = next(self._group.waiting_between(first, end), (end, end, None))
             is_ready = start < stop and (item is None or self._group.pending.is_ready(item, now_ms))
-            # If the hint started with stale jobs, another hint may be next.
+            # Decide how much of the hint is used up. If it started with stale jobs, only those are, because another
+            # hint may be next. Otherwise it is the jobs to pick, or the jobs that are not ready.
             if start > first:
                 rest_start = start
             elif is_ready:
@@ -433,6 +439,7 @@ class FairShares:
                 del tenant.lanes[lane]
 
             self.work += 1
+            # Return the jobs if the hint was valid. If they are not ready yet, remember them for their due time.
             if start == first and is_ready:
                 return Pick(tenant, lane, start, rest_start)
             if start == first and item is not None and not item.is_over(now_ms):
@@ -470,12 +477,13 @@ class FairShares:
 
         # Count all waiting jobs of lanes with a higher priority, and those before `offset` in lanes with the same
         # priority. `counted_end` keeps overlapping hints from being counted twice.
-        for (rank, _), hints in self.tenants[self.key_at(offset)].lanes.items():
+        for (lane_rank, _), hints in self.tenants[self.key_at(offset)].lanes.items():
             counted_end = 0
-            if rank <= job_rank:
+            if lane_rank <= job_rank:
                 for first, end in sorted(hints[:SCAN_MAX]):
+                    # With the same priority, only the jobs before `offset` count.
                     for start, stop, _ in self._group.waiting_between(
-                        max(first, counted_end), end if rank < job_rank else min(end, offset)
+                        max(first, counted_end), end if lane_rank < job_rank else min(end, offset)
                     ):
                         count = count + stop - start
                         counted_end = stop
@@ -483,7 +491,7 @@ class FairShares:
                         if budget <= 0:
                             return count, False
             # The count is incomplete if the lane had more hints than were examined.
-            budget = 0 if rank <= job_rank and len(hints) > SCAN_MAX else budget
+            budget = 0 if lane_rank <= job_rank and len(hints) > SCAN_MAX else budget
         return count, budget > 0
 
 

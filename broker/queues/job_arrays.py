@@ -102,10 +102,13 @@ class JobArrays:
 
         # Visit the parts of `jobs` that are not in this array yet. `ids` are the arrays that a part belongs to already.
         for first, end, ids in (part for job_range in jobs for part in self.along(*job_range) if id not in part.ids):
+            # A job that is in many arrays leaves the finished ones.
             other_ids = ids if len(ids) < FEW else [other_id for other_id in ids if self[other_id].unfinished]
             self._assign(Members(first, end, (*other_ids, id)))
+            # Purged jobs count as unfinished until `finish_purged` has handled them.
             unfinished += count_unfinished(first, end) + self.purged.count_between(first, end)
-            # Extend the array's last range if this part directly follows it. Otherwise start a new range.
+            # Extend the array's last range if this part directly follows it, by popping that range and appending a
+            # longer one. Otherwise start a new range.
             ranges.append((ranges.pop()[0] if ranges and ranges[-1][1] == first else first, end))
 
         self._replace(

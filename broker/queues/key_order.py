@@ -77,6 +77,7 @@ class KeyOrder:
         if not owned:
             return []
 
+        # Iterate over the finished offsets or over the owners' offsets, whichever are fewer.
         is_range_smaller = end - first < len(owned)
         offsets: Iterable[int] = (
             range(first, end) if is_range_smaller else sorted(offset for offset in owned if first <= offset < end)

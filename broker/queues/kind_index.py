@@ -141,6 +141,7 @@ class KindIndex:
         """
         queue_max, user_max = kinds_max(protocol)
         batch_kinds = {*_as_sequence(kinds)}
+        # `new_count` is the number of kinds that the queue lacks, and `user_count` the number that this user has added.
         new_count = len(batch_kinds.difference(self.names))
         user_count = self.users.count(user) if user else 0
         if not new_count or (len(self.names) + new_count <= queue_max and user_count + new_count <= user_max):
@@ -216,7 +217,9 @@ class KindIndex:
         `unfinished` gives the offset ranges of the earlier jobs that have not finished.
         """
         batch_kinds = _as_sequence(kinds)
+        # `kinds_max(...)[0]` is the limit per queue.
         number_by_kind = self._assign_numbers(batch_kinds, unfinished, user, kinds_max(protocol)[0])
+        # Build one byte per message. A single kind applies to the whole batch.
         numbers = (
             bytes([number_by_kind[name] for name in batch_kinds])
             if len(batch_kinds) > 1
@@ -275,6 +278,7 @@ class KindIndex:
 
         counts: dict[int, int] = {}
         # There are few job kinds, so one `replace` pass per kind is faster than a Python loop over the messages.
+        # Count the kind of the first remaining message by removing all of its bytes.
         while numbers:
             remaining = numbers.replace(numbers[:1], b"")
             counts[numbers[0]] = len(numbers) - len(remaining)
@@ -289,6 +293,8 @@ class KindIndex:
         blocks = self.blocks.values
         pattern = _pattern(tuple(numbers))
         while first < end:
+            # `first & -BLOCK` rounds down to a multiple of BLOCK. `pattern` matches adjacent bytes that are in
+            # `numbers`.
             block_start = first & -BLOCK
             stop = min(end, block_start + BLOCK)
             block = blocks.get((first >> BLOCK_BITS,))
