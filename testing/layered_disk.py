@@ -28,6 +28,7 @@ class LayeredDisk(MemoryDisk):
     """An in-memory disk for a single node. It reads existing data from `below`, and never writes to it."""
 
     def __init__(self, below: StoredData) -> None:
+        """Start with the Raft state and the state table of `below`, changed so that this node is the only member."""
         super().__init__()
         self._below = below
         # The keys that were deleted in memory, by table. They hide the rows in `below`.

@@ -170,6 +170,7 @@ class Nodes:
 
         A real broker does that with heartbeats, which test nodes do not send.
         """
+        # `primary` is None if there is none, and no node has the id 0.
         node = self.running.get(self.primary or 0)
         # `log.commit` is the index of the last entry that a node knows to be committed.
         commits = [peer.raft.log.commit for peer in self.running.values()]
@@ -205,12 +206,16 @@ class Nodes:
         self._carry_out(number, node.turn(self.now_ms, requests, lost_clients, peer_messages, crashed_nodes))
 
     def _carry_out(self, number: int, turn: Turn) -> None:
-        """Write and send what `Node.turn` returned. As in a real broker, replies and votes follow the writes."""
+        """Write and send what `Node.turn` returned. As in a real broker, replies and votes follow the writes.
+
+        Afterwards, crash the node or reload its state if the turn says so.
+        """
         node = self.running[number]
         disk = self._disks[number]
         if node.errors.unlogged:
             self._error_log.log_new_errors(node, self.now_ms)
 
+        # Broadcasts go to the other nodes before the write, and all other messages only after it.
         for peer in self.running:
             if peer != number:
                 self._peer_messages[peer] += turn.broadcasts

@@ -105,6 +105,8 @@ class Access:
                 if path == "/" and "key" in request.query_params and not self._callers.has_users:
                     app = await self._take_key(request)
                 elif path not in OPEN_PATHS and not path.startswith(STATIC):
+                    # Authenticate the sender. Until the response is sent, the body counts against that caller's memory
+                    # quota.
                     body.caller = await stack.enter_async_context(
                         self._callers.using(credential_of(request), host_of(scope))
                     )

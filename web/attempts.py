@@ -108,6 +108,7 @@ class Attempts:
         async with self._line.turn(host), AsyncExitStack() as stack:
             # Check again, because an earlier attempt of this host may have failed while this one was waiting.
             failure_count = self._check_pause(user, host)
+            # An untrusted host also waits in the user's line, and pauses if somebody seems to be guessing the password.
             if (user, host) not in self._trusted_pairs:
                 await stack.enter_async_context(self._user_line.turn(user))
                 if self._user_refusals.has_many(user):

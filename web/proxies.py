@@ -38,6 +38,7 @@ class Proxies:
         if _FORWARDED.isdisjoint(dict(scope["headers"])):
             return
 
+        # Only a configured proxy or a sender on this machine may be trusted. `scope["client"]` is (host, port) or None.
         address = _parse_address((scope.get("client") or ("",))[0])
         is_local = address is not None and address.is_loopback
         headers = Headers(scope=scope)

@@ -55,6 +55,7 @@ def study_panels(study: Summary, timeline: dict[str, Any] | None, root: str | No
     if timeline is not None:
         panels.append(_render_timeline(timeline, root))
 
+    # Each row has the function's name, its number of calls, and their run times.
     if functions := report.functions_of(study):
         rows = (
             f"<td>{_render_function(study.queue, row['function'], root)}</td><td>{row['jobs']}</td>"

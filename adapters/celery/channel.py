@@ -109,10 +109,12 @@ class Channel(virtual.Channel):
                 if passive:
                     info = self._client.describe(name)
                 else:
-                    is_new = not self._routes.is_temporary(queue)
-                    # `PRIVATE` matches the names of the queues that Celery creates for a single process.
+                    is_new = not self._routes.is_temporary(queue)  # This connection has not created the queue before.
+                    # A private queue is temporary. `PRIVATE` matches the names that Celery gives to the queues of a
+                    # single process.
                     is_private = exclusive or (auto_delete and PRIVATE.search(queue))
                     info = self._routes.create_temporary(queue) if is_private else self._ensure_queue(name)
+                    # Remember whether the queue's last consumer has to delete it.
                     if auto_delete and not is_private:
                         self._routes.auto_deleted.add(queue)
                     else:
@@ -361,7 +363,8 @@ class Channel(virtual.Channel):
         if self.closed or self.connection.is_inherited:
             return []
 
-        leaving = [
+        # A subscription has a `record` if its queue has `auto_delete`. Removing the last record deletes the queue.
+        record_removals = [
             partial(self._routes.leave, subscription.record)
             for subscription in self._subscriptions.values()
             if subscription.record
@@ -374,4 +377,4 @@ class Channel(virtual.Channel):
             consumer.retire()  # Stop the consumer without waiting for the broker.
         super().close()
 
-        return [*(puller.join for puller in self._pullers), *(consumer.flush for consumer in getters), *leaving]
+        return [*(puller.join for puller in self._pullers), *(consumer.flush for consumer in getters), *record_removals]

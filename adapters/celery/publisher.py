@@ -94,9 +94,8 @@ class Publisher:
     def _confirm(self, timeout_s: float | None) -> None:
         """Wait until all sent tasks are durable, and record them in `SentTasks`.
 
-        If any were refused, raise the first error.
-
-        A timeout is raised at once, and its task is remembered for kombu's retry.
+        If the broker has refused some tasks, raise the first error after all the others are confirmed. A timeout is
+        raised at once, and its task is remembered for kombu's retry.
         """
         unconfirmed = self._unconfirmed
         self._unconfirmed = []
@@ -160,6 +159,7 @@ class Publisher:
             releases = [
                 producer.release for producer in active_producers if producer.__connection__ is self._connection
             ]
+            # If no producer uses this connection, release only the connection.
             for give_back in releases or [release]:
                 give_back()
             raise

@@ -133,7 +133,8 @@ class ResultBackend(Waiting, BaseKeyValueStoreBackend, SyncBackendMixin):
         row = key, self.encode(meta), version if key == latest_key else 0
         store_alone = partial(super()._store_result, task_id, result, state, traceback, request, **options)
 
-        # `mark_as_done` has announced a chord's header task. `on_chord_part_return` will store its result.
+        # For a chord's header task, `mark_as_done` has put the key into `_unstored`. Only keep the row there, because
+        # `on_chord_part_return` stores it together with the chord's counters.
         if key in self._unstored:
             self._unstored[key] = Unstored(row, self._ttl(state), store_alone)
             return result

@@ -42,6 +42,7 @@ class SentTasks:
 
     def add(self, queue: str, offset: int, receipt: Receipt, message: Message) -> None:
         """Remember a task that the broker has stored. Forget the oldest tasks if they take too much memory."""
+        # `ref` identifies the queue together with its incarnation, which is taken from the broker's reply.
         ref = QueueRef.of_reply(queue, receipt._batch.answer)
         with self._change_lock:
             # Drop any old entry with the same offset, left from a queue that was deleted and recreated.

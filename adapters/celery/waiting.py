@@ -63,7 +63,8 @@ class Rows:
             self._position = reply.body["next"]
             entries = [(key, row) for key, _, row in reply.body["changes"]]
 
-        # Keep only the rows that are followed and have a newer version. Other rows may have the same prefix.
+        # Keep only the rows that are followed and have a newer version. Other rows may have the same prefix. Such a row
+        # is compared with its own version, so it never counts as newer.
         rows = rows_of([None if row is None else (key, *row) for key, row in entries], reply.data)
         changed_rows = [
             row for row in rows if row is not None and self.versions.get(row.key, row.version) < row.version
@@ -111,6 +112,7 @@ class Callbacks:
         while self._latest:
             result, weak = self._latest.pop()
             listeners = result.on_ready.listeners
+            # Skip a result that has finished already, or has no callbacks.
             if result._cache is None and any(listener is not None for listener in listeners):
                 self._results[id(result)] = result
                 if not weak and not all(isinstance(listener, barrier) for listener in listeners):
@@ -127,6 +129,7 @@ class Callbacks:
             return
 
         metas = dict(self._fetch([result.id for result in results]))
+        # Pause for ten times as long as the fetch has taken, and for at least INTERVAL_S.
         self._due_s = start_s + max(INTERVAL_S, 10 * (time.monotonic() - start_s))
         for result in results:
             if result.id in metas and result._cache is None:
@@ -262,10 +265,12 @@ class Waiting:
                 meta = self.decode_result(row.unpacked().value)
                 if on_message is not None:
                     on_message(meta)
+                # Stop following the row of a finished task. `pop` gives 0 for a task that has been yielded already.
                 if meta["status"] in READY_STATES and rows.versions.pop(row.key, 0):
                     yield ids[row.key], meta
 
-            # Read all current rows before giving up or doing anything else.
+            # Read all current rows before giving up or doing anything else. `outage` is the error of an unreachable
+            # broker.
             if rows.unread and outage is None:
                 continue
             if max_iterations and outage is None:

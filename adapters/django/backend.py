@@ -290,7 +290,8 @@ def _run(task: Any, body: dict[str, Any]) -> dict[str, Any]:
     job = current_job()
     running = running_call()
 
-    # Refuse arguments that do not fit. If `enqueue` has accepted them, the submitter has another version of the task.
+    # Refuse arguments that do not fit. Only a job from `enqueue` has "about". `enqueue` has accepted its arguments, so
+    # the submitter must have another version of the task.
     try:
         _check_call(task, body["args"], body["kwargs"])
     except TypeError as error:
@@ -323,6 +324,7 @@ def _run(task: Any, body: dict[str, Any]) -> dict[str, Any]:
         with suppress(PenstockError):  # The task's own error matters more. Its class is then guessed from its name.
             saved_errors = job._saved.find(RAISED)
             raised = {**(job._saved.value_of(saved_errors) if saved_errors else {}), str(job.attempt): path}
+            # Keep only the latest RAISED_MAX attempts.
             job._saved.save(RAISED, lambda: dict([*raised.items()][-RAISED_MAX:]))
         set_fields(result, status=base.TaskResultStatus.FAILED, finished_at=to_datetime(time.time()))
         signals.task_finished.send_robust(Backend, task_result=result)

@@ -53,6 +53,7 @@ class Commits:
             # relies on the positions of the callbacks.
             if not connection.atomic_blocks[0]._from_testcase:
                 connection.run_on_commit.insert(0, connection.run_on_commit.pop())
+            # This callback stays at the end. It submits the job only after the last of the databases has committed.
             connection.on_commit(self._submit)
 
     def _on_commit(self, alias: str) -> None:

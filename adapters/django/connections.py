@@ -41,6 +41,7 @@ def using(borrowed: Sequence[Any]) -> Iterator[None]:
     try:
         yield
     finally:
+        # Give back the borrowed connections, and restore those that this thread had before.
         for connection in borrowed:
             connection.dec_thread_sharing()
             if connection.alias in previous:

@@ -56,6 +56,7 @@ def _store(spec: JobSpec, args: Any, token: str) -> PendingJob | None:
     preferred_alias = router.db_for_write(OutboxJob)
     if not usable_aliases:
         raise ImproperlyConfigured("The database routers must let one database migrate the application 'penstock'.")
+    # False sorts first, so `min` picks the preferred database if it has an open transaction.
     outbox_connection = min(
         (connection for connection in open_connections if connection.alias in usable_aliases),
         key=lambda connection: connection.alias != preferred_alias,
@@ -153,6 +154,7 @@ def _call_of(spec: JobSpec, args: Any) -> Call:
     options.pop("delay", None)
     if "delay_ms" in properties or "due_ms" in properties:
         now_s = defaults.test_clocks[-1]() if defaults.test_clocks else time.time()
+        # The due time is the given one, or else now plus the delay. The option is in seconds.
         options["due"] = properties.get("due_ms", 1000 * now_s + properties.get("delay_ms", 0)) / 1000
     if "after" in properties:
         # A parent is stored as [id, incarnation], or as its id alone. The incarnation tells a queue from an earlier

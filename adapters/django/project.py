@@ -31,6 +31,7 @@ def project_tasks() -> dict[str, Task[..., Any]]:
         else None
     )
 
+    # Wrap each task of Django's framework so that a pool can run it.
     for path, task in framework_tasks().items():
         # Include tasks of other backends, because `using(backend=...)` can send them to Penstock.
         if task.backend not in aliases:

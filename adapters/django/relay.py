@@ -96,6 +96,7 @@ def relay_after_commit(row: OutboxJob) -> None:
             return
         # First submit older outbox jobs with the same id. Otherwise one of them could be submitted later and replace
         # this job.
+        # `replaces` is the deduplication id of a job that replaces any earlier job with that id.
         if row.replaces:
             for older in rows.filter(queue=row.queue, replaces=row.replaces, pk__lt=row.pk).order_by("pk"):
                 relay(older)
@@ -132,6 +133,7 @@ def relay(row: OutboxJob) -> None:
         client.create_table(TABLE, exist_ok=True)
         job = _submit(client, row, call)
 
+    # Delete the job from the outbox first. Only then does `remember` give the token's row a time to expire.
     OutboxJob.objects.using(row._state.db).filter(token=row.token).delete()
     remember(client, row.token, job, call.options.get("due"))
 
@@ -193,6 +195,7 @@ def _submit(client: Client, row: OutboxJob, call: Call) -> Job | str:
     elif client.table(TABLE).get(row.token) is None:
         job = client.submit(row.queue, call.args, task=task, **{"once": row.token, **call.options})
         client.table(TABLE).put(row.token, job.offset)
+    # Look the job up through the token's row, which now exists.
     return job_of(client, row.queue, row.token) or id
 
 
@@ -224,7 +227,9 @@ def job_of(client: Client, queue: str, token: str) -> Job | None:
     # Look up the offset for a deduplication id. `tie` raises NotFound if the queue was deleted or recreated.
     if isinstance(offset_or_id, str):
         with suppress(NotFound):
-            offset_or_id = client._run(ref.tie(find_jobs(queue, [offset_or_id])))[0]
+            offset_or_id = client._run(ref.tie(find_jobs(queue, [offset_or_id])))[
+                0
+            ]  # The reply has one offset or None.
     return client._one_job(ref, offset_or_id) if isinstance(offset_or_id, int) else None
 
 

@@ -39,6 +39,8 @@ class FileDigests:
             with doubt_on_error(label := f"the file {os.path.relpath(path, directory)}"):
                 system.refresh_status(path)
                 status = os.stat(path)
+                # An entry is a digest followed by the fields of a stamp. An unknown file gets an empty stamp, so it is
+                # read.
                 digest, *stamp = self._entries.get(path, [""])
                 if stamp != [*stamp_in(status)]:
                     # A file that was just written could change again without a new stamp, so its digest is not kept.

@@ -118,6 +118,7 @@ class Footprint:
         Return False if a directory has too many files to record. With `only_unused`, skip a directory if the call is
         known to use a certain file in it.
         """
+        # Take the named paths that were directories when the call first used them.
         for directory in [path for path in self.named if self.inputs.get((READ, path)) == (None, DIRECTORY)]:
             if f"{self.directory}/".startswith(os.path.realpath(directory).rstrip("/") + "/"):
                 continue  # A string such as "." or "/" does not mean that the call reads the whole project.
@@ -143,6 +144,7 @@ class Footprint:
             if directory in self.absolute:
                 self.absolute.update(paths)
             if not new_paths:
+                # The directory is an input, so record its recursive listing and each of its files.
                 self.add(LISTED, f"{directory}\0**")
                 for path in paths:
                     self.add_named(path)
@@ -155,6 +157,7 @@ class Footprint:
         is not over, and the states of its outputs are unknown.
         """
         inputs: Inputs = {}
+        # Sort out the recorded paths: keep the true inputs, and move the files that the call has changed to `written`.
         for (kind, path), state in [*self.inputs.items()]:
             if kind in (VARIABLE, LISTED, LINK):
                 inputs[kind, path] = state
@@ -163,19 +166,23 @@ class Footprint:
             elif kind != READ or is_unchanged(kind, path, state):
                 # A string that only looked like a path is an input only if it has named a file.
                 is_guess = path in self.guessed and path not in self.opened and (TESTED, path) not in self.inputs
-                if not is_guess or state[1] not in (MISSING, DIRECTORY):
+                if not is_guess or state[1] not in (MISSING, DIRECTORY):  # `state[1]` is the digest.
                     inputs[kind, path] = state
             elif path in self.updated | self.named_by_command or (
                 path in self.named and (state[1] == MISSING or (may_have_written and path not in self.opened))
             ):
-                self.written.add(path)  # The file has changed, and the call itself may have written it.
+                # The file has changed, and the call itself may have written it: Python code has opened it for updating,
+                # a command has named it, or C code may have created it or written to it.
+                self.written.add(path)
             else:  # The file has changed during the call, so nobody knows which version the call has seen.
                 inputs[kind, path] = UNKNOWN
 
+        # Add the outputs that still exist.
         for path in self._drop_ignored([*self.written]):
             if os.path.exists(path):
                 inputs[WRITTEN, path] = state_of(WRITTEN, path) if is_final else UNKNOWN
 
+        # Leave out logs, and temporary or deleted paths.
         relevant_paths = {*self._drop_ignored(path for _, path in inputs)}
         return {key: state for key, state in inputs.items() if key[1] in relevant_paths}
 

@@ -48,6 +48,7 @@ def libraries_of(names: frozenset[str], module_count: int) -> Inputs:
     `module_count` is `len(sys.modules)`, which makes the cache expire after an import. An input maps a kind and a name
     to a state, which is a pair of a file stamp (None here) and a digest.
     """
+    # Start with the distributions that provide the modules. A package without metadata is recorded by its files.
     packages = _third_party_packages(_resolve_packages(names))
     pending = [name for package in packages for name in _find_providers(package)]
     inputs = _find_unversioned_files(packages)
@@ -59,7 +60,8 @@ def libraries_of(names: frozenset[str], module_count: int) -> Inputs:
             inputs[LIBRARY, name] = (None, read_version(metadata)) if _is_older_than_process(metadata) else UNKNOWN
             pending += _find_dependencies(name, module_count)
 
-    # The program does not see the libraries that the `setup` of a cluster adds, but it can check their files.
+    # `setup` is the shell commands that prepare a cluster's nodes. The submitting program does not see the libraries
+    # that they add, so it cannot compare versions. Record instead that the metadata directory of each one exists.
     if setup_path := os.environ.get(SETUP_PATH):
         inputs[VARIABLE, SETUP] = None, digest_of_variable(SETUP, os.environ.get(SETUP))
         for name, metadata in _get_distributions().items():
@@ -109,6 +111,7 @@ def _resolve_packages(names: Iterable[str]) -> set[str]:
     # the user's code, but keeps that package in the result.
     for task_package in ["", *task_packages.intersection(_third_party_packages(packages))]:
         user_sources = modules.collect_reachable({}, _third_party_packages(packages), also=task_package)
+        # Add the packages that the user's modules import, and then remove the user's own packages.
         packages |= {
             name.partition(".")[0] for source in user_sources.values() for name in modules.imports_in(source.text)
         }

@@ -58,6 +58,8 @@ class Findings:
             self.modules.add(str(attributes_of(value).get("__name__")))
             return ()
 
+        # A function or class is searched if it is the user's and `follows_code` is true. Otherwise, only the closure,
+        # defaults and attributes of a function are searched.
         if cls is FunctionType or cls is BuiltinFunctionType or issubclass(cls, type):
             self.modules.add(str(value.__module__))
             is_users_code = _is_users_code(value)
@@ -143,6 +145,7 @@ def hash_user_state() -> int:
                 get_children = _referents
             children = _class_members(value) if issubclass(cls, type) else get_children(value)
             parts.append(hash((*map(id, children),)))
+            # Search the children too, unless all of them are plain values such as numbers and strings.
             pending += () if _LEAVES.issuperset(map(type, children)) else children
     return hash((*parts,))
 

@@ -341,6 +341,7 @@ class Observer:
         names = [name]
         if name is None:
             self._copying = id(frame), frame.f_lasti
+            # Take the candidates from the constants of the code and from the globals that it names.
             constants = [constant for code in codes_in(frame.f_code) for constant in code.co_consts]
             constants += map(frame.f_globals.get, frame.f_code.co_names)
             names = [
@@ -369,6 +370,7 @@ class Observer:
             inputs[VARIABLE, JOB_SIZE] = None, MISSING
 
         if stable_names:
+            # SETUP, which holds the `setup` commands, is recorded along with any other variable.
             for name in [SETUP, *stable_names]:
                 digest = digest_of_variable(name, self._get_original_value(name))
                 # OF_SETUP has the digests of the variables that `setup` has set. The program lacks them, so record no

@@ -69,7 +69,8 @@ def origin_of(frame: FrameType | None) -> Origin:
     the import system, Penstock or an ignored module is found before any of the user's code.
     """
     # `has_user` says that one of the frames so far is the user's code. `is_importing` says that the outermost of these
-    # frames was run by an import, and not by other code of the user.
+    # frames was run by an import, and not by other code of the user. `is_cached` says that one of the frames runs only
+    # once for many calls, as an import or a cached function does.
     has_user = is_cached = is_importing = False
     while frame is not None:
         namespace = frame.f_globals

@@ -115,6 +115,7 @@ def state_of(kind: int, name: str, hashes: bool = True) -> State:
     A constant such as MISSING or DIRECTORY may take the place of the digest. Only a regular file that is read or
     written gets a stamp. Without `hashes`, its digest is left empty, unless the file is small and was just written.
     """
+    # A listing is described by the matching names, a link by its target, and a test of access by four permissions.
     if kind == LISTED:
         directory, _, pattern = name.partition("\0")
         matches = glob.glob(pattern, root_dir=directory, recursive=True, include_hidden=True)
@@ -132,6 +133,7 @@ def state_of(kind: int, name: str, hashes: bool = True) -> State:
         return None, MISSING
     if stat.S_ISDIR(status.st_mode):
         return None, DIRECTORY
+    # TESTED means that the call has only asked whether the path exists, and MEASURED that it has used `stat`.
     if kind == TESTED or not stat.S_ISREG(status.st_mode):
         return None, FILE
     if kind == MEASURED:

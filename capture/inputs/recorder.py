@@ -122,7 +122,10 @@ class Recorder:
         self._recordings.remove(recording)
 
     def begin(self, recording: Recording, functions: Sequence[Any], arguments: Sequence[Any]) -> None:
-        """Record the arguments of a call that is about to start, and its function together with the initializer."""
+        """Record what a call uses before it starts: the inputs of the initializer, its functions and its arguments.
+
+        The functions and arguments are searched for modules, and for strings that name files.
+        """
         # What was used while the call was loaded belongs to the initializer, so all later calls inherit it.
         if recording.footprint is not None:
             outputs = (*recording.footprint.written, *recording.footprint.appended)
@@ -133,6 +136,7 @@ class Recorder:
             self._inherit(recording.footprint)
             recording.footprint = None
 
+        # Later calls also inherit what was used since the last recorded call, such as by start hooks.
         if (between := self._between) is not None:
             self._between = None
             self._inherit(between)
@@ -161,9 +165,11 @@ class Recorder:
         recording.started_s = time.perf_counter()
         recording.modules = modules
 
+        # Note the first state of each memory-mapped file, so that a write through the map can be noticed.
         if recording.mapped:
             for path in recording.mapped - self._mapped.keys():
                 self._mapped[path] = state_of_mapped(path)
+        # Compiled code can open files unseen, so record the files that the function's constants name.
         if self._compiled or find_unwatched_libraries(modules, len(sys.modules)):
             self._add_constant_files(recording)
 
@@ -209,6 +215,7 @@ class Recorder:
             if kind not in (VARIABLE, LIBRARY):
                 # The name is a path. Note whether it was absolute, and resolve it in the project's directory.
                 footprint.absolute.update([name.partition("\0")[0]] if os.path.isabs(name) else [])
+                # A listing of "." becomes a listing of the project's directory itself.
                 name = os.path.join(self.project, name).replace("/.\0", "\0")
             if kind == WRITTEN:
                 footprint.write(name)
@@ -232,6 +239,7 @@ class Recorder:
             *islice(reversed(self._argument_inputs.items()), CACHED_MAX),
         ]
         files = ((kind, name, state) for (kind, name), state in retained if kind != VARIABLE)
+        # The process is also replaced if it has seen two versions of a file, or has inherited too many inputs.
         return self._is_spoiled or self._fills > FILLS_MAX or not all(is_unchanged(*file) for file in files)
 
     def _select_footprints(self, is_input: bool) -> list[Footprint]:
@@ -285,6 +293,7 @@ class Recorder:
         recording.unwatched_code = (
             find_unwatched_libraries(recording.modules, len(sys.modules)) or recording.unwatched_code
         )
+        # Stop unless some code can read files unseen: an unwatched library, or the user's own compiled code.
         if not recording.strings or not (recording.unwatched_code or (self._compiled and self._has_compiled())):
             return
 
@@ -297,6 +306,7 @@ class Recorder:
 
         recording.strings = ()  # This keeps them from being added twice.
         self._add_named_files(recording, names)
+        # As before any first input, hash the user's objects, so that `_inherit` can tell whether the call changes them.
         if names and recording.footprint is not None and recording.footprint.user_state is None:
             recording.footprint.user_state = hash_user_state()
 
@@ -314,12 +324,13 @@ class Recorder:
             recording.unwatched_code = recording.unwatched_code or ("its child processes",)
         if footprint is not None and footprint.has_database:
             recording.unwatched_code = recording.unwatched_code or ("sqlite3",)
-        # The call may have read whole directories. If these are too large and it declares no files, the record has
-        # gaps.
+        # The call may have read whole directories. If these are too large to record, the record is incomplete, unless
+        # the call declares its files with `files=`.
         if footprint is not None and footprint.hides_reads:
             recording.is_incomplete |= not footprint.add_directories() and DECLARES_FILES not in recording.key
 
         self._add_constant_files(recording)
+        # Unwatched or compiled code may have written the files that the call has named, or read the directories.
         if (footprint := recording.footprint) is not None and (recording.unwatched_code or self._has_compiled()):
             footprint.may_write = True
             footprint.add_directories(only_unused=True)
@@ -327,6 +338,7 @@ class Recorder:
         for path in recording.mapped:  # Nobody knows which part a call has written, so each call must run again.
             if self._mapped[path] is None or self._mapped[path] != state_of_mapped(path):
                 self._mapped[path] = None  # None marks a file that has changed.
+                # No file matches the state UNKNOWN, so a result with this input is never reused.
                 recording.earlier_inputs = {**(recording.earlier_inputs or {}), (MEASURED, path): UNKNOWN}
 
     def _inherit(self, footprint: Footprint) -> None:
@@ -335,28 +347,30 @@ class Recorder:
         These are all its inputs if the call has changed the user's objects, and otherwise only the `inheritable` ones.
         A file that the call has written is no longer inherited.
         """
-        has_changed = footprint.user_state is not None and footprint.user_state != hash_user_state()
-        if not has_changed and not footprint.inheritable and not footprint.written:
+        has_changed_objects = footprint.user_state is not None and footprint.user_state != hash_user_state()
+        if not has_changed_objects and not footprint.inheritable and not footprint.written:
             return
 
         with self._lock:
-            # Each key is a pair of a kind and a path.
-            outputs = [key for key in self._inherited if key[1] in footprint.written]
+            # Each key is a pair of a kind, `key[0]`, and a path, `key[1]`.
+            overwritten_keys = [key for key in self._inherited if key[1] in footprint.written]
+            # Take the call's inputs that are not inherited yet, except the pool's own files. The call may have written
+            # files (True), and need not be over (False).
             new_inputs = {
                 key: state
                 for key, state in (
-                    footprint.collect_inputs(True, False) if has_changed or footprint.inheritable else {}
+                    footprint.collect_inputs(True, False) if has_changed_objects or footprint.inheritable else {}
                 ).items()
                 if key[0] != WRITTEN and key not in self._inherited and not key[1].startswith(self._private_prefix)
-                if has_changed or key in footprint.inheritable
+                if has_changed_objects or key in footprint.inheritable
             }
             # A file from the arguments is kept apart, because the other calls that use it will name it too.
             for key in [key for key in new_inputs if key[1] in footprint.arguments]:
                 self._argument_inputs.setdefault(key, new_inputs.pop(key))
 
-            if new_inputs or outputs:
+            if new_inputs or overwritten_keys:
                 self._inherited = {
-                    key: state for key, state in (self._inherited | new_inputs).items() if key not in outputs
+                    key: state for key, state in (self._inherited | new_inputs).items() if key not in overwritten_keys
                 }
                 self._absolute |= footprint.absolute
                 self._fills = self._fills + 1
@@ -400,7 +414,7 @@ class Recorder:
 
         # Add markers, in the form of variables, for what cannot be checked: appending to a file, and unwatched code.
         appended = [*self._shared_outputs, *(recording.footprint.appended if recording.footprint else ())]
-        for path in sorted(filter(os.path.isfile, appended))[:1]:
+        for path in sorted(filter(os.path.isfile, appended))[:1]:  # Only the first such file gets a marker.
             all_inputs[VARIABLE, APPENDED + os.path.basename(path)] = None, MISSING
         if DECLARES_FILES not in recording.key:
             all_inputs |= {(VARIABLE, HIDING + name): (None, MISSING) for name in recording.unwatched_code}

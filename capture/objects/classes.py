@@ -32,7 +32,8 @@ def complete_class(cls: type, body: dict[str, Any], attributes: dict[str, Any]) 
 
     if "__slots__" in class_dict and not issubclass(cls, tuple):  # `NamedTuple` refuses this name.
         body["__slots__"] = class_dict["__slots__"]
-        # A `__dictoffset__` of 0 means that the objects have no dictionary.
+        # cloudpickle has lost the slots, so restore them. A `__dictoffset__` of 0 means that objects have no
+        # dictionary.
         if class_dict["__slots__"] and not cls.__dictoffset__ and not hasattr(cls, "__setstate__"):
             attributes["__setstate__"] = _FILL_SLOTS
 
@@ -42,12 +43,14 @@ def _fill_slots(self: Any, state: Any) -> None:
 
     Up to 0.8.0, the objects in a worker had such a dictionary. Checkpoints and the user's own files keep that form.
     """
+    # Leave the work to another `__setstate__` if the object's class has one.
     for base in type(self).__mro__:  # A subclass may inherit a method of its own from another base.
-        own = vars(base).get("__setstate__")
-        if own is not None and getattr(own, "__name__", "") != "_fill_slots":
-            own(self, state)
+        other_setstate = vars(base).get("__setstate__")
+        if other_setstate is not None and getattr(other_setstate, "__name__", "") != "_fill_slots":
+            other_setstate(self, state)
             return
 
+    # The state is either the object's dictionary, or a pair of that dictionary and the values of the slots.
     attributes, slots = state if type(state) is tuple else (state, None)
     if hasattr(self, "__dict__"):
         vars(self).update(attributes or {})

@@ -127,6 +127,7 @@ class Contents(Digester):
         """Return the digest of an object, and note the references, containers and code that it has."""
         cls = type(value)
         # A library's function, or any object whose home is at another key, counts only as a reference to its home.
+        # CACHE is the type of a function that is wrapped in `functools.cache`.
         home = key_by_name(value) if cls is FunctionType or cls is CACHE else None
         if home is not None and not is_own_module(home[0]) and home != self.key:
             return combine_digests(f"library {home}", ())
@@ -134,6 +135,8 @@ class Contents(Digester):
             self.references[id(value)] = home
             return combine_digests(f"at {home}", ())
 
+        # A large container of plain data is hashed in one step. A small one is noted, so that it can be watched for
+        # changes.
         if cls in (*CONTAINERS, tuple, frozenset):
             if len(value) > WATCHED_MAX and (digest := _digest_builtin_data(value)) is not None:
                 return digest
@@ -167,10 +170,11 @@ class Contents(Digester):
                 layout = value.ctypes.data - value.base.ctypes.data, value.shape, value.strides, str(value.dtype)
                 return combine_digests(f"view of {home} {layout}", [self.digest(value.base)])
 
-        if cls is CACHE:
+        if cls is CACHE:  # the type of a function that is wrapped in `functools.cache`
             self.code.append(value)
 
-        # Digest what pickle would save. If that fails, forget what was found inside the object.
+        # Digest what pickle would save. If that fails, forget what was found inside the object. Meanwhile,
+        # `_library_depth` counts the objects of libraries that enclose the parts being digested.
         is_library = not holds_data(cls)
         saved_findings = (dict(self.references), dict(self.process_objects))
         self._library_depth += is_library
@@ -210,6 +214,7 @@ class Contents(Digester):
         if isinstance(value, ModuleType):
             return combine_digests(f"module {get_stored_name(str(attributes_of(value).get('__name__')))}", ())
         if isinstance(value, type):
+            # A class of the script counts by its bases and attributes. Of the special attributes, only methods count.
             members = [item for item in vars(value).items() if item[0][:2] != "__" or type(item[1]) is FunctionType]
             name = f"{value.__module__}:{value.__qualname__}"
             return (
@@ -231,7 +236,8 @@ class Contents(Digester):
         if module == "__main__":
             names = sorted({name for inner_code in codes_in(code) for name in inner_code.co_names} & namespace.keys())
             parts += [(name, namespace[name]) for name in names]
-        # A named function of a module is the same in both processes, even if its bytecode is not, as under pytest.
+        # The bytecode counts too in the script, and for a function without a real name. Any other function of a module
+        # is the same in both processes, even if its bytecode is not, as under pytest.
         if module == "__main__" or code.co_name in ("<lambda>", "_"):
             constants = (
                 [constant for constant in inner_code.co_consts if type(constant) is not type(code)]

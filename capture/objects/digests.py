@@ -105,9 +105,10 @@ class Digester(ABC):
             return combine_digests(cls.__name__, sorted(items) if self._ignores_order else items)
         if cls is set or cls is frozenset:
             return combine_digests(cls.__name__, sorted(map(self.digest, value)))
-        if cls.__module__ == "numpy" and isinstance(value, sys.modules["numpy"].number):
+        if cls.__module__ == "numpy" and isinstance(value, sys.modules["numpy"].number):  # such as `numpy.float64`
             return combine_digests(f"{cls.__name__} {value.dtype.str}", [value.tobytes()])
 
+        # All other values are not plain data. The last resort for them is the state that pickle would save.
         self.is_plain = False
         if cls is FunctionType or issubclass(cls, type | ModuleType):
             return self.of_code(value)
@@ -115,7 +116,7 @@ class Digester(ABC):
             return combine_digests(f"sentinel {self.sentinels.setdefault(id(value), len(self.sentinels))}", ())
         if issubclass(cls, _IGNORED) or any(value is stream for stream in (sys.stdout, sys.stderr)):
             return combine_digests("ignored", ())
-        if name := global_generator(value):
+        if name := global_generator(value):  # a library's shared random generator, which counts by its name
             return combine_digests(name, ())
 
         digest = self._of_descriptor(value) or self._of_typing_object(value) or self._of_library_object(value)
@@ -149,7 +150,9 @@ class Digester(ABC):
                 names = getattr(value, "__extra_names__", None)
                 return self.of_all("forward reference", value.__forward_arg__, value.__forward_module__, names)
         elif cls in (NewType, definitions.ALIAS) and self.sends_definitions and not definitions.is_importable(value):
+            # A type alias counts by its `type` statement and the values that this statement reads.
             parts = (value.__name__, value.__supertype__) if cls is NewType else definitions.alias_source(value)
+            # Note the definition for reused results that refer to it. `record_class` returns the digest unchanged.
             return namesakes.record_class(value, self.of_all(cls.__name__, *parts))
         return None
 

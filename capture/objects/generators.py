@@ -51,10 +51,12 @@ def _find_unseeded_names(cell_count: int) -> dict[str, bool]:
             case ast.Assign([ast.Name() as target], value) | ast.AnnAssign(
                 ast.Name() as target, _, ast.Call() as value
             ):
+                # The last two parts are the function's name and "()", which stands for a call without arguments.
                 if split_dotted_name(value)[-2:] in (("default_rng", "()"), ("Random", "()"), ("RandomState", "()")):
                     targets.add(target)
             case ast.Attribute(owner, attribute):
                 owners.add(owner)
+                # For `rng.bit_generator.state`, the first part of the dotted name is "rng".
                 seeded.update(split_dotted_name(node)[:1] if attribute in STATE_SETTERS else ())
 
     # Any other assignment to a name may give it a seeded generator.

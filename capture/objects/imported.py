@@ -31,16 +31,18 @@ def version_of_part(home: Key, value: Any) -> bytes:
 
 
 def own_or_copy(arguments: tuple[Any, Key, bytes | None, bytes]) -> Any:
-    """Return the worker's own object for an imported object, which is given as a copy, its key and its digest.
+    """Return the worker's own version of an object that the script has imported, or else the copy that was sent.
 
-    The copy is returned if the worker's object has another digest. Without a digest, there is no copy. The last
-    argument only changes the fingerprint of the global, so that the worker looks the object up again.
+    `arguments` has the copy, the object's key (its module and attribute names), its digest and a version. The copy is
+    returned if the worker's object has another digest. If the digest is None, no copy was sent. The version is not used
+    here. It only changes the fingerprint of the global, so that the worker looks the object up again.
     """
     (copy, key, digest, _), namespace = arguments, current_namespace()
 
     # Without a copy, the worker must have the object: in its module, or among the `orphans`, which are the program's
     # imported objects that their modules do not hold here.
     if digest is None:
+        # `import_module` is called only to load the module, so the value that is tested is that of `value_at`.
         if key not in namespace.orphans and (import_module(key[0]) and value_at(key, True)) is MISSING:
             raise LookupError(f"the call uses {'.'.join(key)}, which the worker lacks")
         return namespace.orphans[key] if key in namespace.orphans else value_at(key)

@@ -55,6 +55,7 @@ def find(key: str, sent: Any) -> Any:
     """
     classes = reached.get()
     # A key consists of a random id, a digest and a name. The keys of earlier releases have no such spaces.
+    # Outside the reuse of a result, or with such an old key, the class that was sent is the answer.
     if sent is not None and (classes is None or " " not in key):
         return sent
 
@@ -68,13 +69,13 @@ def find(key: str, sent: Any) -> Any:
     if id(sent) in candidates:
         return sent
 
-    # Drop the classes that `dataclass(slots=True)` has replaced. Among several, the digest decides. Without candidates,
-    # look for the name among the globals.
+    # Drop the classes that `dataclass(slots=True)` has replaced. Each entry is a class and its digest.
     candidates = {
         key: entry
         for key, entry in candidates.items()
         if not any(_replaces(candidate, entry[0]) for candidate, _ in candidates.values())
     }
+    # Among several candidates, the digest decides. Without candidates, look for the name among the globals.
     matches = (
         [cls for cls, class_digest in candidates.values() if len(candidates) == 1 or class_digest == digest]
         if candidates

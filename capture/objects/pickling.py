@@ -115,6 +115,7 @@ class Findings:
         if id(value) not in self._fingerprints:
             pickler = _Fingerprinter(self)
             self._fingerprints[id(value)] = value, pickler.digest(value)
+            # Find the mutable globals that the value contains. A tuple cannot change, but it may contain such a global.
             if not isinstance(value, _UNCHANGING) or isinstance(value, tuple):
                 memo = pickler.memo.copy()  # The memo has the id of every object that was pickled as part of the value.
                 nested = (
@@ -142,6 +143,7 @@ class Findings:
         variables |= self._looked_up(function.__code__)
 
         # Replace imported objects and NumPy views with stand-ins, and add the globals that are nested in the values.
+        # Note the random generators that each worker will seed again.
         self.reseeded.update(id(variable) for variable in variables.values() if self.reseeds(variable))
         bases = [*self.main.values()]
         variables = {name: self.imported(as_view(value, bases)) for name, value in variables.items()}
@@ -200,6 +202,7 @@ class Findings:
 
         # Take the public globals that a copy can replace, and that pass a trial pickling.
         variables = {}
+        # The trial has findings of its own, so that it leaves no trace in those of the call.
         trial = Findings(sends_state=True)
         trial._is_trying = True
         for name, value in self.main.copy().items():
@@ -227,6 +230,7 @@ class Findings:
                     digest = digest_of_imported(home_key, self.fingerprint(value), value)
             if digest is None:
                 self.roots[home_key] = home_key
+            # These are the arguments of `own_or_copy`, which the worker calls when it unpickles the stand-in.
             arguments = (None if digest is None else value), home_key, digest, version_of_part(home_key, value)
             self._imported[id(value)] = Reduced(operator.call, (_IMPORTED, arguments))
         return self._imported[id(value)]
@@ -293,11 +297,13 @@ def _dump_function(function: Any, findings: Findings) -> Pickled:
         inner = function.func
         bound_arguments = [*function.args, *function.keywords.values()]
 
+    # While the function is pickled, `findings` says that the objects are its globals, and which of them are arguments.
     findings.given = [*map(id, bound_arguments)]
     previous_writes_mapped = findings.writes_mapped
     findings.is_of_globals = True
     findings.writes_mapped |= isinstance(inner, FunctionType) and not any(map(_is_mapped, bound_arguments))
     try:
+        # Wrap a global of the script in a stand-in that stores it under its name in the worker.
         name = getattr(function, "__qualname__", None)
         if isinstance(name, str) and findings.main.get(name) is function:
             function = Reduced(unpickling.keep, (name, findings.fingerprint(function), function))
@@ -433,7 +439,8 @@ class _Pickler(reducers.Pickler):
         if kind is CACHE:
             return self._reduce_cached_function(obj)
 
-        # What a function refers to may travel by its name.
+        # An object that a function refers to travels by its name if it is a library's shared random generator, or if
+        # the script has imported it.
         if findings.is_of_globals and kind is not Reduced:
             if name := global_generator(obj):
                 return pkgutil.resolve_name, (name,)
@@ -532,7 +539,9 @@ class _Pickler(reducers.Pickler):
         # `state[0]` has the attributes of the class, and `arguments[3]` the namespace with which it is created.
         make, arguments, state, _, _, set_state = reduced
 
-        if issubclass(cls, Enum):  # cloudpickle drops the attributes that `__init__` has given the members.
+        # cloudpickle drops the attributes that `__init__` has given the members of an enum. Add stand-ins that restore
+        # them while the class is unpickled. The names that end in "_" belong to the enum itself.
+        if issubclass(cls, Enum):
             members = cls.__members__.values()
             member_attributes = {
                 member: {name: value for name, value in vars(member).items() if name[-1] != "_"} for member in members
@@ -552,6 +561,7 @@ class _Pickler(reducers.Pickler):
         # The key identifies the class in the worker, and the fingerprint tells it whether the attributes have changed.
         key = unpickling.key_of(cls)
         state = set_state, state, key, self._findings.fingerprint(cls)
+        # The worker finds or creates the class with `make_class`, and then passes `state` to `set_class`.
         return unpickling.make_class, (key, make, arguments), state, None, None, unpickling.set_class
 
 
@@ -592,6 +602,7 @@ class _Splitter(_Pickler):
             if is_large:
                 self._add_memo(pickler)
                 self._parts.append(part)
+        # The second item is the index in `_parts`, or None for a small object.
         return self._tried[id(obj)][1] if id(obj) in self._tried else None
 
     def _add_memo(self, pickler: _Pickler) -> None:
@@ -744,6 +755,7 @@ def _mapped(array: Any, findings: Findings) -> tuple[Any, ...]:
     A position comes with the contents if they are small enough and the pool may not see the file.
     """
     numpy = sys.modules["numpy"]
+    # Find the array that maps the file, since `array` may be a view of it.
     base_array = array
     while isinstance(base_array.base, numpy.memmap):
         base_array = base_array.base
@@ -764,6 +776,7 @@ def _mapped(array: Any, findings: Findings) -> tuple[Any, ...]:
     inode = Reduced(operator.call, (check, (path, identify_disk(path)), os.stat(path).st_ino))
     location = path, inode, start, array.dtype, array.shape, array.strides
     contents = view if findings.sends_mapped and array.nbytes <= MAPPED_BYTES_MAX else None
+    # These are the arguments of `unpickling.mapped`, which maps the file in the worker or falls back on `contents`.
     return unpickling.mapped, (*location, is_shared, contents)
 
 

@@ -57,8 +57,7 @@ class PortablePickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle
 
     def _dynamic_function_reduce(self, function: FunctionType) -> Any:
         """Reduce a function by value, without its failed lazy imports and without submodules that older pools lack."""
-        # Complete the lazy imports that the function uses. LAZY is their placeholder type, which exists from Python
-        # 3.15.
+        # Complete the lazy imports that the function uses. LAZY is the type of their placeholders, from Python 3.15.
         if LAZY:
             for name in [global_name for code in codes_in(function.__code__) for global_name in code.co_names]:
                 resolve_global(function.__globals__, name)
@@ -72,6 +71,7 @@ class PortablePickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle
             }
 
         # cloudpickle would import `penstock.protocol` for any function that has the words "penstock" and "protocol".
+        # So drop the submodules that older pools lack from its list of modules to import.
         if submodules := reduced[2][1]["_cloudpickle_submodules"]:
             submodules[:] = [
                 module
@@ -170,6 +170,7 @@ class Pickler(PortablePickler):
         if reduced is NotImplemented:
             return reduced
 
+        # A `singledispatch` function is built again from the function that it wraps, and then gets its implementations.
         if definitions.is_dispatcher(function):
             state = definitions.dispatcher_state(function)
             return functools.singledispatch, (function.__wrapped__,), state, None, None, definitions.set_dispatcher
@@ -188,6 +189,7 @@ def _reduce_statement(obj: Any, source: str, values: list[Any], run: Callable[..
 
 def _reduce_parameter(parameter: Any) -> tuple[Any, ...]:
     """Pickle a type parameter with all its options. cloudpickle's registry preserves its identity."""
+    # Collect the keyword arguments that create the same parameter. A `TypeVarTuple` has no bound and no variance.
     names = () if type(parameter) is typing.TypeVarTuple else ("bound", "covariant", "contravariant", "infer_variance")
     options = {name: value for name in names if (value := getattr(parameter, f"__{name}__", None))}
     if hasattr(parameter, "has_default") and parameter.has_default():

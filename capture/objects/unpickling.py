@@ -127,7 +127,7 @@ def set_function(function: FunctionType, state: tuple[Any, Any, Mapping[str, Any
 
     `state` has cloudpickle's setter and its state, the program's values of these globals, and a hash of each value.
     """
-    set_state, function_state, used, fingerprints = state
+    set_state, function_state, program_values, fingerprints = state
     # Keep the worker's `__file__`, because the script may have another path here than in the submitting program.
     script = function.__globals__.get("__file__")
     set_state(function, function_state)
@@ -135,17 +135,18 @@ def set_function(function: FunctionType, state: tuple[Any, Any, Mapping[str, Any
         function.__globals__["__file__"] = script
 
     # For each global, `keep` returns either the value that was just unpickled or the worker's earlier value.
-    worker_values = {name: keep(name, fingerprints[name], value) for name, value in used.items()}
-    if all(map(is_, worker_values.values(), used.values())):
+    worker_values = {name: keep(name, fingerprints[name], value) for name, value in program_values.items()}
+    if all(map(is_, worker_values.values(), program_values.values())):
         return
 
-    # An initializer that assigns to a global leaves the other references to the old value as they are.
+    # Map each unpickled copy to the object that the worker has kept instead. Skip the globals that an initializer has
+    # assigned, because an assignment leaves the other references to the old value as they are.
     copied_names = (
         name
         for name in worker_values.keys() - _current.get().initialized
-        if type(worker_values[name]) is type(used[name])
+        if type(worker_values[name]) is type(program_values[name])
     )
-    replacements = replacements_for((used[name], worker_values[name]) for name in copied_names)
+    replacements = replacements_for((program_values[name], worker_values[name]) for name in copied_names)
     if not replacements:
         return
 
@@ -154,7 +155,7 @@ def set_function(function: FunctionType, state: tuple[Any, Any, Mapping[str, Any
     if function.__defaults__:
         function.__defaults__ = tuple(replacements.get(id(value), value) for value in function.__defaults__)
     replace_inside(
-        [function.__kwdefaults__, *(value for name, value in used.items() if worker_values[name] is value)],
+        [function.__kwdefaults__, *(value for name, value in program_values.items() if worker_values[name] is value)],
         replacements,
     )
 
@@ -200,6 +201,7 @@ def replace_inside(values: list[Any], replacements: Mapping[int, Any]) -> None:
         if id(value) in seen or isinstance(value, type | ModuleType | FunctionType):
             continue
         seen.add(id(value))
+        # Only dictionaries and lists are changed. Tuples are searched, and so are the attributes of other objects.
         if isinstance(value, dict | list):
             for key, item in islice([*value.items()] if isinstance(value, dict) else enumerate(value), SEARCHED_MAX):
                 if id(item) in replacements:
@@ -239,6 +241,7 @@ def set_class(cls: type, state: tuple[Any, Any, str, bytes]) -> None:
     # `pickle` looks up classes by name in `__main__`, so add the class there.
     if cls.__module__ == "__main__" and cls.__qualname__ not in vars(namespace.module):
         vars(namespace.module)[cls.__qualname__] = cls
+        # No hash of a value is empty, so `keep` replaces this global once the program sends its own value of it.
         namespace.fingerprints[cls.__qualname__] = b""
 
 

@@ -53,7 +53,11 @@ class Change(NamedTuple):
 
 
 def list_changes() -> Iterator[Change]:
-    """Yield the changes in the order in which a worker repeats them: setter calls, assignments, and settings."""
+    """Yield the changes in the order in which a worker repeats them: setter calls, assignments, and settings.
+
+    Calls that set a seed are left out. For a call of one of the user's own setters, the setters of libraries in its
+    code are yielded instead.
+    """
     for key, call in setter_calls():
         if _is_repeated(key) and "seed" not in key[-1]:
             # A call in a branch or a loop is not certain to have run, and its description has no line number.
@@ -64,6 +68,7 @@ def list_changes() -> Iterator[Change]:
             yield from _find_library_setters(function)
 
     for key in list_assigned_keys():
+        # Turn the key into the name that the user would write, such as `config().level`.
         name = ".".join(key).replace(".()", "()").replace(".[", "[").removeprefix("__main__.")
         # A key starts in the script only if it leads through one of the script's cached functions.
         if key[0] == "__main__":
@@ -85,6 +90,7 @@ def _find_library_setters(function: FunctionType) -> Iterator[Change]:
             and SETTER.fullmatch(attributes[-1])
         ):
             key = (module.__name__, *attributes)
+            # Skip the user's own modules, what the settings already cover, and names that may belong to a computation.
             if not is_own_module(key[0]) and not is_covered(key) and not _MAY_COMPUTE.fullmatch(key[-1]):
                 yield Change(
                     CALL, f"the call of {global_name}.{'.'.join(attributes)} in {function.__name__}", key, MISSING

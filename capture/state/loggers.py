@@ -32,12 +32,14 @@ def configuration(module: object) -> Configuration:
     for name, logger in [("", logging.root), *logging.root.manager.loggerDict.copy().items()]:
         package = name.partition(".")[0]
         if isinstance(logger, logging.Logger) and package != "penstock":
+            # A logger is the user's unless its name belongs to an imported library.
             is_users = package == "__main__" or package not in sys.modules or is_own_module(package)
             descriptions = [
                 (_get_target(handler), handler.level, handler.formatter, [*handler.filters])
                 for handler in logger.handlers
                 if is_users
             ]
+            # Keep only the handlers that have a target, which is a file or a standard stream.
             handlers = [description for description in descriptions if description[0] is not None]
             filters = [*logger.filters] if is_users else []
             if handlers or filters or logger.level != (0 if name else logging.WARNING):  # Only the root has no name.
@@ -46,10 +48,11 @@ def configuration(module: object) -> Configuration:
                     (name, "logging" if is_users else package, logger.level, logger.propagate, handlers, filters)
                 )
 
-    captures = getattr(warnings.showwarning, "__module__", "") == "logging"
+    logs_warnings = getattr(warnings.showwarning, "__module__", "") == "logging"
+    # The factory of log records is included only if the user has written it.
     factory = logging.getLogRecordFactory()
-    is_users = (home := getattr(factory, "__module__", "")) == "__main__" or is_own_module(home)
-    return logging.getLevelNamesMapping(), loggers, captures, factory if is_users else None
+    is_users = (factory_module := getattr(factory, "__module__", "")) == "__main__" or is_own_module(factory_module)
+    return logging.getLevelNamesMapping(), loggers, logs_warnings, factory if is_users else None
 
 
 def keep_rank_loggers(warns: bool) -> None:
@@ -66,6 +69,7 @@ def configure(module: object, found: Configuration) -> None:
 
     `found` has the level names, the loggers, whether warnings are logged, and the record factory. `module` is unused.
     """
+    # Apply the global settings: the names of new levels, the logging of warnings, and the record factory.
     for name in found[0].keys() - logging.getLevelNamesMapping().keys():
         logging.addLevelName(found[0][name], name)
     logging.captureWarnings(found[2])
@@ -77,6 +81,7 @@ def configure(module: object, found: Configuration) -> None:
         # Only the entries that have changed are applied, because calls may have changed the other loggers.
         if _applied_digests.get(entry[0]) != (digest := Contents((), entry, {}).result):
             _applied_digests[entry[0]] = digest
+            # A logger that an MPI rank has configured itself stays as it is, with a warning if one is needed.
             if entry[0] not in _rank_loggers:
                 when_imported(entry[1], partial(_configure_logger, entry[0], *entry[2:]))
             elif _rank_loggers[entry[0]]:
@@ -94,7 +99,7 @@ def _configure_logger(name: str, level: int, propagates: bool, handlers: list[An
     logger.filters = logger_filters or logger.filters
     logger.setLevel(level)
 
-    # Skip the files whose directory does not exist on this host.
+    # Skip the files whose directory does not exist on this host. `description[0]` is the target.
     handlers = [
         description
         for description in handlers

@@ -51,10 +51,12 @@ class Filler:
             local_items = local if type(local) is tuple and len(local) == len(copy) else [MISSING] * len(copy)
             return tuple(map(self.fill, local_items, copy))
 
+        # Visit each other object once, and fill its parts from those of `local` if both have the same type.
         if id(copy) not in self._seen and not isinstance(copy, type | ModuleType | str | int | float):
             self._seen.add(id(copy))
             local_parts = _list_parts(local) if type(local).__qualname__ == type(copy).__qualname__ else {}
             for position, (value, replace) in _list_parts(copy).items():
+                # Each part is a value and a function that replaces it. Only the worker's value is needed.
                 local_value = local_parts.get(position, [MISSING])[0]
                 filled = self.fill(local_value, value)
                 if filled is not value:
@@ -96,9 +98,11 @@ def _set_cell(cell: CellType, value: Any) -> None:
 
 
 def update_in_place(local: Any, copy: Any, may_be_library: bool, is_data: bool) -> bool:
-    """Give `local` the contents of `copy` if that is possible, and return whether it was.
+    """Give `local`, the worker's object, the contents of the program's `copy` if possible, and return whether it was.
 
-    An instance is updated only if its class `is_data`, or if a library's own object is meant (`may_be_library`).
+    Containers, functions and NumPy arrays can be updated. Any other instance is updated only if all its state is in its
+    `__dict__`, and if its class holds the user's data (`is_data`) or a library's own object is meant
+    (`may_be_library`).
     """
     cls = type(local)
     if cls is not type(copy):

@@ -61,6 +61,7 @@ class _ValuePickler(_Pickler):
         # A function with an `lru_cache` (the type CACHE) is wrapped again in the worker.
         if type(obj) is CACHE and is_whole and (key_by_name(obj) is None or is_own_module(obj.__module__)):
             return unpickling.cached, (obj.__wrapped__, *obj.cache_parameters().values())
+        # A NumPy view of another array in the value is rebuilt as a view, so that both still share their memory.
         if self._contents.arrays and (view := as_view(obj, self._contents.arrays)) is not obj:
             return view.__reduce__()
         if type(obj) is not FunctionType:
@@ -114,6 +115,7 @@ def _substitute(value: Any) -> bytes | None:
         # Copies of a generator without a seed would repeat each other, unlike those that each worker creates.
         if has_chosen_seed(value) is False:
             reduced = sys.modules["numpy.random"].default_rng, ()
+        # Pickle that replacement, or else the generator itself. If this fails, create a new generator of its type.
         with suppress(Exception):  # `SystemRandom` has no state.
             return pickle.dumps(value if reduced is None else Reduced(*reduced))
         reduced = type(value), ()

@@ -94,6 +94,7 @@ class _RankAnalysis:
         constant_targets = {target for target in literal_targets if isinstance(target, ast.Name)}
 
         # The suspects are the names in the code that is called, all other names, and the functions with such defaults.
+        # Only the names of the `Reach` are needed, so its search is rough (True), which skips large data.
         callees = (
             value_at((self._module, *split_dotted_name(node.func))) for node in nodes if isinstance(node, ast.Call)
         )
@@ -202,6 +203,7 @@ class _RankAnalysis:
 
     def _depends_on_rank(self, node: ast.AST) -> bool:
         """Return whether a node uses a communicator, a value that depends on the rank, or calls such a function."""
+        # For a call, skip the bodies of nested definitions, which do not run with it.
         for child in (node, *top_level(node)) if isinstance(node, ast.Call) else ast.walk(node):
             # Split a name such as `a.b.c`, and follow its leading modules to the module that has the value.
             names = split_dotted_name(child.func if isinstance(child, ast.Call) else child)
@@ -210,6 +212,7 @@ class _RankAnalysis:
                 names = names[1:]
                 module = inner.__name__
 
+            # An `ast.alias` is a name in an import statement.
             if isinstance(child, ast.alias) and child.name == "COMM_WORLD":
                 return True
             if names:
@@ -234,6 +237,7 @@ def _analyze_module(module: str) -> _RankAnalysis:
         analysis = _analyses[cache_key] = _RankAnalysis(module)  # Modules may import each other.
         sources = sources_of({module: loaded}).values() if loaded is not None and is_own_module(module) else ()
         # The second pass finds the functions that use a later definition.
+        # The list of texts is repeated, so that each one is read twice.
         for text in 2 * (script_texts() if module == "__main__" else [source.text for source in sources]):
             with suppress(SyntaxError, ValueError):
                 analysis.read((tree := ast.parse(text)).body)
@@ -249,7 +253,8 @@ def is_of_rank(key: Key) -> bool:
 def find_rank_keys(keys: Iterable[Key]) -> dict[Key, bool]:
     """Return the keys whose values a rank does not take from the program, each with whether that is certainly right.
 
-    It is certain if the value provably depends on the rank, and the script has no way to change it.
+    These are the values that depend on the rank, and the suspects that the script does not visibly change. The choice
+    is certainly right if the value provably depends on the rank, and the script has no way to change it.
     """
     if "mpi4py.MPI" not in sys.modules:
         return {}
@@ -261,6 +266,7 @@ def find_rank_keys(keys: Iterable[Key]) -> dict[Key, bool]:
     user_keys = (key for key in keys if is_own_module(key[0]) and (has_identity(value_at(key)) or key not in assigned))
 
     # Collect the names that the script may touch: its words other than calls, and the names in the code that it calls.
+    # Only the names of the `Reach` are needed, so its search is rough (True), which skips large data.
     text = "\n".join(map(os.fsdecode, script_texts()))
     called = Reach(
         [callee for callee in map(value_at, list_called_keys()) if isinstance(callee, type | FunctionType)], (), True
@@ -268,6 +274,7 @@ def find_rank_keys(keys: Iterable[Key]) -> dict[Key, bool]:
     script_names = {*re.findall(r"\w+\b(?!\()", text), *called.names}
 
     def may_be_changed(key: Key) -> bool:
+        """Return whether the script may change a value: dynamically, by naming a mutable one, or through a call."""
         is_mutable = has_identity(value := value_at(key)) and not _is_communicator(value)
         return bool(_DYNAMIC.search(text)) or key[-1] in (script_names if is_mutable else called.written)
 
@@ -319,6 +326,7 @@ def check_mpi_call(roots: Collection[Any], are_draws_watched: bool) -> None:
     `are_draws_watched` means that the workers themselves notice draws of random numbers without a seed.
     """
     # Refuse a call that reads a global of the script, or one of its attributes, that depends on the rank.
+    # A root that is a tuple is a key, which is cut down to its module and the name of its global.
     reach = Reach([root[:2] if type(root) is tuple else root for root in roots], (), is_rough=True)
     read_keys: set[Key] = {("__main__", name) for name in reach.script_globals}
     for key in sorted(filter(is_of_rank, read_keys | {(*key, name) for key in read_keys for name in reach.names})):
@@ -338,6 +346,7 @@ def check_mpi_call(roots: Collection[Any], are_draws_watched: bool) -> None:
 
     _warn_of_script_changes()
 
+    # Warn if one of the user's modules that the call reaches imports `atexit`.
     if any("atexit" in imports_in(source.text) for source in collect_reachable({}, reach.modules).values()):
         warn_once(
             "exit handlers get only a few seconds on MPI ranks, and those from an import run again in the script as "

@@ -111,7 +111,8 @@ class Reach:
         self._whole_modules: set[str] = set()  # the modules of which the code may read any attribute
         self._classes: list[type] = []  # the user's classes that were reached
 
-        # Visit each item once. Keys are compared by value, and all other items by identity.
+        # Visit each item once. Keys are compared by value, and all other items by identity. When the queue is empty,
+        # `_add_attributes` may fill it again from the names that have been found.
         while self._pending or self._add_attributes():
             item = self._pending.popleft()
             if (identity := item if type(item) is tuple else id(item)) not in self._seen:
@@ -168,6 +169,7 @@ class Reach:
             if key is not None and _is_setting(cls, name, value):
                 self._pending.append((*key, name))
             elif isinstance(value, _METHODS):
+                # Queue the functions that a method or a property wraps.
                 self._pending += Contents((), value, {}, is_rough=True).code
 
     def _visit_function(self, function: FunctionType) -> None:
@@ -177,8 +179,9 @@ class Reach:
         """
         namespace = function.__globals__
         module = str(function.__globals__.get("__name__"))
-        inner = (*map(cell_value, function.__closure__ or ()), vars(function).get("__wrapped__"))
-        self._pending += [value for value in inner if type(value) in (FunctionType, CACHE)]
+        # Follow the functions in the closure, and the function that a decorator has wrapped.
+        enclosed_values = (*map(cell_value, function.__closure__ or ()), vars(function).get("__wrapped__"))
+        self._pending += [value for value in enclosed_values if type(value) in (FunctionType, CACHE)]
         if module != "__main__" and not is_own_module(module):
             self.libraries.add(module.partition(".")[0])
             return
@@ -201,7 +204,8 @@ class Reach:
                 value for value in values if issubclass(type(value), (type, ModuleType, FunctionType, CACHE))
             ]
 
-        # Code that receives a whole module, such as `str.format`, may read any of its attributes.
+        # Code that receives a whole module, such as `str.format`, may read any of its attributes. A dotted name of
+        # length 1 is a global that is used without an attribute.
         whole_values = (resolve_global(namespace, names[0]) for names in uses.dotted if len(names) == 1)
         self._whole_modules.update(value.__name__ for value in whole_values if type(value) is ModuleType)
         # If the code loads a pickle, it may reach any of the user's classes.
@@ -249,6 +253,7 @@ class Reach:
                 if self.names & _ANY_ATTRIBUTE or module in self._whole_modules
                 else names & {*self.names, "__getattr__"}
             )
+            # Skip special names, except `__getattr__`, which can provide any attribute of its module.
             keys += [(module, name) for name in sorted(names) if name[:2] != "__" or name == "__getattr__"]
 
         if "__subclasses__" in self.names:
@@ -297,21 +302,22 @@ def uses_of(code: CodeType) -> _Uses:
             (constant for constant in inner_code.co_consts if type(constant) is str and constant.isidentifier()),
         )
         # All instructions of an expression such as `a.b.c` start at the same place in the source, which links them.
-        starts: dict[object, list[str]] = {}  # the chains, by that place
+        chain_by_start: dict[object, list[str]] = {}  # the chains, by that place
         for instruction in dis.get_instructions(inner_code):
             start = instruction.positions and (instruction.positions.lineno, instruction.positions.col_offset)
+            # A global starts a new chain, and an attribute extends the chain that starts at the same place.
             if instruction.opname in ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS", "STORE_GLOBAL"):
                 used.add(instruction.argval)
-                starts[start] = [instruction.argval]
-                chains.append(starts[start])
+                chain_by_start[start] = [instruction.argval]
+                chains.append(chain_by_start[start])
                 rebound.update([instruction.argval] if instruction.opname == "STORE_GLOBAL" else ())
-            elif instruction.opname in ("LOAD_ATTR", "LOAD_METHOD", "STORE_ATTR") and start in starts:
-                starts[start].append(instruction.argval)
+            elif instruction.opname in ("LOAD_ATTR", "LOAD_METHOD", "STORE_ATTR") and start in chain_by_start:
+                chain_by_start[start].append(instruction.argval)
 
             # An assignment, or a method such as `append`, counts as writing to all names in its chain.
             is_mutator = instruction.opname in ("LOAD_ATTR", "LOAD_METHOD") and instruction.argval in _MUTATORS
             if is_mutator or instruction.opname in ("STORE_GLOBAL", "STORE_SUBSCR", "STORE_ATTR"):
-                written.update(starts.get(start, ()))
+                written.update(chain_by_start.get(start, ()))
 
     return _Uses(
         frozenset(used), frozenset(names), frozenset(written), frozenset(rebound), frozenset(map(tuple, chains))
@@ -339,6 +345,7 @@ def _read_assignments(module: str, *identity: int) -> Assignments:
         for node in top_level(ast.parse(source.text if source else b"")):
             if isinstance(node, ast.Assign | ast.AnnAssign) and node.value is not None:
                 targets = node.targets if isinstance(node, ast.Assign) else [node.target]
+                # `pairs_in` splits an assignment such as `a, b = 1, 2` into pairs of a target and its value.
                 for target, value in (pair for full_target in targets for pair in pairs_in(full_target, node.value)):
                     # Find the names that are assigned. An assignment to an attribute or an item defines none.
                     stored = {name_node.id for name_node in ast.walk(target) if isinstance(name_node, ast.Name)}

@@ -73,6 +73,7 @@ def _warnings_of_setup(keys: Iterable[Key]) -> Iterator[str]:
     This node is about to replace the values with these keys with the script's values.
     """
     yield from os.environ.get(SETUP_WARNINGS, "").splitlines()
+    # Find the names of the variables that still have the value which `setup` has given them.
     setup_variables = {
         item[0] for item in os.environ.items() if digest_of_variable(*item).hex() in os.environ[OF_SETUP]
     }
@@ -102,6 +103,7 @@ def _find_variable_conflicts(early: Mapping[str, str], late: Mapping[str, str | 
         ):
             continue
 
+        # A variable whose name ends in PATH is a list of directories, so both sides may have added to it.
         if name in late:
             if name.endswith("PATH") and not {*node_value.split(os.pathsep)} <= {*(value or "").split(os.pathsep)}:
                 yield f"calls lose what `setup` has added to {name}, because the script changes it: do that in `setup`"
@@ -144,13 +146,14 @@ class Comparison:
                 continue
 
             del self._pending[key]
+            # Digest this process's own value. A library's value is skipped unless `may_see_libraries` is true.
             if setting is not None:
                 contents = Contents((module,), setting.read(sys.modules[module]), {})
             elif self._may_see_libraries or is_own_module(module):
                 contents = Contents(key, value_at(key), homes if is_own_module(module) else {})
             else:
                 continue
-            if contents.result[:3] != digest[:3]:
+            if contents.result[:3] != digest[:3]:  # The description has only the first three bytes of each digest.
                 self.differing.append(key if setting else ".".join(key))
 
 
@@ -180,7 +183,8 @@ class Receiver:
 
     def take(self, description: Mapping[str, Any]) -> None:
         """Bring this process into the state that the program has described."""
-        # Take `sys.argv` and the environment first. An MPI rank keeps the variables that it derives from its rank.
+        # Take `sys.argv` and the environment first. An MPI rank keeps the variables that it derives from its rank:
+        # their value is set to None in a copy of the description.
         if rank_surroundings := is_on_ranks() and description.get("around_ranks"):
             variables = {**description.get("variables", {}), **dict.fromkeys(rank_surroundings["variables"])}
             description = {**description, "variables": variables}
@@ -192,13 +196,15 @@ class Receiver:
         rank_values = [(value, is_certain) for key, is_certain in rank_keys if (value := values.pop(key, None))]
         new_values = {key: value for key, value in values.items() if self._versions.get(key) != value.digest}
 
+        # Import the modules. On an MPI rank, also protect or report what they have configured on import.
         self._import_modules(description, new_values)
         if rank_surroundings:
             self._warn_of_settings(description["changes"], rank_surroundings["configured"])
             if rank_surroundings["has_logging"]:
                 loggers.keep_rank_loggers(warns=rank_surroundings["script_has_logging"])
 
-        # The settings come before the values, because a constant such as `mpmath.pi` follows them.
+        # The settings come before the values, because a constant such as `mpmath.pi` follows them. `change[0]` is the
+        # kind.
         self._take_changes([change for change in description["changes"] if change[0] == "setting"])
 
         # Take the new values that differ from this process's own, unless the initializer has set them.
@@ -283,6 +289,8 @@ class Receiver:
         `rank_values` has the values that the rank keeps, each with whether that is certainly right. `script_keys` are
         the keys that the script visibly changes.
         """
+        # Collect the values that the rank keeps although they differ from the program's, and that is not certainly
+        # right.
         retained_keys = []
         for value, is_certain in rank_values:
             is_doubtful = not is_certain or value.key in self._versions  # A second version is a change by the program.
@@ -347,6 +355,7 @@ class Receiver:
             sys.argv[:] = description["argv"]
 
         # Remember this process's own value of each variable, and restore it once the description no longer has it.
+        # So the program's `variables` override the `originals` below. A value of None removes the variable.
         originals = self._versions.setdefault("originals", {})
         variables = description.get("variables", {})
         if OF_SETUP in os.environ:
@@ -431,6 +440,7 @@ class Receiver:
         A library's value is assigned only if `is_assigned` says that the script has assigned it too.
         """
         key = value.key
+        # `owner` is the object that has the value as an attribute, and `local` is this process's version of the value.
         # With True, `value_at` may call a cached function on the way to the value.
         owner = value_at(value.key[:-1], True)
         local = value_at(value.key, True)
@@ -444,6 +454,7 @@ class Receiver:
         else:
             copy = self._load_copy(value, local)
             is_library = not is_own_module(key[0])
+            # `is_cache` means that the calls write to the value too, so try to keep what they have written.
             if value.is_cache and key in self._values and self._merge_cache(value, local, copy):
                 return
 
@@ -461,7 +472,9 @@ class Receiver:
             ):
                 return
 
-            if is_library and not is_assigned:  # The library's own code would still use its object in some places.
+            # A library's own code would still use its object in some places, so leave that object where it is. Keep the
+            # copy as an orphan, and make only the script's globals refer to it.
+            if is_library and not is_assigned:
                 local = self._namespace.orphans.get(key, local)
                 self._namespace.orphans[key] = copy
                 unpickling.replace_inside([vars(self._namespace.module)], unpickling.replacements_for([(local, copy)]))
@@ -473,10 +486,11 @@ class Receiver:
                 self._replaced[key] = local
 
     def _merge_cache(self, value: _Value, local: Any, copy: Any) -> bool:
-        """Handle a value that both the calls and the program change, and return whether nothing is left to do.
+        """Merge the program's `copy` into `local`, which the calls change too, and return whether that is enough.
 
-        A dictionary takes only the items that the program has changed. A list or a set stays as the calls have left it,
-        unless the program assigns to it.
+        A dictionary takes only the items that the program has changed. A list or a set stays as the calls have left it.
+        The result is False for any other value, or if the script assigns a new object. The caller must then take the
+        whole value.
         """
         if not (isinstance(local, dict) and isinstance(copy, dict)) or value.is_replaced:
             return isinstance(local, list | set) and not value.is_replaced
@@ -490,6 +504,7 @@ class Receiver:
                     Contents((), previous_copy.get(name, MISSING), {}).result
                     != Contents((), copy.get(name, MISSING), {}).result
                 ):
+                    # Take the program's new item, or remove the item if the program has deleted it.
                     local.update({name: copy[name]}) if name in copy else local.pop(name, None)
         return isinstance(previous_copy, dict)
 
@@ -504,7 +519,7 @@ class Receiver:
             self._versions[key, digest] = args, kwargs, decorated  # A library may hold only weak references to them.
             for function in decorated:
                 result(function)
-        elif Contents(key, value_at(key, True), {}).result != digest:
+        elif Contents(key, value_at(key, True), {}).result != digest:  # The change is an assignment of another value.
             self._set_value(_Value(key, digest, location), is_assigned=True)
 
 
@@ -522,6 +537,7 @@ class _IdResolver:
         if type(pid) is list:
             return self.gaps.setdefault(pid[0], Gap(*pid[1:]))
 
+        # The first item of a key is the name of its module.
         if pid not in self._namespace.orphans:
             import_module(pid[0])
         if (value := self._namespace.orphans.get(pid, value_at(pid))) is MISSING:

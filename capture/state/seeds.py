@@ -47,12 +47,13 @@ def seeds_of_program() -> dict[str, int]:
 
     The time is ON_IMPORT or LATER, and is found by searching the sources for calls that set a seed.
     """
+    # The generators of NumPy and PyTorch show whether they have a seed. If no source has the call, assume LATER.
     seed_times = {
         name: _find_call_time(_SEEDING) or LATER
         for name, generator in _list_generators()
         if name != "random" and _is_seeded(name, generator)
     }
-    # Python's generator does not show whether it has had a seed.
+    # Python's generator does not show whether it has had a seed, so only the sources can tell.
     # The pattern leaves out `numpy.random.seed` and `torch.manual_seed`.
     return seed_times | (
         {"random": when} if (when := _find_call_time(rb"(?<!\.random\.)(?<!manual_)" + _SEEDING)) else {}
@@ -90,6 +91,7 @@ class Draws:
                 self._is_new and _is_seeded(name, generator)
             )
             self._states_before[name] = _dump_state(generator)
+            # The marker of Python's generator is an attribute. That of NumPy's is a missing seed sequence.
             if name == "random":
                 generator.is_seeded = False
             elif name == "numpy" and _is_seeded(name, generator):
@@ -167,7 +169,7 @@ def _search_sources(pattern: bytes, module_count: int, cell_count: int) -> int:
     ]:
         for match in re.finditer(pattern, text):
             # Skip comments. A call in the script or in an indented line runs later, and any other call on import.
-            line_start = text[text.rfind(b"\n", 0, match.start()) + 1 : match.start()]
-            if b"#" not in line_start:
-                latest = max(latest, LATER if is_script or re.match(rb"\s|def ", line_start) else ON_IMPORT)
+            text_before_match = text[text.rfind(b"\n", 0, match.start()) + 1 : match.start()]
+            if b"#" not in text_before_match:
+                latest = max(latest, LATER if is_script or re.match(rb"\s|def ", text_before_match) else ON_IMPORT)
     return latest

@@ -109,7 +109,10 @@ class StateSender:
         )
 
     def update(self, roots: Mapping[object, Any], is_forced: bool = False) -> None:
-        """Add the roots of a call, and search the state again if it may have changed, or if `is_forced` is true."""
+        """Add the roots of a call, and search the state again if it may have changed, or if `is_forced` is true.
+
+        A search always follows new roots, and any change that the quick check `_looks_unchanged` finds.
+        """
         if not roots.keys() <= self._roots.keys():
             self._roots.update({identity: root for identity, root in roots.items() if identity not in self._roots})
             self._eager_searches = EAGER_SEARCHES
@@ -119,6 +122,7 @@ class StateSender:
                 return
             old_digest = self.digest
             self._search()
+            # If the search has found a change that the quick check has missed, search for each of many further calls.
             self._eager_searches = (
                 max(self._eager_searches - 1, 0) if self.digest == old_digest else EAGER_SEARCHES * SEARCH_PAUSE_FACTOR
             )
@@ -146,6 +150,7 @@ class StateSender:
         roots = [code for function in functions for code in _code_in(function)]
 
         # Find out whether the changes to libraries differ from last time, and bring the description up to date.
+        # `_parts` has three items: the pair (fingerprint, state's digest) for which it is valid, and the two results.
         old_digests = [contents.result for _, contents in self._changes.values()]
         if not self._has_same_settings() or any(change.kind != SETTING for change, _ in self._changes.values()):
             self._find_changes()
@@ -160,6 +165,8 @@ class StateSender:
             reach = reach_of(roots, [])
             libraries = _list_libraries(reach)
             sent_changes = self._changes.values() if self._is_sent else ()
+            # The parts are the changes to libraries that can affect the result, and the reached values that are the
+            # same in every run.
             parts = {
                 _format_label(change, contents): contents.result
                 for change, contents in sent_changes
@@ -169,6 +176,7 @@ class StateSender:
                 if not _varies(key):
                     parts[f"the value of {'.'.join(key[1:])} in {key[0]}"] = contents.result
 
+            # Add the code that can affect a call although no function names it: plugins and subclasses.
             if self._is_sent:
                 for name in _find_unseen_modules(reach):
                     parts[f"the plugin {name}"] = _digest_of_syntax(sources_of({name: sys.modules[name]})[name].text)
@@ -206,7 +214,8 @@ class StateSender:
             self._describe_values(reach, assigned) if self._is_sent else self._describe_digests(reach, assigned)
         )
 
-        # Store the new pickles together. Each location in the description becomes [hash, index].
+        # Store the new pickles together. The description refers to each one by an empty list, its location, which
+        # now becomes [hash, index] in place.
         if self._unstored:
             digest = self._store(msgpack.packb([packed for _, packed in self._unstored]))
             for index, (location, _) in enumerate(self._unstored):
@@ -219,6 +228,7 @@ class StateSender:
             )
             self._description = description
 
+        # Prepare the quick check for changes, and warn of the script's statements that the workers do not repeat.
         self._watch(reach)
         warn_of_statements(reach.names | {getattr(root, "__name__", "") for root in self._roots.values()})
         self._next_search_s = (now_s := time.monotonic()) + SEARCH_PAUSE_FACTOR * (now_s - start_s)
@@ -256,8 +266,10 @@ class StateSender:
         self._changes = {}
         for change in list_changes():
             contents = None
+            # The arguments of a call may refer to objects of the user's modules, which then count only as references.
             homes = homes_in(self.modules) if change.kind == CALL else {}
             with suppress(Exception):  # Comparing values can raise anything.
+                # Each entry of `old_changes` is a pair of the change and its `Contents`. A new name raises KeyError.
                 if change.kind == SETTING and old_changes[change.name][0].value == change.value:
                     contents = old_changes[change.name][1]
             self._changes[change.name] = change, contents or Contents(change.key, change.value, homes)
@@ -273,7 +285,7 @@ class StateSender:
             (container for contents in reach.values.values() for container in contents.containers), key=_size
         )
 
-        # Take candidates until their items add up to the budget.
+        # Take candidates until their items add up to the budget. Each container also costs one unit itself.
         self._watched = []
         self._arrays = []
         budget = 2 * WATCHED_MAX
@@ -285,6 +297,7 @@ class StateSender:
             else:
                 self._watched.append(container)
 
+        # Make a shallow copy of each list, set or dictionary.
         self._copies = [
             [*container]
             if isinstance(container, list)
@@ -308,7 +321,7 @@ class StateSender:
         # Compare the user's values that the calls do not write, and that do not vary between processes or runs.
         keys = [key for key in reach.values if is_own_module(key[0]) and key[-1] not in reach.written]
         keys = [key for key in keys if key in assigned or not _varies(key)]
-        values = [[key, reach.values[key].result[:SHORT_DIGEST_BYTES]] for key in keys]
+        digests = [[key, reach.values[key].result[:SHORT_DIGEST_BYTES]] for key in keys]
 
         # Compare the assignments to libraries, and the settings that affect numbers or that the script may have set.
         libraries = _list_libraries(reach)
@@ -319,19 +332,21 @@ class StateSender:
             is_set = change.kind == SETTING and (SETTINGS[change.name].affects_numbers or change.package in configured)
             is_compared = is_set or (change.kind == VALUE and CALLED not in change.key)
             if is_compared and change.counts_for(libraries):
-                values.append(
+                digests.append(
                     [change.key if change.kind == VALUE else change.name, contents.result[:SHORT_DIGEST_BYTES]]
                 )
 
+        # Also list the values that depend on the MPI rank, which a rank does not compare.
         rank_keys = [(key, True) for key in keys if key not in assigned and is_of_rank(key)]
-        description = {"digests": values, "of_ranks": rank_keys, "modules": reach.modules, "reuses": self.reuses}
-        return description if values else {}
+        description = {"digests": digests, "of_ranks": rank_keys, "modules": reach.modules, "reuses": self.reuses}
+        return description if digests else {}
 
     def _describe_values(self, reach: Reach, assigned: set[Key]) -> dict[str, Any]:
         """Return a description with the pickled values and changes, from which a worker restores the program's state.
 
         `assigned` has the keys that the script assigns to.
         """
+        # Describe each reached value. `seeded` has the packages whose functions the script has called with a seed.
         seeded = set() if self.reuses else seeds_at_top_level()
         values = []
         for key, contents in reach.values.items():
@@ -351,6 +366,7 @@ class StateSender:
                 flags = [key in assigned and is_own_module(key[0]), is_seeded, is_cache]
                 version = self._update_version(key, contents) if is_assigned and not is_cache else b""
                 location = self._pickle((key, version), contents)
+                # These are the fields of `receiving._Value`. A new version makes the worker take the value again.
                 values.append([key, contents.result + version, location, [*contents.references.values()], *flags])
 
         description = {
@@ -416,12 +432,16 @@ class StateSender:
 
             location: Any = []
             if contents.result != ABSENT:
+                # Mapped arrays are sent with their contents only to a shared pool. Calls may write to their files
+                # (`writes_mapped`), and objects of modules may travel by name (`sends_state`).
                 findings = Findings(self._inherited is None, True, True)
                 try:
                     data, buffers, _ = pickled(contents, findings)
                 except Exception as error:  # Pickling runs user code, which can raise anything.
                     location = type(error).__name__
                 else:
+                    # A large pickle and all buffers are stored apart, and are given by their hashes. There are no
+                    # separate parts.
                     stored = data if len(data) < LARGE_BYTES else self._store(data)
                     self._unstored.append((location, [stored, [*map(self._store, buffers)], []]))
                     self.has_code |= findings.has_code

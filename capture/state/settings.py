@@ -58,21 +58,27 @@ def _restore_filters(module: Any, filters: list[tuple[Any, ...]]) -> None:
         category = value_at(entry[2]) if type(entry[2]) is tuple else entry[2]
         module.filters[:0] = [(*entry[:2], category, *entry[3:])] if isinstance(category, type) else []
 
-    # Only the program's changes are repeated, so that the filters that calls have added stay.
+    # Only the program's changes are repeated, so that the filters that calls have added stay. The first time, drop all
+    # of the worker's filters. Later, drop only those that the program has had before and has removed since.
     old_filters = [*_program_filters]
     _program_filters[:] = filters
-    pairs = zip(module.filters, _filters(module), strict=True)
+    worker_filters = zip(module.filters, _filters(module), strict=True)
     retained = [
         entry
-        for entry, description in pairs
+        for entry, description in worker_filters
         if old_filters and (description in filters or description not in old_filters)
     ]
 
     warnings.resetwarnings()  # This also makes Python forget its earlier decisions.
     module.filters[:] = retained
-    # Add the new filters, and the first one again if it has changed. Each waits for the import of its category.
+    # Add the new filters, and the first one again if it has changed. They are inserted at the front, so go backwards.
+    # Each waits for the import of its category.
     for entry in reversed(
-        [entry for entry in filters if entry not in old_filters or entry is filters[0] != old_filters[0]]
+        [
+            entry
+            for entry in filters
+            if entry not in old_filters or (entry is filters[0] and filters[0] != old_filters[0])
+        ]
     ):
         when_imported(entry[2][0] if type(entry[2]) is tuple else "builtins", partial(add, entry))
 

@@ -91,6 +91,7 @@ def _find_dropped_calls(scope: ast.AST, line: int) -> Iterator[ast.Call]:
     """
     for node in top_level(scope):
         if isinstance(node, ast.Expr) and isinstance(node.value, ast.Call) and _last_line(node) < line:
+            # The last part of the dotted name is the name of the function.
             if not (
                 isinstance(scope, ast.Module) and SETTER.fullmatch("".join(split_dotted_name(node.value.func)[-1:]))
             ):
@@ -107,12 +108,14 @@ def _find_configured_key(call: ast.Call) -> Key | None:
     key = key_of(names) if names and issubclass(type(value_at(("__main__", names[0]))), _IMPORTED) else None
     if key is None or is_own_module(key[0]) or is_covered(key) or "seed" in key[-1]:
         return None
+    # Skip the packages that act outside the process, functions that write output, and NumPy's `seterr`, which is a
+    # setting.
     if (package := key[0].partition(".")[0]) in _IGNORED_PACKAGES or _OUTPUT.match(key[-1]) or key[-1] == "seterr":
         return None
     if SETTER.fullmatch(key[-1]):
         return key
 
-    # A function that gets one of the script's objects probably works on that object.
+    # Any other function counts only with simple arguments. One that gets an object of the script probably works on it.
     argument_names = (
         node.id for part in (*call.args, *call.keywords) for node in ast.walk(part) if isinstance(node, ast.Name)
     )

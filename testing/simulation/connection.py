@@ -168,7 +168,8 @@ class BaseSimulatedConnection(BaseConnection):
             if _has_changed(request):
                 world.record_change()
             elif thread is not None and (request.error is None or not request.error.retryable):
-                # Count the request that changed nothing, to detect a thread that is only polling.
+                # The request has changed nothing, and has not failed with a retryable error.
+                # Count it, so that the scheduler can recognize a thread that is only polling.
                 thread.count(f"{request.op} {args}", world.monotonic_ms, world.changed_ms)
             if callback is not None:
                 callback(request)

@@ -56,6 +56,7 @@ class Faults:
     """The faults of one run. `only` lists exactly the faults to inject; if it is None, the seed chooses them."""
 
     def __init__(self, seed: int, kinds: Collection[Kind], only: Collection[str] | None = None) -> None:
+        """Decide from the seed whether this run delays calls, and how many faults it may have."""
         random = Random(seed)
         draws_delays = Kind.delay in kinds and random.random() < DELAYS_SHARE
         self.delays = draws_delays if only is None else Kind.delay.name in only  # Whether this run delays calls.
@@ -85,6 +86,7 @@ class Faults:
             kinds = [kind for kind in self._kinds if kind in possible]
             if not kinds:
                 return None
+            # Set the call at which this process's next fault is due, and choose this fault's type by weight.
             self._next_calls[process] = call + self._draw_gap(process, call)
             self._remaining -= 1
             weights = [WEIGHTS.get(kind, 1) for kind in kinds]

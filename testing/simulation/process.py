@@ -158,7 +158,8 @@ class Process:
     def is_busy(self, since_ms: int, ignores_rounds: bool = False) -> bool:
         """Return whether the process still has work to do without outside input.
 
-        `since_ms` is when the broker's state last changed. With `ignores_rounds`, periodic loops do not count as work.
+        `since_ms` is when the broker's state last changed. With `ignores_rounds`, a thread that sleeps between two
+        rounds of a periodic loop does not count as busy.
         """
         if self.is_finished:
             return False
@@ -167,7 +168,7 @@ class Process:
         # A process is busy if it is cut off or frozen, has not started yet, or has a thread that can run.
         if self.is_cut or now_ms < self._frozen_until_ms or not self._main.has_begun or self.list_runnable(now_ms):
             return True
-        # It is also busy if a connection has something to do now, or has to reconnect.
+        # It is also busy if a connection has something to do now, or has to reconnect. `stands` means "is connected".
         if any(connection.due_ms == NOW_MS or not connection.stands for connection in self.connections):
             return True
         # Otherwise it is busy only if a paused thread has more to do than to poll or to wait for messages.
@@ -280,7 +281,10 @@ class Process:
         return thread
 
     def call(self) -> None:
-        """Mark a point at which the current thread may be paused or suffer a fault."""
+        """Mark a point at which the current thread may be paused or suffer a fault.
+
+        Each call to Penstock has such points, and so has each sleep. Their number identifies the place of a fault.
+        """
         thread = here.thread
         if thread is not None and thread.is_ending:
             thread.pause()  # The run is over, so this raises `Ended`.
@@ -322,6 +326,8 @@ class Process:
         # These events are counted separately from the calls to Penstock, under the name "THREAD.code".
         thread.functions += 1
         if fault := self.world.faults.draw_fault(f"{thread.name}.code", thread.functions, KILLS):
+            # Kill the process, and say where in the event log. A generator or a coroutine may be in the middle of its
+            # code.
             if flags & RESUMABLE_FLAGS:
                 position = "in"
             elif event == "call":
@@ -376,6 +382,7 @@ class Process:
         """Carry out a fault in this process, and add it to the run's event log, where "*" marks faults."""
         random = fault.random
         world = self.world
+        # `tell` adds a line to the event log. `record_fault` tells the world how long the fault lasts.
         tell = world.story.tell
         match fault.kind:
             case Kind.kill_worker:

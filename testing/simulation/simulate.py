@@ -89,6 +89,7 @@ def play(application: Application, seed: Seed, kinds: Collection[Kind], records_
 
         failure = ""
         try:
+            # Run the setup, then all processes together until they are idle, and then the invariants.
             for step in find_marked(module, Role.SETUP):
                 world.run_alone(step.name, step.function)
             for entry in process_functions:
@@ -259,13 +260,14 @@ def silence_output(stops: bool = False) -> Iterator[None]:
     `breakpoint()` is disabled too, unless `stops` is true.
     """
     # Save the current settings. `manager.disable` is the level of the latest `logging.disable` call.
-    level = logging.root.manager.disable
+    disabled_level = logging.root.manager.disable
     unraisablehook = sys.unraisablehook
     breakpointhook = sys.breakpointhook
 
     logging.disable()
     if not stops:
         sys.breakpointhook = lambda *_, **__: None
+    # Drop the errors that Python reports about leftover coroutines, and pass on all others.
     sys.unraisablehook = lambda unraisable: (
         None if isinstance(unraisable.object, CoroutineType) else unraisablehook(unraisable)
     )
@@ -275,7 +277,7 @@ def silence_output(stops: bool = False) -> Iterator[None]:
         gc.collect()  # Collect leftover coroutines now, while their warnings are still silenced.
         sys.unraisablehook = unraisablehook
         sys.breakpointhook = breakpointhook
-        logging.disable(level)
+        logging.disable(disabled_level)
 
 
 def _describe_error(error: Exception, path: Path) -> str:

@@ -121,6 +121,7 @@ class Story:
 
         `bodies` has the values of the `put` rows, then the results of the completed jobs, and then the sent messages.
         """
+        # The parts are described in that order, because each one takes its bodies from the same iterator.
         remaining_bodies = iter(bodies)
         parts = [
             f"puts {table}/{key} = {_format_body(next(remaining_bodies, b''))}"

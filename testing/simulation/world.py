@@ -156,6 +156,7 @@ class World:
 
         if self.network.primary is None:
             return False
+        # The run normally ends after `IDLE_MS` without a change in the broker, if no work is left.
         # Periodic loops never stop, so ignore them once they have had `ROUNDS_MS` to recover from the last fault.
         if now_ms >= self._fault_ms + ROUNDS_MS and any(process.has_rounds for process in self.processes):
             return not self._describe_unfinished(ignores_rounds=True)

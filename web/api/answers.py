@@ -129,13 +129,14 @@ class Api(APIRouter):
         # Unless the route names a response model, use its return type. A raw response or None has no model.
         if isinstance(options.get("response_model"), DefaultPlaceholder):
             options["response_model"] = get_type_hints(endpoint)["return"]
-        kind = options["response_model"]
-        is_response = isinstance(kind, type) and issubclass(kind, (Response, NoneType))
-        options["response_model"] = None if is_response else to_schema_type(kind)
+        response_type = options["response_model"]
+        is_response = isinstance(response_type, type) and issubclass(response_type, (Response, NoneType))
+        options["response_model"] = None if is_response else to_schema_type(response_type)
         for response in (options.get("responses") or {}).values():
             if "model" in response:
                 response["model"] = to_schema_type(response["model"])
 
+        # Register a wrapper that turns the return value into a response. The new route is the last one in the list.
         wrapper: Any = _wrap_endpoint(endpoint, options.get("status_code") or 200)
         super().add_api_route(path, wrapper, **options)
         route = self.routes[-1]

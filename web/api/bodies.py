@@ -78,9 +78,9 @@ async def read_messages(request: Request) -> tuple[list[bytes], dict[str, Any] |
     keeps its content type as a header. The headers are None in all other cases.
     """
     body = await request.body()
-    kind = media_type(request)
+    content_type = media_type(request)
 
-    if LINES_PATTERN.fullmatch(kind):
+    if LINES_PATTERN.fullmatch(content_type):
         if body.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
             raise Malformed("the body is UTF-16", "save the file as UTF-8")
         if body.count(b"\n") > MESSAGES_MAX:
@@ -88,8 +88,9 @@ async def read_messages(request: Request) -> tuple[list[bytes], dict[str, Any] |
         lines = body.removeprefix(BOM_UTF8).split(b"\n")
         return [text for line in lines if (text := line.rstrip(b"\r"))], None
 
-    if kind != MSGPACK:
-        return [body], {"content-type": request.headers["content-type"]} if kind else None
+    if content_type != MSGPACK:
+        headers = {"content-type": request.headers["content-type"]} if content_type else None
+        return [body], headers
 
     try:
         messages = msgpack.unpackb(body, max_array_len=MESSAGES_MAX)

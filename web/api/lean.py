@@ -53,6 +53,7 @@ class _Call:
             for field in fields
         ]
 
+        # Check that these sources cover every parameter. A dependency may be an object whose `__call__` is a coroutine.
         supplied = {
             self._request,
             *(name for name, _ in self._dependencies),

@@ -39,7 +39,7 @@ def _build_routes(kind: str) -> Api:
     api = Api(f"{kind}s")
     path = f"/{kind}s/{{name}}"
     kind_options = {name: option for name, option in OPTIONS.items() if kind in option.of}  # those that apply to it
-    names = ListOf(OneOf(*get_changeable_options(kind)), len(OPTIONS), 0)  # the type of the field `unset`
+    option_names_type = ListOf(OneOf(*get_changeable_options(kind)), len(OPTIONS), 0)  # the type of the field `unset`
 
     @api.get(path, response_model=INFOS[kind])
     async def describe(name: QueueName, client: Caller) -> Any:
@@ -66,7 +66,8 @@ def _build_routes(kind: str) -> Api:
         name: QueueName,
         client: Caller,
         options: Annotated[
-            dict[str, Any], Fields({name: option.kind for name, option in kind_options.items()} | {"unset": names})
+            dict[str, Any],
+            Fields({name: option.kind for name, option in kind_options.items()} | {"unset": option_names_type}),
         ],
     ) -> Any:
         """Change the given options, return the options in `unset` to their defaults, and keep all other options."""

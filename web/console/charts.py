@@ -74,9 +74,11 @@ def day_chart_of(rates: Mapping[str, Any]) -> Chart:
         if end_ms > covered_ms:
             # The first and the current minute may be incomplete. Their rates are averaged over at least 5 seconds.
             seconds = max(5.0, (end_ms - max(since_ms, start_ms)) / 1000)
+            # Fill a gap before this minute with an idle step.
             steps += [(covered_ms, start_ms, 0.0, 0.0)] if start_ms > covered_ms else []
             steps.append((max(covered_ms, start_ms), end_ms, published / seconds, settled / seconds))
             covered_ms = end_ms
+    # Fill the rest of the time up to now with an idle step.
     steps += [(covered_ms, now_ms, 0.0, 0.0)] if covered_ms < now_ms or not steps else []
 
     # Each step becomes two points at the same height: one at its start and one at its end.
@@ -109,6 +111,7 @@ def _draw_chart(stretches: Sequence[Sequence[tuple[float, float, float]]], width
 
     The chart covers `width` units of time, such as 20 for the `unit` "min".
     """
+    # The scale ends at a round number at or above the highest rate of either kind.
     highest = max(max(point[1:]) for points in stretches for point in points)
     scale_top = _round_up(highest)
     visible = [points for points in stretches if len(points) > 1]  # A line needs at least two points.

@@ -68,7 +68,8 @@ async def copy_of(client: AsyncClient, id: str) -> tuple[dict[str, Any], list[st
 
     info = reply.body
     # The payload is (bodies, headers of each message or None), and it holds only this job.
-    headers = (wire.unpack_payload(reply.data)[1] or [None])[0] or {}
+    headers_of_messages = wire.unpack_payload(reply.data)[1] or [None]
+    headers = headers_of_messages[0] or {}
     if FROM_PARENTS in headers:
         raise InvalidArgument("its arguments are the results of other jobs")
 
@@ -83,14 +84,15 @@ async def copy_of(client: AsyncClient, id: str) -> tuple[dict[str, Any], list[st
     options = options_of(
         copied_headers, info.get("properties", {name: info[name] for name in ("priority", "tenant") if info[name]})
     )
-    unknown = [] if "properties" in info else ["retry options"]
+    unrecovered_options = [] if "properties" in info else ["retry options"]
     if "after" in options:
         # Raise NotFound if a parent's queue was deleted. Its incarnation tells it from a new queue with the same name.
         for queue in {queue for queue, _, _ in headers[AFTER]}:
             await client._run(QueueRef.of_parent(queue, info.get(INCARNATIONS)).ask())
+        # Replace each range of parents with their latest retries.
         options["after"] = [(await client.job_array(parents).latest()).id for parents in options["after"]]
-        unknown += [] if "on_failure" in options else ["on_failure"]
-    return options, unknown
+        unrecovered_options += [] if "on_failure" in options else ["on_failure"]
+    return options, unrecovered_options
 
 
 def commands_for(queue: str, arguments: Any, options: Mapping[str, Any]) -> dict[str, str | None]:
@@ -105,14 +107,18 @@ def commands_for(queue: str, arguments: Any, options: Mapping[str, Any]) -> dict
 
     # Build the shell command. A list repeats its flag, and each header becomes `--header KEY=VALUE`.
     argv = ["penstock", "job", "submit", queue, arguments_json]
-    for name, value in (
-        client_options | {"headers": [], "header": [f"{key}={header_value}" for key, header_value in headers.items()]}
-    ).items():
+    # The empty list removes the option `headers`, because the flags `--header` take its place.
+    flags = client_options | {
+        "headers": [],
+        "header": [f"{key}={header_value}" for key, header_value in headers.items()],
+    }
+    for name, value in flags.items():
         for item in value if isinstance(value, list) else [value]:
             argv += [f"--{name.replace('_', '-')}", "none" if item is None else str(item)]
     # `--header` can express only string values, and only keys without "=".
     headers_fit_flags = all(isinstance(header_value, str) and "=" not in key for key, header_value in headers.items())
 
+    # With curl, the options go into the URL's query, which can express neither headers nor None.
     url = f"$U/queues/{queue}/jobs?{urlencode(options, doseq=True, safe='/,')}".removesuffix("?")
     keywords = "".join(f", {name}={value!r}" for name, value in client_options.items())
     return {

@@ -51,6 +51,7 @@ class Feed:
 
         Raise InvalidArgument if a pattern matches no event type.
         """
+        # Ask for the events after the cursor, which marks the end of the previous read.
         args = {"patterns": self._patterns, "after": self._cursor, "limit": LINES_MAX}
         args |= {} if self._queue is None else subject_of(self._queue)
         try:
@@ -91,7 +92,8 @@ def _format_event(event: Event, number: int) -> Line:
     kind = event.type.partition(".")[0]
     name = str(details.pop("schedule", None) or event.queue or "")
     link = f"/{'schedules' if kind == 'schedule' else 'topics' if kind in ('topic', 'group') else kind + 's'}/{name}"
-    # These events are about `event.count` offsets from `event.first`. With a group, they are in a topic.
+    # Events about jobs and messages cover `event.count` offsets from `event.first`. If the event names a consumer
+    # group, the offsets belong to a topic. Otherwise they belong to a queue, and the link leads to the jobs.
     if kind in ("job", "message"):
         link = f"/topics/{name}?from={event.first}" if "group" in details else f"/queues/{name}"
         if event.count:

@@ -44,7 +44,8 @@ def fields_of(options: Mapping[str, Any], overrides: Collection[str] | None = No
             if choices and option.kind.fits(None):  # Otherwise the browser would select and submit the first choice.
                 choices = ("", *choices)
             label = option.user_name.replace("_", " ")
-            # This is None unless the option is a retry option, which messages can have too.
+            # Only a retry option can be an override. `on_messages` marks these options, since messages can have them
+            # too.
             is_override = name in overrides if overrides is not None and option.on_messages else None
             is_default = value == option.default and not is_override
             fields.append(
@@ -88,7 +89,7 @@ def _format_value(kind: Kind, value: Any) -> str:
         case Rate():
             number, period_ms = value
             period = duration_text(period_ms)
-            # Write "10/s" instead of "10/1s".
+            # Write "10/s" instead of "10/1s". A period of two characters is one digit and its unit.
             return f"{number}/{period.removeprefix('1') if len(period) == 2 else period}"
         case Bytes():
             # Use the largest unit that divides the size exactly.

@@ -76,6 +76,7 @@ def page(path: str, template: str) -> Callable[[Page], Page]:
             view = await view_of(request)
 
             async def render(layout: str) -> str:
+                """Call the page's function, and return the HTML of its template inside the template `layout`."""
                 values = await function(view, **request.path_params)
                 # "works" are the user's bulk actions in the background, and "note" is the result of the last action.
                 common = {"view": view, "root": view.root, "layout": layout, "works": _prune_works(view)}

@@ -59,6 +59,7 @@ async def study_of(view: View, queue: str, spans: Sequence[Span], version: Any) 
     `version` changes.
     """
     cache: dict[Any, _Cached] = view.sampler.get_or_create("studies", dict)
+    # `change_count` counts the user's actions in the console, so each action leads to a new reading.
     key = queue, tuple(spans), version, view.root, view.sampler.change_count
     # Move the entry to the end of the cache, and evict the least recently used entry if the cache is too large.
     cache[key] = cached = cache.pop(key, None) or _Cached()
@@ -104,7 +105,8 @@ def latest_spans(summary: Summary, spans: Sequence[Span]) -> list[Span]:
         # A retry may have been retried too, so follow the chain to its end.
         while offset in retry_by_offset:
             offset = retry_by_offset[offset]
-        # Extend the last span by one if it ends right before this offset. Otherwise start a new span.
+        # Extend the last span by one if it ends right before this offset: it is popped, and appended again with a
+        # larger count. Otherwise start a new span.
         latest.append((latest[-1][0], latest.pop()[1] + 1) if latest and sum(latest[-1]) == offset else (offset, 1))
     return latest
 
@@ -140,6 +142,7 @@ async def _with_failures(view: View, array: Recent) -> Recent:
 
     This takes only one request, so that a page cannot overload the broker. The request may not cover all jobs.
     """
+    # A recent study is a single span of offsets.
     queue, ((first, count),) = parse_array_id(array.id)
     with suppress(NotFound, PermissionDenied):
         make_request = partial(ask, "job_ranges", queue=queue, offset=first, count=count)

@@ -93,7 +93,7 @@ class View:
         identity = self.identity
         # Any one of these rights is enough. `rule.own` is the right that suffices for the user's own objects.
         sufficient_rights = rule.rights | ({rule.own} if rule.own else set())
-        # A broker without users allows everything.
+        # A broker without users allows everything, and some operations need no right at all.
         if identity.user is None or not sufficient_rights:
             return True
         # Both the user's grants and the token's scope, if it has one, must include one of the rights.

@@ -45,7 +45,8 @@ def _assess_majority(info: ClusterInfo) -> tuple[str, str]:
         return f"{summary} That is not a majority: nothing can be confirmed until another node is back.", "bad"
     if spare == 0:
         return f"{summary} If one more node fails, all writes stop.", "bad"
-    return f"{summary} The broker can survive the loss of {spare} more.", "good" if answering == voters else "warn"
+    severity = "good" if answering == voters else "warn"
+    return f"{summary} The broker can survive the loss of {spare} more.", severity
 
 
 @action("/cluster/{node:int}/transfer")

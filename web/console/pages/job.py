@@ -37,6 +37,7 @@ async def job(view: View, queue: str, offset: int) -> dict[str, Any]:
     handle = view.client.job(f"{queue}/{offset}")
     details = await handle.describe()
     is_finished = details.status not in UNFINISHED
+    # `fetch_once` keeps its answer while the page is open, so refreshes do not ask the broker again.
     result = (
         await view.fetch_once("result", lambda: _format_result(handle, details))
         if details.status == JobStatus.DONE
@@ -63,10 +64,12 @@ async def job(view: View, queue: str, offset: int) -> dict[str, Any]:
         "arguments": details.call if is_pickled else "" if masked_arguments is None else value_text(masked_arguments),
         "debug": adapt_suggested_commands(f"penstock job debug {details.id}"),
         "editable": editable_json,
+        # The commands that submit a copy of the job are offered only if its arguments can be edited.
         "copy": await view.fetch_once("copy", lambda: _describe_copy(view, queue, details))
         if editable_json and masked_arguments is not None
         else None,
         "result": result,
+        # For a cancelled job, this is the first error in its pipeline, which may have cancelled it.
         "first": await view.fetch_once("first", lambda: _find_first_error(handle))
         if details.status == JobStatus.CANCELLED
         else None,
@@ -84,6 +87,7 @@ async def _format_result(handle: Any, details: JobDetails) -> str:
             return adapt_suggested_commands(f"{size:,} bytes: penstock job result {handle.id} prints them")
         result = handle.outcome.result()
         # These are the items of a pickled result that can be read without unpickling. `...` means any other object.
+        # If any item is readable, show one line for each. Otherwise show the result as JSON.
         parts = flatten_result(details, result)
         if any(value is not ... for value in parts.values()):
             return "\n".join(f"{key}: {'(an object)' if value is ... else repr(value)}" for key, value in parts.items())

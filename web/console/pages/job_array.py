@@ -53,7 +53,7 @@ async def job_array(view: View, queue: str, parts: str) -> dict[str, Any]:
     id = f"{queue}/{parts}"
     _, spans = parse_array_id(id)
     total = sum(count for _, count in spans)
-    last = max(map(sum, spans)) - 1  # The highest offset in the array.
+    last = max(map(sum, spans)) - 1  # The highest offset in the array, since a span ends before `first + count`.
     info = await view.describe_as(queue, QUEUE)
     # The cached info may be stale, so ask the broker again before failing.
     if last >= info.next and last >= (info := await view.client.describe(queue)).next:
@@ -63,6 +63,7 @@ async def job_array(view: View, queue: str, parts: str) -> dict[str, Any]:
     # In a large array, a square covers a whole number of blocks. `-(-a // b)` divides and rounds up.
     jobs_per_square = 1 if total <= SQUARES_MAX else -(-total // (SQUARES_MAX * BLOCK)) * BLOCK
     dead_rows: Sequence[Row] = ()
+    # Cached statuses and statistics stay valid only while the queue's number of retried jobs is the same.
     retried_count = (await view.sampler.fetch_cached(("statuses", queue), lambda: view.client.count_jobs(queue)))[
         RETRIED
     ]
@@ -70,10 +71,10 @@ async def job_array(view: View, queue: str, parts: str) -> dict[str, Any]:
     # Get the statistics. They are None while they are still being read.
     try:
         study = await study_of(view, queue, spans, retried_count)
-        is_reading = True
+        has_run_records = True
     except InvalidArgument:  # The broker is older than 0.4.0, and keeps no run records.
         study = None
-        is_reading = False
+        has_run_records = False
     # Each item is (first retried offset, count, offset of the first retry).
     retries = [] if study is None else study.summary.retries
 
@@ -121,7 +122,7 @@ async def job_array(view: View, queue: str, parts: str) -> dict[str, Any]:
         if study is not None and study.summary.is_from_executor
         else "",
         "statistics": "" if study is None else study.html,
-        "is_reading": is_reading and study is None,
+        "is_reading": has_run_records and study is None,
         "unfinished": sum(counts[status] for status in UNFINISHED),
         "failed": dead_rows,
         "last": max(map(sum, spans)) - 1,
@@ -150,6 +151,7 @@ async def _fetch_statuses(
 
     Blocks in which all jobs have finished are cached, until the queue's number of `retried` jobs changes.
     """
+    # The view lasts while the page is open, so this cache is kept from one refresh to the next.
     cached: dict[Span, list[Neighbours]] = view.get_or_create("jobs", dict)
     if view.state.get("retried") != retried:
         cached.clear()
@@ -197,6 +199,7 @@ async def _fetch_dead_rows(view: View, queue: str, dead: Sequence[int]) -> Seque
     after = dead[-1] + 1 if dead else 0
     while dead and after > dead[0]:
         job_page = await view.client.search_jobs(queue, status=JobStatus.DEAD, limit=ROWS, after=after, arguments=True)
+        # Keep only the wanted jobs. `parse_id` returns a job's queue and offset.
         rows += [job for job in job_page.jobs if parse_id(job.id)[1] in dead]
         if job_page.next is None:
             break
@@ -209,6 +212,7 @@ async def save(request: Request) -> Response:
     view = await view_of(request)
     id = f"{request.path_params['queue']}/{request.path_params['parts']}"
     jobs = view.client.job_array(id)
+    # With the query argument `latest`, each retried job is replaced by its latest retry.
     table = (await jobs.latest() if view.arg("latest") else jobs)._table()
     with ExitStack() as stack:
         sheet = stack.enter_context(Spreadsheet())

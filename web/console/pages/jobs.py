@@ -86,6 +86,7 @@ async def jobs(view: View) -> dict[str, Any]:
         )
         return common | {"queues": used_queues[:ROWS], "size": len(used_queues)}
 
+    # A queue is chosen, so count its jobs by status, and search for one page of them.
     statuses = await view.sampler.fetch_cached(("statuses", queue), lambda: view.client.count_jobs(queue))
     job_page = await _search_jobs(view, queue)
     now = time.time()
@@ -111,7 +112,8 @@ async def _search_jobs(view: View, queue: str) -> JobPage:
     job_filter = view.get_or_create("wanted", lambda: parse_filter(view.args))
 
     async def search() -> JobPage:
-        # "place" is set by the first search. It makes each refresh start at the same job, even if newer jobs exist.
+        # The search returns the jobs below the offset `after`. The first search stores the offset just above its newest
+        # job as "place", so that each refresh starts at the same job, even if newer jobs exist.
         after = view.state.get("place", view.number("after") or None)
         job_page = await view.client.search_jobs(queue, limit=ROWS, after=after, arguments=True, **job_filter)
         if job_page.jobs and job_filter.get("status") not in TRANSIENT_STATUSES:
@@ -131,12 +133,14 @@ async def _count_matches(view: View, queue: str, statuses: Mapping[str, int]) ->
     `statuses` has the queue's number of jobs for each status. Return None if the broker is too old to count matches.
     """
     job_filter: JobFilter = view.state["wanted"]  # `_search_jobs` has stored the filter.
-    # If only the status is filtered, add up the known counts. Without any filter, add up all statuses.
+    # If only the status is filtered, add up the known counts of the statuses that SEARCHED lists for it. Without any
+    # filter, add up all statuses.
     if not job_filter.keys() - {"status"}:
         return Matches(
             sum(statuses.get(status, 0) for status in SEARCHED.get(job_filter.get("status") or "", statuses))
         )
 
+    # Otherwise continue the count of the last refresh. It ends at the limit on requests, or when no older jobs remain.
     matches: Matches = view.state.get("matches", Matches())
     for _ in range(MATCH_REQUESTS):
         is_finished = matches.request_count == MATCH_REQUESTS_MAX or (matches.request_count and matches.after is None)

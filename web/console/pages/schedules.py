@@ -160,6 +160,7 @@ async def change(view: View, form: FormData, name: str) -> Done:
     if "arguments" in form and str(form["arguments"]).replace("\r\n", "\n").strip() != _format_editable(info):
         options["args"] = json_argument(form)
     else:
+        # The arguments of a task are passed on as a value, and any other body as raw bytes.
         options |= {"args": values.unpack_marked(info.body or b"")} if fields["task"] else {"body": info.body or b""}
 
     await view.client.schedules.add(name, **options, replace=True)

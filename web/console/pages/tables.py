@@ -46,6 +46,7 @@ async def table(view: View, name: str) -> dict[str, Any]:
     return {
         "info": info,
         "fields": fields_of(info.options),
+        # Each row comes with its value as JSON on one line (None is the indentation), cut to VALUE_MAX characters.
         "rows": None if rows is None else [(row, cut(value_text(row.value, None), VALUE_MAX)) for row in rows[:ROWS]],
         "more": rows is not None and len(rows) > ROWS,
     }

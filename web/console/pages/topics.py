@@ -42,6 +42,7 @@ async def topics(view: View) -> dict[str, Any]:
         lambda: [row.name for row in sort_rows(filter(lambda row: matches_filter(row.name), all_topics), *order)],
     )
 
+    # Take the requested page of names, and describe the topics in it that still exist.
     current_page = view.get_or_create("part", lambda: part_of(names, view.number("start")))
     visible = [name for name in current_page.rows if name in counts.queues]
     infos = await asyncio.gather(*(_describe_topic(view, name) for name in visible))
