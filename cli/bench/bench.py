@@ -197,6 +197,7 @@ def _select_cases(
     if secure:
         _check_names(names, usual.DEFAULT_CASES, "the case {!r} does not support --secure")
 
+    # Each case may add columns. `dict.fromkeys` drops the repeated ones, and keeps the order.
     columns = [*COLUMNS, *["encrypted"] * secure, *(column for name in names for column in extra_columns.get(name, ()))]
     return {name: all_cases[name] for name in names}, list(dict.fromkeys(columns))
 

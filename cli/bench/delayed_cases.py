@@ -46,6 +46,7 @@ def _measure(case: str, setting: Setting, scattered: bool) -> Row:
         raise Refused(f"the case {case} measures the memory of a broker", "leave out --endpoint: it starts its own")
 
     queue = setting.create_queue(case)
+    # Round down to whole batches, but send at least one.
     messages = max(BATCH, (setting.messages or MESSAGES) // BATCH * BATCH)
     rss_before = rss_anon_bytes(daemon.pid)
     lead_s = 4.0 + messages / PUBLISHED_PER_SECOND  # The time until the first message is due.
@@ -60,6 +61,7 @@ def _measure(case: str, setting: Setting, scattered: bool) -> Row:
     lateness_s = received.latencies_s
     # The broker's slowest disk commit is reported too, because it can explain a very late message.
     commit_max_ms = setting.client.status()["counters"]["commit_max_ms"]
+    # The 2 is the number of clients: the publisher and the consumer.
     row = setting.make_row(case, 2, [received], received.count / (received.last_s - received.first_s), BATCH)
     return row | {
         "messages": messages,

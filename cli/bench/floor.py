@@ -80,6 +80,7 @@ def _measure_alternately(
                 durations_s.append(monotonic() - start_s)
 
     medians_s = {"round_trip_s": median(round_trips_s), "commit_s": median(commits_s)}
+    # Give 0 as the start and the messages' total time as the end, so that the rate leaves out the bare operations.
     return Measurement(len(sent_s), 0.0, sum(sent_s), sent_s, medians_s)
 
 

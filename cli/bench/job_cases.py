@@ -152,6 +152,7 @@ def measure_fair_jobs(setting: Setting) -> Row:
             client.configure(QUEUE, fair_by=None)
             plain_s += pools.time_jobs("plain", arguments * TENANTS)
 
+            # Make the queue fair, and time as many jobs. `configure` returns the queue's counts, as `describe` does.
             done_before = client.configure(QUEUE, fair_by="tenant").done
             client.pause(QUEUE)
             arrays = [client.submit_many(QUEUE, arguments, task="plain", tenant=tenant) for tenant in range(TENANTS)]
@@ -356,15 +357,16 @@ def measure_late_pool(setting: Setting) -> Row:
 def measure_crashes(setting: Setting) -> Row:
     """Run jobs that draw random samples, some of which kill their process. No other job may fail or repeat a sample."""
     jobs = max(CRASH_EVERY, setting.messages or SAMPLES)
+    # One job in CRASH_EVERY crashes: the one in the middle of each such run.
     arguments = [{"crash": number % CRASH_EVERY == CRASH_EVERY // 2} for number in range(jobs)]
-    expected = sum(not job["crash"] for job in arguments)
+    survivor_count = sum(not job["crash"] for job in arguments)
     with _start_pools(setting, 1) as pools:
         started_s = _submit_at_once(setting.client, [("sample", arguments)])
-        took_s = pools.await_jobs(expected, jobs - expected) - started_s
+        took_s = pools.await_jobs(survivor_count, jobs - survivor_count) - started_s
         samples = [outcome.value for outcome in setting.client.drain(QUEUE) if outcome.status == "done"]
 
     distinct = len(set(samples))
-    if not distinct == len(samples) == expected:
+    if not distinct == len(samples) == survivor_count:
         raise Refused(f"only {distinct} of {len(samples)} random samples are distinct")
     return _make_row(setting, "crashes", jobs) | {
         "rate": round(jobs / took_s),

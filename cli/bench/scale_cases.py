@@ -236,6 +236,7 @@ def wait_parked(
         latencies_s.append(now_s - TIMESTAMP.unpack_from(body)[0])
 
         ranges = [[first, count] for first, count, *_ in request.body["ranges"]]
+        # The ack of the last message ends the measurement.
         on_acked = all_arrived.set if len(latencies_s) == messages else lambda: None
         args = {"lease": request.body["lease"], "ranges": ranges}
         connection.ask(Request("ack", args, then=lambda request: on_acked()))
@@ -309,6 +310,7 @@ def _compare_with_lone(
 
     lone_rate = median(rates["lone"])
     rate = median(rates["one of many"])
+    # The 1 is the number of clients.
     lone_row = setting.make_row(case, 1, latency_runs["lone"], lone_rate)
     return setting.make_row(case, 1, latency_runs["one of many"], rate) | {
         "made": count,

@@ -62,7 +62,7 @@ def measure_study(setting: Setting) -> Row:
         _run_workers(daemon.endpoint, jobs)
         array = client.job_array(f"{QUEUE}/0-{jobs - 1}")
         measure("wait", array.wait)
-        # Read all outcomes. Only a successful job has data that is longer than RESULT_BYTES.
+        # Read all outcomes, and count the successes. Only a successful job has data that is longer than RESULT_BYTES.
         measure(
             "read",
             lambda: _record_failed_count(

@@ -98,6 +98,7 @@ def _wait_for_nodes(options: Options) -> ClusterInfo:
     poll_options = replace(options, timeout=min(options.connect_timeout_s, DEFAULT_TIMEOUT_S))
     reported_obstacle = ""
     while True:
+        # Take two views a moment apart, to see whether each node has reached what the primary had in the first.
         try:
             earlier = fetch_cluster_info(poll_options)
             time.sleep(CATCH_UP_S)
@@ -191,6 +192,7 @@ def _wait_for_connection(client: Client, node: int) -> str:
     """Wait for a new node to connect to the primary. Return "" if it does, or else a hint for the user."""
     deadline_s = time.monotonic() + CONNECT_TIMEOUT_S
     try:
+        # Ask for the cluster's members again in each round.
         while not (member := _find_member(info := client.cluster(), node)).connected:
             if time.monotonic() > deadline_s:
                 reason = f": {member.refusal}" if member.refusal else ""
@@ -403,7 +405,8 @@ def fetch_cluster_info(options: Options) -> ClusterInfo:
     """
     with options.connect(read_only=True) as client:
         info = client.cluster()
-    # A node that was removed or cut off knows no primary, although the others may have one.
+    # A node that was removed or cut off knows no primary, although the others may have one. So take the view of the
+    # first other node that knows a primary.
     if info.primary is None:
         for member in [other_member for other_member in info.members if other_member.node != info.node]:
             peer_view = _fetch_view(options, member)

@@ -193,10 +193,11 @@ def look(options: Options, folder: Path, command: tuple[str, ...]) -> int:
 
     # Get a read-only broker for the directory. Its `moment`, if any, is the time of the state that it shows.
     with follow_study(folder.absolute() / OWN) if is_study else shown(folder) as broker:
-        # Drop a leading "--". A leading "penstock" is optional.
+        # Drop a leading "--". Without a command, a shell is started instead.
         if argv := [argument for index, argument in enumerate(command) if index or argument != "--"]:
+            # PENSTOCK is the command line that starts Penstock. The user may leave out the word "penstock".
             argv = [*PENSTOCK, *(argv[1:] if argv[0] == "penstock" else argv)]
-            # `web` and `top` look like live views, so say that they will not change.
+            # The subcommands `web` and `top` look like live views, so say that they will not change.
             if broker.moment is not None and argv[len(PENSTOCK) :][:1] in (["web"], ["top"]):
                 output.print_note(f"this shows {folder} as of {broker.moment:%Y-%m-%d %H:%M:%S}, and no later changes")
         else:

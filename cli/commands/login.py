@@ -82,6 +82,7 @@ def login(options: Options, target: str | None, context: str | None, from_stdin:
     # Save the token as a context.
     stored = contexts.load()
     name = context or _choose_context_name(stored, token)
+    # Keep the URL that the context had, unless the user has given a new one.
     contexts.save(name, token, published=published_url or stored.published.get(name, ""))
     output.print_item(_make_row(contexts.load(), name), options.json)
 

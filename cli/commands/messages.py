@@ -70,6 +70,7 @@ def push(options: Options, /, name: str, body: str | None, file: Path | None, on
 
     already_published_count = 0
     with options.connect() as client, client.producer(name) as producer:
+        # This is the only message, unless the lines of stdin are sent.
         single_body = (
             (body or "").encode(errors="surrogateescape") if file is None else read_bytes(file, client.max_message)
         )

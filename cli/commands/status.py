@@ -120,7 +120,8 @@ def health(options: Options, ready: bool, is_all: bool) -> int:
     from .cluster import fetch_cluster_info
 
     if ready or is_all:
-        # Fail early on an invalid option, so that it is not reported as an unhealthy broker.
+        # Fail early on an invalid option, so that it is not reported as an unhealthy broker. `resolve` looks up the
+        # endpoints and the login. It gets no password, no token and no time to retry.
         resolve(options.endpoint or None, options.user, None, None, 0)
 
     if is_all:
@@ -152,7 +153,8 @@ def _check_answer(options: Options) -> list[str]:
     from ..common.health import check_liveness, check_liveness_without_login
 
     try:
-        # Resolve the endpoints and the login only to find out whether they are usable.
+        # Resolve the endpoints and the login only to find out whether they are usable. The last three arguments
+        # mean no password, no token and no time to retry.
         resolve(options.endpoint or None, options.user, None, None, 0)
     except (InvalidArgument, NotFound) as error:
         endpoints = endpoints_despite_login(options.endpoint) if options.user is None else None
@@ -170,7 +172,7 @@ def _check_answer(options: Options) -> list[str]:
 
 
 def _find_notice_problems(options: Options, waits_for_primary: bool) -> list[str]:
-    """Return the problems with delivering notices.
+    """Return the problems with delivering notices, which are the notifications that the broker sends about jobs.
 
     Only the primary's destinations count, so ask the primary if a replica has pending notices. Without
     `waits_for_primary`, wait at most a second for the primary.
@@ -178,6 +180,7 @@ def _find_notice_problems(options: Options, waits_for_primary: bool) -> list[str
     from ..notify.listing import list_delivery_problems, list_pending_notices  # Imported late to keep startup fast.
 
     with options.connect(read_only=True) as client:
+        # This node's answer is enough if nothing is pending, if there is no primary, or if it is the primary itself.
         if not list_pending_notices(client) or (cluster := client.cluster()).primary in (None, cluster.node):
             return list_delivery_problems(client)
     with (options if waits_for_primary else replace(options, timeout=1.0)).connect() as client:

@@ -144,6 +144,7 @@ def _read_line_count(file: BinaryIO) -> int | None:
     # Check the start of the first line, look for {"end": COUNT} at the end, and go back to the start.
     start = file.tell()
     is_export = file.read(len(BOM_UTF8 + FIRST_LINE)).removeprefix(BOM_UTF8).startswith(FIRST_LINE)
+    # The inner `seek` returns the size of the file.
     file.seek(max(start, file.seek(0, SEEK_END) - LAST_LINE_MAX))
     last_line = LAST_LINE.search(file.read())
     file.seek(start)

@@ -364,7 +364,7 @@ def _find_leftovers(client: Client, name: str) -> dict[str, list[str]]:
         after = -1 if queue.kind == QUEUE and count_unfinished(queue) else None
         while after is not None:
             page = client.search_jobs(queue.name, status="unfinished", submitter=name, limit=1000, after=after)
-            # The search also finds submitters whose names merely contain this name.
+            # The search also finds submitters whose names merely contain this name. Ignore any suffix in parentheses.
             user_jobs = (job for job in page.jobs if (job.submitter or "").partition(" (")[0] == name)
             offsets += (int(job.id.rpartition("/")[2]) for job in user_jobs)
             after = page.next
@@ -522,6 +522,7 @@ def add_token(
     if config is not None or data is not None:
         # Put the broker's advertised address in the token. The address that this command connected to, such as 0.0.0.0,
         # may not work from other machines.
+        # `load_existing_config` returns the file's path and the settings.
         advertised_address = (find_data_directory(load_existing_config(config, data)[1]) / ADDRESS_FILE).read_text()
         token_text = str(Token.parse(token_text)._replace(address=Address.parse(advertised_address)))
 

@@ -123,6 +123,7 @@ def web(
     _check_options(root_path, cors_origin, trace_url, tls_cert, tls_key)
     # `address` is set only if the broker has users. Otherwise, a secret key in the URL protects the console.
     endpoints, address = _resolve_broker(options)
+    # The second and third arguments say whether the broker has users, and whether connections are encrypted.
     listener = _open_listener(listen, address is not None, tls_cert is not None or behind_proxy, beside_daemon)
     key = load_console_key(key_file) if address is None else ""
 
@@ -239,6 +240,7 @@ def _resolve_broker(options: Options) -> tuple[tuple[str, ...], str | None]:
 
     if len(options.endpoint) == 1 and (address := address_in(options.endpoint[0])) is not None:
         return (), str(address)
+    # Look up the endpoints and the stored login, with no password, no token and no time to retry.
     endpoints, credentials = resolve([*options.endpoint] or None, options.user, None, None, 0)
     if credentials is not None:
         return (), str(credentials.token.address)

@@ -48,6 +48,7 @@ class ArrivingInput(io.RawIOBase):
 
         Raise Interrupted after `stop` or a signal, and re-raise any error of the reading thread.
         """
+        # The argument says whether the input has paused.
         self.before_read(False)
         while self._current_chunk is None:
             try:
@@ -83,7 +84,7 @@ def send_arriving(source: ArrivingInput, lines: Iterator[bytes], send_all: Calla
     their `stored` counts all lines that were stored.
     """
     pending_lines: list[bytes] = []
-    # An empty call checks the options.
+    # A call without lines checks the options, and gives an empty receipt to add to.
     sent = send_all(())
     due_s = 0.0  # The monotonic time at which the pending lines must be sent.
     size = 0  # An upper bound on the bytes that were read since the last batch.
@@ -109,7 +110,7 @@ def send_arriving(source: ArrivingInput, lines: Iterator[bytes], send_all: Calla
                 pending_lines.append(line)
         # Send the complete lines that came before the error. If a batch was refused, no lines are pending.
         except (Interrupted, TooLarge):
-            send_if_due(True)
+            send_if_due(True)  # Claiming a pause makes it send at once.
             raise
         send_if_due(True)
     except PenstockError as error:

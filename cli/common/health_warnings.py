@@ -57,8 +57,9 @@ def find_slow_disks(options: Options, cluster: ClusterInfo) -> Iterator[str]:
                 with replace(options, endpoint=(member.endpoint,)).connect(read_only=True) as client:
                     status = client.status()
             except PenstockError as error:
+                # `status` then stays the other node's, so the test below skips this member.
                 yield f"{disk} was not checked: {error.message}"
-        # Through a tunnel, a node's address may lead to another broker.
+        # Check that the status is this member's. Through a tunnel, a node's address may lead to another broker.
         if (status["cluster"], status["node"]) == (first_status["cluster"], member.node) and "slow_disk_ms" in status:
             yield (
                 f"{disk} is slow, and commits took up to {status['slow_disk_ms']} ms in the last minute: "
@@ -102,9 +103,9 @@ def _check_tokens(client: Client, offers: Sequence[PoolOffer]) -> Iterator[str]:
     from ...alloc.script import job_name
 
     for offer in offers:
-        # `offer.token` is (name, expiry time in ms), if the token expires. The token of an allocation lasts as long as
-        # the allocation, and is not meant to be renewed. Its pools are named ALLOCATOR/TAG, and the token is named
-        # after the batch job.
+        # `offer.token` is the pair (name, expiry time in ms) if the token expires. Skip the pools that an allocator has
+        # started in a Slurm or PBS job, because their token lasts as long as that job and is not replaced. Such a pool
+        # is named ALLOCATOR/TAG, and its token is named after the job.
         is_allocated = (
             offer.token and offer.token[0] == job_name(offer.info.name.rpartition("/")[2]) and "/" in offer.info.name
         )

@@ -58,7 +58,8 @@ def _runs_service(arguments: Sequence[str]) -> bool:
         option = argv.pop(0)
         if option in OPTIONS_WITH_VALUES:
             del argv[:1]
-    match SEPARATOR.split("-".join(argv[:2])):  # `pool-start` is an alias of `pool start`.
+    # Split the first two words at separators too, because `pool-start` is an alias of `pool start`.
+    match SEPARATOR.split("-".join(argv[:2])):
         case ["serve" | "up", *_]:
             return True
         case [group, command, *_]:

@@ -56,7 +56,8 @@ def parse_value(text: str, name: str, hint: str) -> Any:
     try:
         return parse_json(text, name)
     except InvalidArgument as error:
-        # Re-raise the errors about too deep nesting. Only the other errors mean that the text is not JSON.
+        # Re-raise the errors about too deep nesting, which have a RecursionError or nothing as their cause. Only the
+        # other errors mean that the text is not JSON.
         if isinstance(error.__cause__, RecursionError) or error.__cause__ is None:
             raise
         suggestion = repair_json(text)

@@ -110,6 +110,7 @@ def hand_over(client: Client, belongings: Belongings, user: str, heir: str) -> d
         if _is_unexpired(token, now_ms):
             remaining_ms = None if token.expires_ms is None else token.expires_ms - now_ms
             name = _choose_free_name(token.name, user, used_names)
+            # The lifetime is in seconds, and stays None for a token that never expires.
             new_tokens[token.name] = client.users.add_token(
                 name, token.scope, remaining_ms and remaining_ms / 1000, heir
             )

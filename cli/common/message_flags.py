@@ -64,6 +64,7 @@ def _make_flags(names: Iterable[str]) -> Iterator[Decorator]:
     for name in names:
         option = PROPERTIES[name]
         if name == "due":
+            # `[:-1]` drops the help's final period, so that the examples can follow.
             yield click.option(
                 "--at", name, type=due_time, metavar="TIME", help=f"{option.help[:-1]}: 2030-01-31T08:00, or 08:00."
             )

@@ -173,6 +173,7 @@ class Options:
                     message = f"the cluster elected no primary within {self.connect_timeout_s:g} s: {reason}"
                 hint = "`penstock node list` shows the nodes; commands that only read work with --local"
                 raise NoQuorum(message, f"{error.hint}; {hint}") from error
+            # Nodes do answer, but none of them is the primary.
             if ONLY_REPLICAS in error.message:
                 raise Closed(message, error.hint) from error
 
@@ -330,8 +331,8 @@ class Command(click.Command):
         argv = move_options_to_positions(self, ctx, args)
         try:
             remaining_args = super().parse_args(ctx, [*argv])
-            # In `--wait 10s`, where --wait is a flag, click takes the duration for a positional argument.
-            # The hint then ends with that duration. Refuse it, unless it is the name of the queue.
+            # In `--wait 10s`, where --wait is a flag, click takes the duration for a positional argument. The hint then
+            # ends with that duration. Refuse it, unless it is the name of the queue. The handler below adds the hint.
             hint = _hint_for_wait(self.params, args) if ctx.params.get("wait") is True else ""
             if (match := re.search(r" (\d+(ms|[smhd]))$", hint)) and match[1] != ctx.params.get("queue"):
                 raise click.UsageError(f"Got an unexpected argument ({match[1]})")
@@ -340,6 +341,7 @@ class Command(click.Command):
                 raise
             raise click.UsageError(f"{error.format_message().rstrip('.')}. {hint}", ctx) from error
 
+        # Refuse swapped arguments, and warn of repeated options.
         check_order(self, ctx)
         # `resilient_parsing` is set during shell completion, which must print nothing.
         for warning in () if ctx.resilient_parsing else settle_repeats(ctx, argv):

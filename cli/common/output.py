@@ -320,9 +320,10 @@ def _print_table(items: Iterable[Row], columns: Sequence[str], title: str, spare
         for name, texts in cells.items()
     }
     if spare is not None:
-        # A column is empty if all its cells are "-". A wide column can be wrapped to WRAPPED_MIN, and columns are 2
-        # apart.
-        for name in (*(name for name, texts in cells.items() if {text.plain for text in texts} == {"-"}), *spare):
+        # Drop columns while the table is too wide: first the empty ones, whose cells are all "-", and then the spare
+        # ones. A wide column counts as WRAPPED_MIN, because it can be wrapped, and columns are 2 characters apart.
+        droppable = (*(name for name, texts in cells.items() if {text.plain for text in texts} == {"-"}), *spare)
+        for name in droppable:
             if sum(min(width, WRAPPED_MIN) + 2 for width in widths.values()) - 2 > console.width:
                 widths.pop(name, None)
 

@@ -63,7 +63,7 @@ def move_options_to_positions(command: click.Command, ctx: click.Context, argv: 
         if word == "--":
             break
         if word in options and not options[word].is_flag:
-            # Skip the option's value, which may itself look like an option.
+            # Keep the option's value, if any, without looking at it, because it may itself look like an option.
             other_words += [value for value in [next(unread, None)] if value is not None]
     other_words += unread
     values = [value for _, value in sorted(moved)]

@@ -22,12 +22,16 @@ INPUTS: Final = {"--array", "--from", "--id", "--node", "--result-queue", "--sin
 
 
 def settle_repeats(ctx: click.Context, argv: list[str]) -> list[str]:
-    """Join the values of --tasks in `ctx.params`, and return a warning for each input in `argv` that loses a value."""
+    """Join the values of --tasks in `ctx.params`, and return a warning for each other input that loses a value.
+
+    An "input" is an option that names a file, a filter or the like, in contrast to a setting.
+    """
     # Parse `argv` again with copies of the options that collect all their values, since click has kept only the last.
     params = [*map(copy, ctx.command.get_params(ctx))]
     inputs = [*filter(_is_single_input, params)]
     for option in inputs:
         option.multiple = True
+    # The first item that the parser returns has the values by option name.
     parsed = click.Command(None, params=params, add_help_option=False).make_parser(ctx).parse_args(argv)[0]
 
     warnings = []

@@ -24,6 +24,7 @@ WHOLE_VALUES: Final = "penstock.results() in Python has the whole values"
 
 def show_results(table: ResultTable, csv: str | None, as_json: bool) -> None:
     """Print a table, or save it in the file `csv`, which is "-" for stdout. Nothing is written until all is read."""
+    # Only JSON output has room for large arrays.
     converter = _CellConverter(describes_large_arrays=csv is not None or not as_json)
     if csv is None:
         columns, rows = table.read_all()

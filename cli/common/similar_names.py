@@ -30,6 +30,7 @@ def add_name_suggestion(error: NotFound, context: click.Context) -> NotFound:
     if (missing := parse_missing(error.message)) is None:
         return error
 
+    # `noun` is the type of the missing object, as the error's message has it.
     noun, name = missing
     # The word after "penstock", such as "job", tells whether a queue or a topic was meant.
     group = context.command_path.split()[1]

@@ -65,10 +65,10 @@ def forecast(options: Options, jobs: int, ranks: int, series: Path | None, plot:
     from ...compute.forecast.demo import MACRO
     from ...compute.forecast.demo import plot as draw
 
-    # `macro_report` is the second run, on the US economic data.
     report, failover_fields = (
         _run_with_failover(jobs, ranks, series) if failover else (_run_forecasts(jobs, ranks, series), {})
     )
+    # `macro_report` is the second run, on the US economic data.
     macro_report = _run_forecasts(jobs, ranks, MACRO) if series is None and not failover else None
 
     if options.json:

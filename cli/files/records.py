@@ -99,7 +99,8 @@ class Importer:
                 "delete what was created, and repeat the export",
             ) from error
 
-        # Forget the jobs whose results were exported only for the jobs that depend on them, which exist by now.
+        # Forget the jobs whose results were exported only for the jobs that depend on them, which exist by now. One
+        # request covers at most CANCEL_MAX jobs.
         for name, record in self._queues.items():
             for first, count in record.get("forgotten", ()):
                 for offset in range(first, first + count, CANCEL_MAX):
@@ -120,6 +121,7 @@ class Importer:
             yield line
 
     def _import(self, lines: Iterator[Line]) -> None:
+        # A record's type is its first key. "part" is a piece of a large value, and "once" is a stored answer.
         """Import each run of lines that have the same record type."""
         for kind, run in groupby(lines, _get_record_type):
             match kind:
@@ -189,6 +191,7 @@ class Importer:
                 "pass the output of `penstock export` from this version",
             )
 
+        # The id depends on the header line and on --users, so that repeating the same import gives the same id.
         self._id = sha256(f"{self._imports_users}{header_line.rstrip()}\n".encode()).hexdigest()[:16]
         if self._is_already_sent("end"):
             raise AlreadyExists("this file was imported already: nothing was imported", "import into an empty cluster")
@@ -253,6 +256,7 @@ class Importer:
         if self._client._connection.session.revision >= PROTOCOLS[LONG_LIFE_PROTOCOL].revision:
             if record.get("explicit"):
                 args["explicit"] = True
+        # An older broker cannot record that, which matters only for a retry option that equals its default.
         elif any(options.get(option, ()) == OPTIONS[option].default for option in RETRY_OPTIONS):
             self._warn("a broker before 0.6.0 lets tasks override a queue's option that is set to its default")
         self._send_once("create", args, id=id)
@@ -283,6 +287,7 @@ class Importer:
         """Raise InvalidArgument if the broker would refuse a name, an option, a role or a user."""
         # Collect the names that the records may refer to: those on the broker, and those that the file creates.
         client = self._client
+        # A broker without users gives the client no kind of identity.
         has_users = self._imports_users or self._client.whoami().kind is not None
         users = {user.name for user in client.users.list()} if has_users else set()
         roles = {role.name for role in client.users.roles()} if has_users else set()
@@ -290,8 +295,8 @@ class Importer:
         tables = {entry.name for entry in client.list_tables()} | {
             entry["name"] for entry in records if entry["create"] == TABLE
         }
-        # Count the uses of each name. Queues, topics and tables share the namespace True, and each other kind has its
-        # own.
+        # Count the uses of each (namespace, name). Queues, topics and tables share a namespace, whose key is True. For
+        # any other kind, the key is the kind itself.
         name_counts = Counter((entry["create"] in KINDS or entry["create"], entry["name"]) for entry in records)
 
         for record in records:
@@ -333,6 +338,7 @@ class Importer:
             # An existing user is kept, and an existing role is no conflict if it has the same grants.
             if kind == USER or (kind == ROLE and roles.get(name) in (None, {*record["grants"]})):
                 continue
+            # Schedules and roles have their own names. Queues, topics and tables ("containers") share theirs.
             taken_names = schedules if kind == SCHEDULE else roles if kind == ROLE else container_names
             if name in taken_names and not self._is_already_sent(id):
                 conflicts.append(f"{kind} {name}")
@@ -362,7 +368,10 @@ class Importer:
                     self._counts["rows"] += 1
 
     def _add_part(self, record: Record) -> None:
-        """Store a part of a large value. This session claims the value until the import's jobs hold it."""
+        """Store a part of a large value. This session claims the value until the import's jobs hold it.
+
+        A claim keeps the broker from deleting the value. A value that several queues share has their names in `queues`.
+        """
         queues = record.get("queues") or [ANY_QUEUE]
         part = body_of(record)
         chunk_size = self._client.max_message // 2
@@ -396,6 +405,7 @@ class Importer:
             case {"notice": id}:
                 args = {"notice": [id, body_of(record)]}
                 self._counts["notices"] += id.startswith(OUTBOX)  # Only the rows in the outbox are unsent notices.
+                # If the notice's body is a list, its second item names the destination.
                 match values.unpack(body_of(record)):
                     case [_, str(destination), *_]:
                         self._check_destination(destination)

@@ -171,6 +171,7 @@ class _RequestBuilder:
                         get("interruptions", 0),
                     ]
                 )  # fmt: skip
+                # The records of the job's attempts go into a separate list, which older brokers do not know.
                 if "runs" in record or "saved_ms" in record:
                     attempts = [_parse_offset(record), get("saved_ms", 0), get("runs", []), get("holders", [])]
                     self._rows["attempts"].append(attempts)
@@ -210,8 +211,8 @@ class _RequestBuilder:
 
         self._add_body("messages", record)
         rows = self._rows["messages"]
-        # A row is [first offset, count, ..., properties]. A message with headers that the broker added gets its own
-        # row.
+        # A row is [first offset, count, ..., properties]. Start a new row unless the message has the shape of the last
+        # row and the offset right after it. A message with headers that the broker added always starts a new row.
         if not rows or shape != self._shape or offset != rows[-1][0] + rows[-1][1] or "added" in record:
             properties = get("options", {}) | {name: record[name] for name in ("after", "on_failure") if get(name)}
             rows.append(

@@ -132,6 +132,7 @@ def _find_traits(text: str) -> tuple[str, ...]:
     traits = [*base_traits, "number", f"mark {guess_decimal_mark(text)}", *["comma"] * (COMMA in text)]
     for mark, number in numbers_by_mark.items():
         is_whole = number.lstrip("+-").isdecimal()
+        # Neither a Unicode minus sign nor an integer in another script's digits counts as a change.
         is_rewritten = number != text.replace("\u2212", "-") and (text.isascii() or not text.isdecimal())
         traits += [mark + "fraction"] * (not is_whole) + [mark + "changed"] * is_rewritten
         traits += [mark + "inexact"] * (not _round_trips(text, number, is_whole))
@@ -165,6 +166,7 @@ class Cells:
     def __init__(
         self, table: TableFile, columns: Sequence[int], declared: Mapping[str, str | None], mark: str | None
     ) -> None:
+        """Read the table once to choose the kind of each column and the decimal separator, and collect the `notes`."""
         self._table, self.notes = table, list[str]()
         # For each column, the first cell with each trait.
         self._first_cell_by_trait: dict[int, dict[str, Cell]] = {column: {} for column in columns}
@@ -210,7 +212,7 @@ class Cells:
                 self._note_doubtful_numbers(column)
 
         # Tell the user about numbers that are rewritten, such as "1.234,5". Leave out those that have the separator
-        # that the user gave, and percentages in a command, which stay as they are.
+        # that the user gave, and percentages in a command, which stay as they are. Each entry is (line, column, text).
         changed = [
             cell
             for column_index in numeric_columns
@@ -276,8 +278,9 @@ class Cells:
         if "untyped" not in first_cells or "code" in first_cells:
             return "str"
 
-        # `conflict` becomes two cells that do not fit together: a word and a number, or a missing value and a boolean.
-        # The message gives the line number and the text of each.
+        # `conflict` becomes a pair of cells that do not fit together: a word and a number, or a missing value and a
+        # boolean. Labels may mix words and numbers, and so may a command's words unless a number has a comma. In the
+        # message, a cell's [0] is its line number and its [2] is its text.
         conflict = (
             word_cell
             and number_cell

@@ -122,6 +122,7 @@ class Source(NamedTuple):
             string_names = [
                 name for name in signature.required_names if name in names and signature.hints.get(name) is str
             ]
+            # An empty cell gives "" for a required string, and None for a required argument that allows None.
             empty_cell_values = dict.fromkeys(string_names, "") | signature.blanks
             empty_cell_values = {name: blank for name, blank in empty_cell_values.items() if name in names}
 
@@ -133,6 +134,7 @@ class Source(NamedTuple):
                 for column, name in zip(columns, names, strict=True)
             )
             row_values = {name: value for name, value in values if value is not MISSING}
+            # Move the labels out of the values.
             row_labels = {name: row_values.pop(name) for name in labels if name in row_values}
             yield Row(
                 line,

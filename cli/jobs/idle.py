@@ -24,7 +24,7 @@ def explain_if_idle(client: Client, list_waiting: Callable[[], Iterable[Job]], o
     """While the block runs, print once on stderr why no pool takes the jobs, if that is the case.
 
     `list_waiting` returns some of the unfinished jobs. With --json nothing is printed, because programs parse stderr
-    for errors. From now on, the client outlasts an election.
+    for errors. Unless --timeout is given, this also makes the client wait through elections, even after the block.
     """
     from ...client.jobs.idle import WARN_AFTER_S, explain_not_taken
 

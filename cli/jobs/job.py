@@ -139,7 +139,7 @@ def wait(options: Options, ids: tuple[str, ...], latest: bool) -> int:
             warn_of_mixed_code(array, options)
             if not has_succeeded:
                 # If jobs were cancelled, say which earlier failure cancelled the first of them, except with --json.
-                # Each range is (first offset, number of jobs, status).
+                # Each range is (first offset, number of jobs, status), and `[:1]` keeps only the first cancelled one.
                 cancelled_ranges = (
                     ()
                     if options.json

@@ -77,7 +77,8 @@ class OptionTemplates:
                 continue
             for name in _find_names(template):
                 text = f"{{{name}}}"
-                # A number in braces, such as {2}, may be part of a regular expression, so it needs a closer look.
+                # FILE_PLACEHOLDER matches the placeholders of a list, such as {} or {.}. A plain number such as {2} may
+                # be part of a regular expression, so it counts only if `has_placeholder` agrees.
                 is_of_list = FILE_PLACEHOLDER.fullmatch(text) and (not name.isdecimal() or has_placeholder([template]))
                 is_index = name == "index" or find_formats([text], ["index"])
                 if is_of_list or is_index or _is_placeholder_in_path(name, option, template):
@@ -113,6 +114,7 @@ class OptionTemplates:
         """
         from ...client.types.job_details import INDEX_VARIABLE  # Imported late to keep startup fast.
 
+        # Keep the variables whose values differ from those that were typed.
         typed_values = {name: value for name, value, _ in self._variables}
         filled_values = {name: value for name, value in variables.items() if typed_values.get(name) != value}
         filled_values.pop(INDEX_VARIABLE, None)  # Every job of an array has this variable.

@@ -70,7 +70,8 @@ class Outputs:
             count = sum(count for _, count, _ in finished_ranges)
             for outcome in outcomes_of(self._take_unprinted(count)):
                 self._print_outcome(outcome)
-            # In a long array, the broker skips more and more outcomes for each poll, so the polls get rarer.
+            # In a long array, the broker skips more and more outcomes for each poll. So let the polls get rarer as they
+            # get slower, and take at most a quarter of the time.
             self._next_poll_s = started_s + max(POLL_INTERVAL_S, 4 * (time.monotonic() - started_s))
 
     def print_all(self, bodies: Iterable[bytes] = ()) -> int:
@@ -93,6 +94,7 @@ class Outputs:
             for index, body in enumerate(bodies):
                 if index in self._failed_indexes:
                     call = values.unpack(body)
+                    # Each body has the command's words in "command", and its variables in "env".
                     array_index = (call.get("env") or {}).get(INDEX_VARIABLE)
                     # If the command refers to its index in the array, print that as an assignment before the command.
                     uses_index = array_index is not None and INDEX_VARIABLE in str(call["command"])
@@ -215,6 +217,7 @@ def _print_stream(client: Client, id: str, stream: str, text: str) -> bool:
             assert isinstance(ref, Ref)
             start = 0
             while start < ref.size:  # The output is written between requests, because a pipe may block.
+                # The second item of the reply has the next parts of the value.
                 for part in client._run(parts.read_next_parts(queue, int(offset), ref.id, start, ref.size))[1]:
                     write(part)
                     start += len(part)

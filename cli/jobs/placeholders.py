@@ -139,6 +139,8 @@ def expand_lists(argv: Sequence[str], lists: Sequence[Sequence[str]], warn: Warn
 
     def applies(match: re.Match[str]) -> bool:
         """Return whether this placeholder is filled in, rather than passed to the command as it is."""
+        # {} and {#} always apply, and {1#} never does. Other numbers apply if there are several lists. With one list,
+        # only {1} can.
         if not match[1] or match[2] == "#":
             return not match[1]
         return len(lists) > 1 or (match[1] == "1" and (uses_numbers or bool(match[2])))
@@ -224,6 +226,7 @@ def check_columns(argv: Sequence[str], names: Collection[str], warn: Warn, needs
         if text[1:-1] not in names:
             warn(f"{text} is passed as it is: with --from, only the names of columns are placeholders")
 
+    # Note the words that use a column. Refuse an unknown name, and warn of a format, a path transform or a near miss.
     for index, word in enumerate(argv):
         for name in (match[2] for match in COLUMN_PLACEHOLDER.finditer(word) if match[2]):
             if name in names:
@@ -266,6 +269,7 @@ def _refuse_code(argv: Sequence[str], placeholder_by_index: Mapping[int, str]) -
         code_indexes = (
             range(index + 1, len(argv)) if _calls_shell(argv, index) else _find_script_indexes(program, argv, index)
         )
+        # Code always follows its program, so its index is never 0.
         if unsafe_index := next(
             (code_index for code_index in code_indexes if code_index in placeholder_by_index), None
         ):
@@ -291,6 +295,7 @@ def _find_script_indexes(program: str, argv: Sequence[str], program_index: int) 
 
     The list is empty if `program` is not an interpreter, or if it has no option such as -c or -e.
     """
+    # Find the letters of the option that introduces a script. Without any, the loop below does not run.
     if SHELL.fullmatch(program):
         flag_letters = "c"
     elif INTERPRETER.fullmatch(program):

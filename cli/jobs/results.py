@@ -32,7 +32,7 @@ def print_results(client: Client, jobs: JobArray, options: Options) -> int:
     wait_for_submitted(client, jobs, options)
     warn_of_mixed_code(jobs, options)
     with suppress(PenstockError):  # The results matter more than the pool's warnings about the first job.
-        # A pool writes its warnings into the job's log, marked with NOTE. Print each distinct one.
+        # A pool writes its warnings into the job's log, marked with NOTE. Print each distinct one of the first job.
         for line in dict.fromkeys(line for job in jobs[:1] for line in job.describe().lines):
             if line.startswith(NOTE) or f" WARNING job {jobs[0].id} {NOTE}" in line:
                 output.warn(line.partition(NOTE)[2], options.json)
@@ -82,6 +82,7 @@ def make_outcome_row(outcome: JobOutcome) -> tuple[dict[str, Any], bool]:
             raise error
         case _:
             # A job that was cancelled because an earlier job failed names the job in which the failure began.
+            # `_first[0]` describes that job.
             first = {"first_error": outcome._first[0].id} if outcome._first else {}
             return {"id": outcome.id, "status": outcome.status, "error": error.message, **first}, False
 

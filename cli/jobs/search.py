@@ -70,6 +70,7 @@ def accept_legacy_dead_option(function: Decorated) -> Decorated:
         # The old spelling needs both options, and no ids.
         if dead != (queue is not None) or (dead and given["ids"]):
             raise InvalidArgument("it is not clear which jobs you mean", "give ids, or a queue with --all")
+        # Rewrite the old spelling as the queue's name with --all.
         return function(*args, **given | ({"ids": (queue,), "is_all": True} if dead else {}))
 
     return run
@@ -166,6 +167,7 @@ def list_jobs(
         def find(count: int, filters: dict[str, Any]) -> Iterator[JobRow]:
             if queue is None:
                 return _search_all_queues(client, oldest, count, filters)
+            # The second `count` is the size of the first page, so that one request normally fetches all.
             return _search_queue(client, queue, oldest, count, filters, count)
 
         rows = find(fetch_limit, wanted)
@@ -243,6 +245,7 @@ def _search_all_queues(client: Client, oldest: bool, limit: int, filters: dict[s
         output.print_note(
             f"there are {len(used_queues)} queues; these are the jobs of the {QUEUES_MAX} with the most work"
         )
+        # Rank the queues by their unfinished jobs (published but not settled), and then by all their jobs.
         used_queues = nlargest(
             QUEUES_MAX, used_queues, key=lambda counts: (counts.published - counts.settled, counts.published)
         )
@@ -272,6 +275,7 @@ def _make_json_row(row: JobRow) -> dict[str, Any]:
 
 def _make_text_row(row: JobRow, is_sorted: bool = False) -> dict[str, Any]:
     """Return a job's row for text output. In a sorted list, a running job shows how long it has run so far."""
+    # `_times` returns the job's start and its duration. Given the present time, it also measures a running job.
     (started_at, ran_s) = row._times(time.time() if is_sorted and row.status == JobStatus.RUNNING else None)
     # `run` has the resources that the latest attempt used, and is None if they are unknown. "(over)" marks a job that
     # used more memory than it asked for.

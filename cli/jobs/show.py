@@ -60,6 +60,7 @@ def show_job(job: Job, options: Options) -> None:
     if details.status == "cancelled" and job.wait(0) and job.outcome is not None:
         print_first_error(job.outcome, set())
 
+    # The last argument names the columns that a narrow terminal may omit.
     output.print_section("history", _history_rows(details), HISTORY_COLUMNS, spare=())
     output.print_section(
         "runs", _run_rows(details), READABLE_RUN_COLUMNS if sys.stdout.isatty() else RUN_COLUMNS, ["started"]
@@ -122,8 +123,9 @@ def _list_properties(details: JobDetails) -> Iterator[tuple[str, Any]]:
 
     Times are in the local time zone. The fields in SECTION_FIELDS are left out.
     """
-    # Naming `id` and `call`, an executor's function call, first puts them at the top.
+    # The keys `id` and `call` (an executor's function call) come first only so that they are printed at the top.
     fields = {"id": details.id, "call": details.call} | output.jsonable(details)
+    # Only a call of the task FUNCTION has plain arguments. Other calls have pickled ones.
     if details.call and not str(details.task).startswith(FUNCTION):
         fields["arguments"] = None  # Nobody can read the pickles.
 

@@ -245,6 +245,7 @@ def submit(
             # Submit the jobs, and then register --max-dead and --notify for them.
             check_notify(client, notify)
             check_max_dead(client, max_dead)
+            # If submitting fails halfway, the error names the jobs by their lines of input, or by their numbers.
             with report_partial_submission(
                 options, values["once"], array or line_numbers, LINE if line_numbers else NUMBER
             ):
@@ -255,6 +256,7 @@ def submit(
             if wait:
                 return print_results(client, jobs, options)
 
+    # An array or a table gets one id for all its jobs. Otherwise each job's id is printed.
     print_ids([jobs.id] if array is not None or source is not None else ids_in(jobs.id), options)
     return OK
 

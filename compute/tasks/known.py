@@ -103,10 +103,12 @@ def decoders_of(queue: str) -> dict[str, Any]:
     a task name.
     """
     tasks = dict(get_defined_tasks(queue))
+    # A short name is a key only if the jobs of its task really carry it.
     by_job_name = {name: task._unpack for name, task in tasks.items() if job_name(task) == name}
     if len(tasks) == len(by_job_name) == 1:
-        (by_job_name[""],) = by_job_name.values()
-    # Add the full names. The tasks are listed oldest first, so that the newest task with a full name wins.
+        (by_job_name[""],) = by_job_name.values()  # Copy the only decoder to the key "".
+    # Add the full names. `[::-1]` lists the tasks oldest first, so that the newest task with a full name wins. If a key
+    # is both a full name and a short name, the short name wins.
     return {
         qualified_name: task._unpack
         for name in tasks
@@ -127,6 +129,7 @@ def job_name(task: AnyTask) -> str:
     That is normally the task's own name. It is the full name if the task has a namesake, and "" if not even the full
     name tells the two apart.
     """
+    # A task keeps its name if it has `name=`, if no other task has that name and queue, or if it is a stub.
     if task.named or len(_unnamed.get((task.queue, task.name), ())) < 2 or _is_stub(task):
         return str(task.name)
 
@@ -146,7 +149,8 @@ def job_name(task: AnyTask) -> str:
         ):
             continue
 
-        # Two tasks that one module has made from the same code, as a factory does, differ only by their variables.
+        # Two tasks that one module has made from the same code, as a factory does, differ only by their variables. So
+        # nothing tells them apart if this task has no top-level variable of its own.
         is_sibling = namesake._home.namespace is home.namespace and namesake._home.run is home.run
         if (
             is_sibling
@@ -182,14 +186,18 @@ def _variable_of(task: AnyTask) -> str | None:
     if is_top_level and (namespace.get(qualified_name, task) is task or "__file__" not in namespace):
         return qualified_name
 
-    # Compare the functions, because pools may copy a task. Notebooks keep old values in variables such as `_`.
+    # Otherwise look for a variable that holds the task. Compare the functions, because pools may copy a task. Skip
+    # names such as `_` and `_3`, in which notebooks keep old values.
     for name, value in [*namespace.items()]:
         if type(value) is type(task) and value.function is task.function and name.strip("_0123456789"):
             return str(name)
 
-    # Code that `exec` runs, such as a worker of pytest-xdist, has a name but no spec.
+    # No variable holds the task. Code that `exec` runs, such as a worker of pytest-xdist, has a name but no spec.
     is_imported = namespace.get("__spec__") is not None and namespace.get("__name__") != "__main__"
-    return qualified_name if is_top_level or (is_imported and task._home.run is namespace.get("__spec__")) else None
+    # A reload replaces the module's `__spec__`, so that it differs from the one that `_home.run` has recorded.
+    if is_top_level or (is_imported and task._home.run is namespace.get("__spec__")):
+        return qualified_name
+    return None
 
 
 def _is_same_module(first: Mapping[str, Any], second: Mapping[str, Any]) -> bool:
@@ -216,7 +224,9 @@ def _is_stub(task: AnyTask) -> bool:
 def _is_empty(code: CodeType) -> bool:
     """Return whether a function does nothing, or only raises a built-in exception."""
     for previous, instruction in pairwise(dis.get_instructions(code)):
+        # If the instruction is a return, `value` is the instruction that supplies the returned value.
         value = {"RETURN_VALUE": previous, "RETURN_CONST": instruction}.get(instruction.opname)
+        # A function is not empty if it uses a local variable ("FAST"), or returns anything but the constant None.
         if "FAST" in instruction.opname or (value and not ("CONST" in value.opname and value.argval is None)):
             return False
 

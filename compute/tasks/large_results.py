@@ -27,8 +27,9 @@ POLL_INTERVAL_S: Final = 0.02
 def store(connection: Connection, job: JobMetadata, buffers: Sequence[Buffer], may_give_up: bool) -> Ref | None:
     """Store a value for a running job, and return its reference. Raises TooLarge, LeaseLost or StorageFull.
 
-    Wait through an outage or a full disk, because the value may have taken hours. With `may_give_up`, return None
-    instead, unless the broker is private. Also return None if the broker is too old.
+    Wait through an outage or a full disk, because the value may have taken hours to compute. With `may_give_up`, return
+    None instead, unless the broker is private. Also return None if the broker is too old to store large values. A
+    "private" broker belongs to a local executor, and its values are written directly into a directory.
     """
     size = parts.size_of(buffers)
     files = files_of(connection)  # The directory for large values if the broker is private, and otherwise None.
@@ -48,8 +49,8 @@ def store(connection: Connection, job: JobMetadata, buffers: Sequence[Buffer], m
         except (StorageFull, Timeout, NoQuorum, SessionExpired, NotFound) as error:
             if may_give_up and files is None:
                 return None
-            # Raise if a temporary executor's disk is still full, or if something other than the value itself is
-            # missing.
+            # Raise if a temporary executor's disk is still full, or if something other than the value is missing. An
+            # error whose message starts with MISSING is about the value itself, which can be stored again.
             is_hopeless = isinstance(error, StorageFull) and files is not None and not files.is_durable
             if is_hopeless or (isinstance(error, NotFound) and not error.message.startswith(MISSING)):
                 raise

@@ -18,14 +18,16 @@ def local_call(task: Any, target: Any) -> tuple[Any, Callable[..., Any]]:
     `target` is the task or a `partial` of it. Annotations do not restrict the arguments, because any object can be
     pickled.
     """
+    # The function of such a task gets its arguments in another form than the caller has given them.
     rewrites_arguments = task.batch or task.collective or task.typed or task._positional is not None
-    bound = target if type(target) is partial else partial(task)
+    bound = target if type(target) is partial else partial(task)  # A bare task is a `partial` without arguments.
 
     def prepare(args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         """Check a call's arguments, and return the pair (args, kwargs) to send. Raises InvalidArgument."""
         if rewrites_arguments or task.validate:
             checked_arguments = _check_arguments(task, (*bound.args, *args), {**bound.keywords, **kwargs})
-            # Without positional arguments, the call is a single job of the batch task, and not a list of jobs.
+            # The checked arguments are the pair (args, kwargs). If `args` is empty, the call is a single job of the
+            # batch task, and not a list of jobs.
             if (
                 task.batch
                 and not checked_arguments[0]
@@ -36,7 +38,8 @@ def local_call(task: Any, target: Any) -> tuple[Any, Callable[..., Any]]:
         return checked_arguments if rewrites_arguments else (args, kwargs)
 
     # A `partial` is sent as it is, unless its arguments are merged into the rewritten ones.
-    return target if bound is target and not rewrites_arguments else task.function, prepare
+    function = target if bound is target and not rewrites_arguments else task.function
+    return function, prepare
 
 
 def _check_arguments(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[Sequence[Any], dict[str, Any]]:
@@ -54,6 +57,7 @@ def _check_arguments(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) 
     # A `Handle`, such as a future, stands for a result that is not known yet, so it cannot be converted or validated.
     arguments = task.by_name(args, kwargs)
     resolved = {name: value for name, value in arguments.items() if not contains(value, Handle)}
+    # A typed task gets its arguments as instances of the annotated types.
     arguments |= signature.from_plain(resolved, is_json=True) if signature and task.typed else {}
     if task.validate is not None and len(resolved) < len(arguments):
         warn_once(f"Executor.local cannot validate the calls of {task.name} that have futures as arguments")
@@ -62,9 +66,11 @@ def _check_arguments(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) 
 
     # Split the named arguments into positional and keyword arguments again.
     positional_count = 0 if task.batch else len(args)
+    # The function's `*args`, or the task's option `positional`, decides which arguments go by position.
     if parameters is not None and (parameters.args_key in arguments or task._positional is not None):
         args, arguments, _ = parameters.split(arguments, positional_count or None)
         return (*args,), arguments
+    # Otherwise keep the caller's form. `by_name` has put the positional arguments first.
     return (*arguments.values(),)[:positional_count], dict([*arguments.items()][positional_count:])
 
 

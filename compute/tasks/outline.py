@@ -53,8 +53,10 @@ def _list_parameters(
     parameters = []
     for name in signature.parameter_names:
         rules = RuleText(user_modules)
+        # The annotation counts if the pool checks the argument against it, which it skips if a decorator converts it.
         if name in signature.checks and name not in signature.parameters.converted:
             rules.lines.append(format_annotation(signature.hints[name]))
+        # If the pool converts the argument to a class, the fields and validators of that class count too.
         if (annotation := signature.conversion_of(name)) is not None:
             rules.add_annotation(annotation)
         is_optional = not checks_names or name not in signature.required_names

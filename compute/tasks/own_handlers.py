@@ -48,6 +48,7 @@ class HandlerWatch:
         old to rule one out.
         """
         now_s = time.monotonic()
+        # If the job has started after the previous sample, use the time of its start instead.
         previous_sample_s = max(self._sampled_s, now_s - meter.running_s)
         if calls:
             for number in _WATCHED_SIGNALS:
@@ -58,7 +59,7 @@ class HandlerWatch:
                 # NOTICES are the signals for which the worker installs its own handler.
                 if is_foreign or (number in NOTICES and now_s - previous_sample_s > SAMPLE_GAP_MAX_S):
                     for call in calls:
-                        # An earlier time for the same signal is kept.
+                        # The existing entries are unpacked last, so an earlier time for the same signal is kept.
                         call.handled_since_s = {number: previous_sample_s, **(call.handled_since_s or {})}
                         call.handles_signals |= is_foreign
         self._sampled_s = now_s
@@ -71,13 +72,15 @@ class HandlerWatch:
         # Take a new sample if the last one is too old. A command (`polls_notices`) has no handlers in this process.
         if time.monotonic() > self._sampled_s + SAMPLE_GAP_MAX_S and not call.polls_notices:
             self.sample([call])
+        # `handled_since_s` maps each signal that the task may be handling itself to the time since when that is so.
         if (handled_since_s := call.handled_since_s) is None:
             return
 
-        # Wait briefly for a signal that is still on its way. Then read the pool's latest signal, and its time.
+        # Wait for a signal that is still on its way, for a fraction of the time at risk since the previous check.
         time.sleep(
             min(DELAY_MAX_S, DELAY_FRACTION * (time.monotonic() - max(call.checked_s, min(handled_since_s.values()))))
         )
+        # Read the number and the time of the latest warning signal that the pool has received.
         call.checked_s, (warning_signal, warned_s) = time.monotonic(), pool_stop.warning()
         if not call.handles_signals:
             # No foreign handler was seen, so leave out the signals that the worker's own handler has received since.
@@ -87,9 +90,9 @@ class HandlerWatch:
                 if self.received_s.get(signal_number, -math.inf) < start_s
             }
 
-        is_warned = warned_s > handled_since_s.get(
-            warning_signal, math.inf
-        )  # The signal came while the task may have handled it.
+        # Check whether the warning signal came while the task may have been handling it.
+        is_warned = warned_s > handled_since_s.get(warning_signal, math.inf)
+        # The pool has a deadline only if it is stopping.
         if pool_stop.deadline_s() < math.inf and (is_warned or signal.SIGTERM in handled_since_s):
             call.interrupt("the job may have handled a signal by stopping early")
         elif is_warned:

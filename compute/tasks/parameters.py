@@ -69,6 +69,7 @@ class Parameters:
         self._is_unclear = any(wrapper.needs_positions and wrapper.needs_names for wrapper in wrappers)
         # Whether `f(1)` and `f(x=1)` may have different results.
         self.sees_form = any(wrapper.sees_form or (wrapper.keys and positional) for wrapper in self._wrappers)
+        # Whether passing by position rests only on the reading of the wrappers' code, so that `split` may warn.
         self.guesses_positions = self._needs_positions and positional is None
 
         needs_names = positional is False or any(
@@ -94,6 +95,7 @@ class Parameters:
         given_positions = [position for position, parameter in enumerate(self.positional, 1) if parameter.name in named]
 
         # Find how many arguments should be passed by position, and how many must be, because they are positional-only.
+        # Without a useful `count` from the job, pass all by position if the wrappers clearly need that, and else none.
         if type(count) is not int or not (count or self.guesses_positions):
             count = len(self.positional) if self._needs_positions and not self._is_unclear else 0
         preferred_count = max((position for position in given_positions if position <= count), default=0)
@@ -109,6 +111,7 @@ class Parameters:
         # Move these arguments from `named` to `values`. Before `*args`, all parameters must be passed by position.
         limit = None if star_args else max(required_count, min(preferred_count, self._positional_limit))
         for parameter in self.positional[:limit]:
+            # Stop at a gap that no real default can fill.
             if parameter.name not in named and (parameter.default is _SUPPLIED or parameter.default is parameter.empty):
                 break
             values.append(named.pop(parameter.name, parameter.default))
@@ -132,6 +135,7 @@ class Parameters:
             parameters = [*signature_of(function).parameters.values()]
             if body is not None and (body.__closure__ or body is not function) and _find_starred_names(parameters)[0]:
                 # It may be a wrapper without `functools.wraps`.
+                # For a callable object, `body` is its `__call__`, whose first variable (`self`) refers to the object.
                 attributes = {} if body is function else {body.__code__.co_varnames[0]: function}
                 code = WrapperCode(body, *_find_starred_names(parameters), None, attributes)
                 self._wrappers += [code] if code.forwards else []

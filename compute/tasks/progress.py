@@ -18,7 +18,7 @@ SPARED_WARNINGS_MAX = 5  # This many warnings survive any amount of later output
 class JobReport:
     """One job's unsent report: its latest `progress` as (fraction, text), and its latest log lines.
 
-    `left_out` is the number of older lines that were dropped.
+    `dropped_count` is the number of older lines that were dropped.
     """
 
     __slots__ = ("_lines", "_size", "dropped_count", "progress")

@@ -28,10 +28,11 @@ STEP_WARNING: Final = (
 def ranks_differ(comm: Any, step: str, value: Any) -> bool:
     """Return whether any rank has another value than the first rank. All ranks must call this together.
 
-    If `step` is not empty, `value` is the `partial` of that step. Otherwise it is the state for `save`. Parts that are
-    None or cannot be packed are not compared.
+    For a step, `step` describes it, and `value` is its `partial`. For `save`, `step` is empty, and `value`
+    is the state. The value is compared in parts, and parts that are None or cannot be packed are skipped.
     """
-    local_digests = [_digest(part) for part in (_list_step_inputs(value, comm) if step else _split_state(value))]
+    parts = _list_step_inputs(value, comm) if step else _split_state(value)
+    local_digests = [_digest(part) for part in parts]
 
     # The first rank prints a hint if the other ranks do not arrive.
     text = "penstock: the first rank is waiting for the others: all ranks must call `save` and `step` together\n"
@@ -44,6 +45,7 @@ def ranks_differ(comm: Any, step: str, value: Any) -> bool:
         digests = comm.allgather(local_digests)
     finally:
         timer.cancel()
+    # `digests[0]` has the first rank's digests. Compare the parts of each rank with them, by position.
     return any(
         digest not in (None, first_digest)
         for rank_digests in digests

@@ -335,7 +335,8 @@ class SavedValues:
             if record and record != self._saved_inputs:
                 self._store(INPUTS, pack(record))
                 self._saved_inputs = record
-        # A study keeps the record if any value is saved under OTHER_CODE. True there forbids reuse, and must stay.
+        # A study keeps the record if any value is saved under the name OTHER_CODE, so save False there. Do not replace
+        # an existing value, because `forbid_reuse` saves True under that name.
         if is_final and self.is_of_study:
             self._names.add(OTHER_CODE)  # Without this, `_read` would not ask the broker in a first attempt.
             if self._read(OTHER_CODE) is None:
@@ -353,6 +354,7 @@ class SavedValues:
 
         subject = f"the step {name!r} did run, but its result" if name else "the state"
         try:
+            # `entry` describes the value's types, such as dataclasses, which the packed bytes do not keep.
             data, entry = self._types.pack(value)
         except InvalidArgument as error:
             raise InvalidArgument(f"{subject} cannot be saved: {error.message}", error.hint) from error
@@ -363,9 +365,12 @@ class SavedValues:
 
             warn_of_changed_types(value, self.value_of((data, entry)))
 
-        self.check_files()  # This comes first, because the process may be killed right after the value is stored.
+        # Check and record the job's input files first, because the process may be killed once the value is stored.
+        self.check_files()
         self.save_inputs(self._inputs())
-        if entry or name in self._types.shapes:  # The types come first, so that no value is ever stored without them.
+        # Update the saved types if this value, or the one that it replaces, has an entry. Store the types first, so
+        # that no value is ever stored without them.
+        if entry or name in self._types.shapes:
             with self._lock:
                 self._store(SAVED_TYPES, self._types.add(name, data, entry, self._read(name)))
                 self._store(name, stored_data)
@@ -417,7 +422,7 @@ class SavedValues:
                 time.sleep(RETRY_DELAY_S)
             except (LeaseLost, SessionExpired) as error:
                 # An expired session or a slow answer indicates an outage, after which the pool needs time to reclaim
-                # the lease.
+                # the lease. Without an outage, the deadline stays 0, so the error is raised at once.
                 if isinstance(error, SessionExpired) or time.monotonic() - sent_s > RETRY_DELAY_S:
                     reclaim_deadline_s = time.monotonic() + RECLAIM_S
                 if isinstance(error, LeaseLost) and self._is_cancelled():

@@ -93,7 +93,7 @@ class SubprocessWatch:
         self._check_sigterm_handler()
 
     def _poll(self) -> None:
-        """Update when subprocesses were last alive or have exited, and mark the calls that a signal has reached."""
+        """Update when subprocesses were last alive or have exited, and set `Running.signal` if a signal came then."""
         now_s = time.monotonic()
         # The start methods "spawn" and "forkserver" raise no audit event, and the latter makes grandchildren.
         processes = {*map(id, [*getattr(sys.modules.get("multiprocessing.process"), "_children", ())])}
@@ -105,6 +105,7 @@ class SubprocessWatch:
 
         # Look for subprocesses that have exited or are still running.
         self._poll_orphans(now_s)
+        # The usage changes whenever this process has waited for a subprocess, so a change means that one has exited.
         if (usage := _read_child_usage()) != self._usage:
             self._usage = usage
             self._alive_s = now_s
@@ -131,7 +132,8 @@ class SubprocessWatch:
         # Search once after each exit of a subprocess, a short while later.
         if self._searched_s <= self._exit_s < now_s - SIGNAL_SPREAD_S / 2:
             self._searched_s, self._orphans = now_s, _find_orphans(self._is_in_batch_job)
-        # Forget the processes that are gone, and count that as an exit.
+
+        # Forget the processes that are gone, and count that as an exit. A pid with a new start time was reused.
         if previous_orphans := self._orphans:
             self._alive_s, self._orphans = (
                 now_s,
@@ -157,12 +159,15 @@ class SubprocessWatch:
         """
         self._poll()
         if self._is_in_batch_job:
+            # Wait for a fraction of the subprocess's run time, within limits, counted from when it was last alive.
             delay_s = DELAY_MAX_S if self._task_handles_sigterm else DELAY_FRACTION * (self._alive_s - self._start_s)
             time.sleep(max(0.0, self._alive_s + min(DELAY_MAX_S, max(DELAY_MIN_S, delay_s)) - time.monotonic()))
             self._poll()
-        for call in [
+        # `_warned_calls` had a subprocess when the latest warning came. A call's `signal` is set if that has exited.
+        surviving_calls = [
             warned_call for warned_call in self._warned_calls if warned_call in open_calls and not warned_call.signal
-        ]:
+        ]
+        for call in surviving_calls:
             call.distrust(f"{self._warning[0]} has reached a subprocess")
 
 
@@ -171,23 +176,23 @@ def _list_task_calls() -> list[Running]:
     return [call for call in open_calls if not call.polls_notices]
 
 
-def _find_orphans(has_daemons: bool) -> dict[int, int]:
+def _find_orphans(include_daemons: bool) -> dict[int, int]:
     """Return the start times of the other processes in this worker's group, by pid.
 
-    A daemon leaves that group, and nothing shows who has started it. So `has_daemons` adds all of the user's programs
-    that are younger than this process, and that one of its ancestors may have adopted.
+    A daemon leaves that group, and nothing shows who has started it. So `include_daemons` adds all of the user's
+    programs that are younger than this process, and that one of its ancestors may have adopted.
     """
     worker_pid = os.getpid()
     start_by_pid = {}
     ancestors = [os.getppid()]
     worker_start = _read_start_time(worker_pid)
-    while has_daemons and (parent := system.parent_of(ancestors[-1])):
+    while include_daemons and (parent := system.parent_of(ancestors[-1])):
         ancestors.append(parent)
 
     for pid in {*system.pids()} - {worker_pid}:
         with suppress(ProcessLookupError, PermissionError):
             os.kill(pid, 0)  # This raises an exception for a process that is gone, or that belongs to another user.
-            is_adopted = has_daemons and system.parent_of(pid) in ancestors
+            is_adopted = include_daemons and system.parent_of(pid) in ancestors
             # Penstock's own processes and their groups are no daemons, because other workers follow their own groups.
             arguments = (
                 argument for process_id in (pid, os.getpgid(pid)) for argument in system.command_line(process_id)

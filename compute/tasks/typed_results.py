@@ -66,6 +66,7 @@ class ResultPacker:
             if not self._converter.has_choice or self._keeps_classes(marked, result):
                 return marked
 
+        # The result is sent without a soft mark, so its classes will not be restored.
         if has_classes:
             self._warn_of_loss()
         return data
@@ -79,6 +80,7 @@ class ResultPacker:
         if not self._converter.find_restorable_classes(result, "a result"):
             return data
 
+        # A large result comes in pieces. Only its start is copied to add the mark.
         buffers = data.buffers if isinstance(data, InPieces) else [data]
         start = add_soft_mark(b"".join(buffers[:2]))  # These are the outermost header and the start of an item.
         if self._needs_decoding_check and not self._keeps_classes(b"".join([start, *buffers[2:]]), result):
@@ -161,6 +163,7 @@ class Decoder:
         if is_plain and not self._is_typed:
             return plain
 
+        # Choose how to read the value: like hand-written JSON if it was plain, and with its classes if softly marked.
         reading = JSON if is_plain else _WITHOUT_CLASSES
         if has_soft_mark:
             reading = MARKED_RESULT if is_converted else SOFTLY_MARKED_RESULT
@@ -218,6 +221,7 @@ def _pick_equal_enum(plain: Any, value: Any) -> Any:
 def _can_be_marked(plain: Any) -> bool:
     if type(plain) is int:
         return -(1 << 31) <= plain < 1 << 63
+    # A string's length is in characters, each of which takes up to 4 bytes.
     return type(plain) in (dict, list, str) and len(plain) < (
         _UNMARKABLE_LENGTH // 4 if type(plain) is str else _UNMARKABLE_LENGTH
     )

@@ -100,8 +100,8 @@ class WrapperCode:
         steps += [Step("")] * 4  # Every real step can look ahead.
         flow_steps, tested_variables = self._record_direct_uses(steps)
 
-        # Simulate the other steps. A returned value counts as a use, except for the result of a helper, which its
-        # caller follows.
+        # Simulate the other steps. A returned value counts as a use. In a helper (`depth` above 0), a value that holds
+        # the same variables as the merged result does not, because the helper's caller follows that result.
         flow.run(flow_steps)
         self._result = merge_values(flow.returned)
         flow.use(*(value for value in flow.returned if not depth or value.holds != self._result.holds), as_key=True)
@@ -135,6 +135,7 @@ class WrapperCode:
             elif step.op == "ARGS":
                 self._record_additions(previous, following)
             elif step.op == "KWARGS":
+                # A use of one constant key is fully understood, and the method returns False for it.
                 if not self._record_kwargs_use(previous, following):
                     flow_steps[index] = _OTHER_VALUE
             else:
@@ -165,6 +166,7 @@ class WrapperCode:
             uses_args = flow.makes_key or "ARGS" in flow.needs
             if not is_helper and not uses_args:  # as in `assert not args`
                 flow.needs |= KWARGS
+            # A helper that tests `args` and can raise an exception may refuse either form.
             elif is_helper and "RAISE_VARARGS" in ops:
                 flow.needs |= BOTH
 
@@ -179,7 +181,7 @@ class WrapperCode:
         `is_spread` means that the helper is called with `*args` and `**kwargs`, instead of getting the variables as two
         ordinary arguments. Return the helper's result, or None if the helper cannot be followed.
         """
-        # Find out which parameters of the helper receive the variables.
+        # Find out which parameters of the helper receive the variables. `names` maps ARGS and KWARGS to their names.
         parameters = inspect.getargs(helper.__code__)
         positional_count = helper.__code__.co_argcount
         bound = dict(zip(parameters.args[:positional_count], arguments, strict=False))
@@ -203,6 +205,7 @@ class WrapperCode:
         helper_code = WrapperCode(helper, args, kwargs, self._inner, bound_values, self._depth + 1)
         self.keys |= helper_code.keys
         if helper_code._flow.in_order:  # The helper calls `inner`.
+            # The positions move if the helper adds arguments of its own, or takes a part of `args` for its parameters.
             shifts = helper_code.leading or helper_code.passed or (is_spread and len(arguments) != positional_count)
             self._flow.in_order.append(helper_code.keeps_order and not shifts)
         self._flow.needs |= helper_code._flow.needs
@@ -216,9 +219,8 @@ class WrapperCode:
         """
         if previous.op in ("LIST_EXTEND", "LIST_APPEND"):  # function(*others, *args)
             self.keeps_order = False
-        if any(step.op == "REBIND" for step in following[:3]) and (
-            count := _get_sequence_length(previous)
-        ):  # args = (session, *args)
+        # The first case is `args = (session, *args)`: a sequence comes before `args`, and an assignment follows.
+        if any(step.op == "REBIND" for step in following[:3]) and (count := _get_sequence_length(previous)):
             self.leading = count
         elif following[0].op == "LIST_EXTEND" and following[1].op not in ("LIST_TO_TUPLE", "CALL_INTRINSIC_1"):
             self.adds_unknown = True  # function(*args, session)
@@ -293,7 +295,8 @@ def _count_leading_arguments(steps: Sequence[Step]) -> int:
     `steps` starts right after the step that loads the function. Return 0 if no such call follows.
     """
     depth = count = 0  # `depth` is the number of values on the stack above the function.
-    # Skip the placeholder that some versions of Python push after a function. True counts as the index 1.
+    # Skip the placeholder that some versions of Python push after a function. Without one, start at the index 0.
+    # (The comparison gives True or False, which count as 1 and 0.)
     for index, step in enumerate(steps[steps[0].op == "PUSH_NULL" :], steps[0].op == "PUSH_NULL"):
         # In `f(db, *args)`, the leading values are put into a list, which is then extended with `args`.
         if step.op == "BUILD_LIST" and (steps[index + 1].op, steps[index + 2].op) == ("ARGS", "LIST_EXTEND"):
@@ -325,6 +328,7 @@ def _iter_steps(
         effect = _get_stack_effect(instruction)
 
         if op.startswith((*_LOADS, "STORE_FAST", "STORE_DEREF")):
+            # A FAST instruction names a local variable or parameter. The others name globals and closure variables.
             known_values = attributes if "FAST" in op else namespace
             yield from _iter_variable_steps(code, Step(op, value, effect), roles, known_values)
         elif op in ("LOAD_ATTR", "LOAD_METHOD"):
@@ -349,10 +353,12 @@ def _iter_variable_steps(
     op = instruction.op
     # Since Python 3.13, an instruction can name two variables, and LOAD_FAST also loads the cells of closures.
     names = instruction.value if type(instruction.value) is tuple else [instruction.value]
+    # LOAD_GLOBAL may push a placeholder too. Every other load pushes one value for each name.
     load_effect = instruction.effect if "GLOBAL" in op else 1
 
     for index, name in enumerate(names):
-        is_store = op.startswith("STORE") and not (index and "LOAD" in op)  # as in STORE_FAST_LOAD_FAST
+        # STORE_FAST_LOAD_FAST stores its first variable, and loads its second.
+        is_store = op.startswith("STORE") and not (index and "LOAD" in op)
         if is_store:
             # The fields of a step are its op, its value, its effect on the stack depth, and the variable's name.
             yield Step("REBIND" if name in roles else "STORE", None, -1, name)

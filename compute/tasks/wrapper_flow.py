@@ -91,10 +91,12 @@ class Flow:
         """Simulate the steps in order on a model of the stack, and record how they use the variables."""
         for index, step in enumerate(steps):
             if step.op in ("CALL", "CALL_KW", STAR_CALL):
+                # A call leaves one result, so it takes one operand more than its (negative) effect removes.
                 operands = self._pop(1 - step.effect)
                 # Before Python 3.13, a separate instruction before the call gives the names of keyword arguments.
                 has_names = step.op == "CALL_KW" or steps[index - 1].op == "KW_NAMES"
-                if steps[index - 1].op == "GET_ITER" or operands[0].name == "<genexpr>":  # a comprehension
+                # A comprehension is a call of a hidden function. Its result holds whatever its operands hold.
+                if steps[index - 1].op == "GET_ITER" or operands[0].name == "<genexpr>":
                     self._stack.append(merge_values(operands))
                 else:
                     # A call has two operands before its arguments. The first may be a placeholder instead of the
@@ -110,7 +112,11 @@ class Flow:
         return [self._stack.pop() if self._stack else _UNKNOWN for _ in range(count)][::-1]
 
     def _execute_step(self, step: Step) -> list[Value]:
-        """Take the operands of a step from the stack, and return the values that replace them."""
+        """Take the operands of a step from the stack, and return the values that replace them.
+
+        A step's `effect` is the number of values that it pushes minus the number that it pops. So a step with one
+        result has `1 - effect` operands, and a step with one operand has `1 + effect` results.
+        """
         op, value, effect, name = step
 
         # Steps that load a value. A load may also push a placeholder for a later call, which is _UNKNOWN here.
@@ -137,6 +143,7 @@ class Flow:
         # Steps that iterate. An item holds the same variables as the collection that it comes from or goes into.
         if op in ("FOR_ITER", "UNPACK_SEQUENCE", "UNPACK_EX"):
             iterable = merge_values(self._pop(1))
+            # Iterating counts as a use only if the value holds both variables. Otherwise the list is empty.
             self.use(*[iterable] * (iterable.holds == BOTH))
             return [iterable] * (1 + effect)
         if op == "GET_ITER":  # Since Python 3.15, an iterator takes two places.
@@ -163,10 +170,12 @@ class Flow:
         """Record the effect of a step that leaves no result, such as an assignment, a return or a jump."""
         if step.op == "STORE":
             (new_value,), old_value = operands, self._variables.get(step.name)
-            # Jumps are not followed, so either assignment may be the one that counts.
+            # Jumps are not followed, so either assignment may be the one that counts. If the new value lacks a variable
+            # that the old one holds, merge them. Both count as used, unless the new value holds nothing.
             if old_value is not None and old_value.holds - new_value.holds:
                 self.use(*[old_value, new_value] * bool(new_value.holds), as_key=True)
                 new_value = merge_values([old_value, new_value])
+            # The constant is known only if all assignments agree on it.
             is_ambiguous = old_value is not None and old_value.constant is not new_value.constant
             self._variables[step.name] = new_value._replace(
                 name="", constant=None if is_ambiguous else new_value.constant
@@ -196,12 +205,14 @@ class Flow:
         if op in ("BUILD_LIST", "BUILD_TUPLE", "BUILD_MAP", "BUILD_CONST_KEY_MAP"):
             return result._replace(items=(*operands,))
         if op in ("LIST_EXTEND", "DICT_MERGE"):  # [db, *args] or {**kwargs}
+            # The result is still a whole variable if exactly one operand holds anything, and that operand is whole.
             return result._replace(
                 is_whole=[operand.is_whole for operand in operands if operand.holds] == [True], items=first.items
             )
         if op.startswith("FORMAT") or (op == "BINARY_OP" and type(first.constant) is str):  # f"{args}" or "%s" % args
             return result._replace(is_text=True)
         if op == "BINARY_OP" and not first.holds and (first.items or type(first.constant) is tuple):  # (db,) + args
+            # The result is `args` with known items in front. A constant tuple supplies these items as plain values.
             return operands[1]._replace(constant=None, items=first.items or (*map(Value, first.constant),))
         if op.startswith(("BUILD", "CONVERT")) or op in ("BINARY_OP", "DICT_UPDATE"):
             return result
