@@ -64,6 +64,8 @@ class Agent:
         Raise Conflict if another agent has taken over, or the client's error if the broker is down.
         """
         errors: dict[str, str] = {}  # Error messages, keyed by allocator name.
+        # An allocator is a named set of rules for requesting nodes. Read them all, and then query each batch manager
+        # once.
         allocators = {name: records for name in self._records.names() if (records := self._read_records(name, errors))}
         listings = {
             name: Listing(manager, self._collect_batch_jobs(name, allocators.values()))
@@ -77,7 +79,7 @@ class Agent:
             if listing.error:
                 errors[name] = listing.error
 
-        # Log only the errors that differ from those of the last report.
+        # Log only the errors that differ from those of the last report, which are the first item of `_reported`.
         for name, message in errors.items():
             if self._reported[0].get(name) != message:
                 log.warning("%s: %s", name, message)
@@ -120,6 +122,7 @@ class Agent:
         settings = records.settings
         manager = MANAGERS[settings.manager]
         now_ms = _now_ms()
+        # Fail early if the program that submits batch jobs, such as sbatch, is not available.
         check_program(manager.SUBMIT[0])
 
         decision = decide(records, self._records.observe(records, now_ms, listing))
@@ -134,10 +137,12 @@ class Agent:
 
         self._records.write(self._lock, records, decision.learned, allocations)
         cancel_error = self._cancel(name, manager, [allocation.job for allocation in decision.cancel])
+        # `decision.submit` has one flag for each new allocation, which says whether it stays when it is idle.
         for is_lasting in decision.submit:
             if not self._submit(records, is_lasting):
                 break  # The remaining submissions would fail too.
 
+        # Delete the records that are no longer needed. A failed cancellation is raised last, so that it blocks nothing.
         self._records.forget(self._lock, name, decision.forget)
         if settings.state in (REMOVED, ENDING) and not any(allocation.is_alive for allocation in allocations):
             self._records.remove(self._lock, records)
@@ -165,7 +170,9 @@ class Agent:
         The record comes first, so that the next agent can recognize the batch job by its tag if this agent dies. A
         refusal is stored in the record. `is_lasting` marks an allocation that stays even when it is idle.
         """
+        # `learned` is what the agent has learned about this allocator. It is passed on unchanged with each write.
         name, settings, learned, _ = records
+        # The tag is a random id of the allocation, and part of the name of its batch job.
         tag = secrets.token_hex(3)
         manager = MANAGERS[settings.manager]
         now_ms = _now_ms()

@@ -39,9 +39,8 @@ def check_allocator(client: Client, endpoints: Sequence[str], records: Allocator
     manager = MANAGERS[settings.manager]
     tag = secrets.token_hex(3)
     user = client.whoami().user
-    allocation = Allocation(
-        tag, settings.nodes, TIME_MS, 0, output=output_of(settings, tag), user=user
-    )  # Never stored.
+    # This record is never stored, so its time of creation is simply 0.
+    allocation = Allocation(tag, settings.nodes, TIME_MS, 0, output=output_of(settings, tag), user=user)
     job = ""
 
     try:

@@ -55,6 +55,7 @@ def decide(records: AllocatorRecords, seen: Observation) -> Decision:
     ]
 
     # Cancel pending allocations once they have not been needed for SPARE_MS. `spare_ms` is when that began.
+    # `missing_count` is the number of nodes that are still needed. It is negative if there are too many.
     missing_count = missing_nodes(allocator, learned, allocations, seen)
     has_spare = missing_count < 0 and any(
         allocation.state == WAITING and not allocation.reason for allocation in allocations
@@ -66,6 +67,7 @@ def decide(records: AllocatorRecords, seen: Observation) -> Decision:
     # There can be too many nodes if an allocation that seemed ended has reappeared, or if the user lowered the limit.
     surplus = sum(allocation.nodes for allocation in allocations if allocation.is_useful) - allocator.max_nodes
     if surplus > 0:
+        # Only whole allocations can be cancelled, so the added term rounds the surplus up to a whole allocation.
         allocations = _cancel_spare(allocations, surplus + allocator.nodes - 1)
 
     # Removing an allocator cancels its pending allocations. ENDING cancels the running ones too.
@@ -106,40 +108,45 @@ def missing_nodes(
     An allocation counts only for the jobs that can still finish in it. So two-hour jobs get new nodes even if the
     existing nodes have one hour left. `is_eager` means that the jobs are the calls of one waiting program.
     """
-    node = shares_of(allocator, learned.node_ranks)
+    # `shares_of` returns the ranks, cores, GPUs and memory of one node.
+    node_resources = shares_of(allocator, learned.node_ranks)
     our_leased = _count_leased(seen)
     leased = sum(kind.leased for kind in seen.demand)
 
-    # The fraction of the leased jobs that our pools hold. Other pools hold the rest.
+    # The fraction of the leased jobs that our pools hold. Other pools hold the rest, which needs no nodes of ours.
     if is_eager:
-        share = 1.0
+        our_fraction = 1.0
     elif leased:
-        share = min(1.0, our_leased / leased)
+        our_fraction = min(1.0, our_leased / leased)
     else:
-        share = 0.0
+        our_fraction = 0.0
 
     # A kind is the jobs of one task with the same needs. Keep the kinds that have jobs and that nothing prevents from
     # running in these allocations.
-    kinds = [kind._replace(leased=round(kind.leased * share)) for kind in seen.demand]
+    kinds = [kind._replace(leased=round(kind.leased * our_fraction)) for kind in seen.demand]
     kinds = [estimate_run_time(kind, learned, seen.now_ms) for kind in kinds if kind.ready + kind.leased]
+    # `find_obstacle` returns a code and a sentence, which are both empty if there is no obstacle.
     kinds = [kind for kind in kinds if find_obstacle(kind, allocator, learned, seen.now_ms) == ("", "")]
 
-    # List the usable time that each node has left, and compare the number of nodes with the total need.
+    # List the usable time that each of our nodes has left, and compare the number of nodes with the total need.
+    # `save_ms` is reserved for the end of an allocation. `nodes_for` returns how many nodes some jobs need.
     useful = [allocation for allocation in allocations if allocation.is_useful]
-    remaining_s = sorted(
+    remaining_s_by_node = sorted(
         (allocation.remaining_ms(seen.now_ms) - allocator.save_ms) / 1000
         for allocation in useful
         for _ in range(allocation.nodes)
     )
-    missing = max(allocator.min_nodes, nodes_for(kinds, node, is_eager)) - len(remaining_s)
+    missing = max(allocator.min_nodes, nodes_for(kinds, node_resources, is_eager)) - len(remaining_s_by_node)
 
     # For each run time, the waiting jobs that take at least that long need nodes with that much time left.
     waiting = [kind._replace(leased=0) for kind in kinds if kind.ready]
-    for time_s in {longest_s(kind, allocator) for kind in waiting}:
-        long_kinds = [kind for kind in waiting if longest_s(kind, allocator) >= time_s]
+    for run_time_s in {longest_s(kind, allocator) for kind in waiting}:
+        long_kinds = [kind for kind in waiting if longest_s(kind, allocator) >= run_time_s]
         # `bisect_left` counts the nodes that have too little time left.
         missing = max(
-            missing, nodes_for(long_kinds, node, is_eager) - (len(remaining_s) - bisect_left(remaining_s, time_s))
+            missing,
+            nodes_for(long_kinds, node_resources, is_eager)
+            - (len(remaining_s_by_node) - bisect_left(remaining_s_by_node, run_time_s)),
         )
     return missing
 
@@ -162,6 +169,7 @@ def count_submissions(
     # Submit only one allocation at first, to see whether the batch manager accepts it. Do the same after a failure, to
     # see whether the problem is gone.
     is_trial = learned.failures or not any(allocation.state != SUBMITTING for allocation in alive)
+    # `allocator.waiting` is the most allocations that may be queued at once.
     queued_max = 1 if is_trial else allocator.waiting
     needed_count = -(-missing // allocator.nodes)  # This division rounds up.
     return max(0, min(needed_count, free_nodes // allocator.nodes, queued_max - queued))

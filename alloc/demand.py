@@ -40,6 +40,7 @@ def shares_of(allocator: Allocator, seen_ranks: int) -> Shares:
 
 def explain_misfit(kind: KindDemand, allocator: Allocator, node: Shares) -> str:
     """Return why jobs with the needs in `kind` cannot fit into the allocator's allocations, or "" if they fit."""
+    # Jobs cannot use the time in which the pool starts, nor `save_ms`, which is reserved for the end of the allocation.
     usable_s = (allocator.time_ms - allocator.save_ms - STARTUP_MS) / 1000
     if kind.time_s > usable_s:
         total_text, usable_text = (duration_text(round(ms)) for ms in (allocator.time_ms, usable_s * 1000))
@@ -57,6 +58,7 @@ def explain_misfit(kind: KindDemand, allocator: Allocator, node: Shares) -> str:
         assert node.memory_bytes is not None
         return f"need {size_text(kind.memory_bytes)} for a rank, and a node has {size_text(node.memory_bytes)}"
 
+    # Count the ranks of one pool. With the layout "world", a pool spans all nodes of an allocation.
     ranks = (node.ranks or math.inf) * (allocator.nodes if allocator.is_world else 1)
     if (width := width_of(kind, node)) > ranks:
         remedy = (
@@ -104,6 +106,7 @@ def nodes_for(kinds: Sequence[KindDemand], node: Shares, is_eager: bool = False)
         if kind.seconds_each is None and not is_eager:
             unknown_count += 1
         else:
+            # With `is_eager`, a job of unknown length is assumed to take the whole horizon.
             load_s += kind_ranks * (horizon_s if kind.seconds_each is None else kind.seconds_each)
 
     # Request enough nodes to finish the work within the horizon.

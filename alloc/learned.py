@@ -119,6 +119,7 @@ def learn(
     This counts failures, notes the ranks per node, and finds the kinds of jobs that pools do not take.
     """
     learned = _count_failures(learned, before, after, seen.now_ms)
+    # Learn the ranks per node from the ready pools. With the layout "world", one pool spans all nodes of an allocation.
     ready_ranks = [
         pool.ranks for allocation in after for pool in seen.pools.get(allocation.tag, ()) if pool.phase == "ready"
     ]
@@ -126,6 +127,7 @@ def learn(
         ranks = max(ready_ranks) // (allocator.nodes if allocator.is_world else 1)
         learned = replace(learned, node_ranks=max(1, ranks))
 
+    # Update the three records of how long each kind of job has been waiting or running. See `Learned`.
     waiting = [kind for kind in seen.demand if kind.ready and not kind.leased]
     learned = replace(
         learned,
@@ -135,7 +137,7 @@ def learn(
     learned = with_running(learned, seen)
 
     # A kind of job counts as refused if it has waited beside an idle pool for IDLE_POOL_MS, or if it has been waiting
-    # since before the submission of an allocation that ended without any job.
+    # since before the submission of an allocation that ended without any job. Refused kinds are ignored for a while.
     refused_keys = {key for key, since_ms in learned.untaken.items() if seen.now_ms - since_ms >= IDLE_POOL_MS}
     unused_submitted_ms = [new.made_ms for old, new in zip(before, after, strict=True) if _has_ended_unused(old, new)]
     refused_keys |= {
@@ -157,8 +159,10 @@ def _count_failures(
     # Look at the allocations that have changed. One that gets its first job resets the count of failures.
     for old, new in ((old, new) for old, new in zip(before, after, strict=True) if old is not new):
         has_recovered |= new.was_busy and not old.was_busy
+        # Only an allocation that has just ended can be a new failure.
         if not old.is_alive or new.is_alive:
             continue
+        # An old `reason` would mean that the agent has cancelled the allocation itself.
         is_ended_from_outside = new.reason in (CANCELLED, NODE_LOST, TIME) and not old.reason and not new.was_ready
         if (
             is_ended_from_outside
@@ -222,6 +226,7 @@ def estimate_run_time(kind: KindDemand, learned: Learned, now_ms: int) -> KindDe
     age_s = (now_ms - since_ms) / 1000 if settled == kind.settled else 0.0
     if kind.seconds_each is not None:
         return kind._replace(seconds_each=max(kind.seconds_each, age_s))
+    # `time_s` is the job's time limit, or 0 if it has none. The guess never exceeds that limit.
     guess_s = min(max(kind.time_s / 2, 2 * age_s), kind.time_s or inf)
     return kind._replace(seconds_each=guess_s) if guess_s >= GUESS_MIN_S else kind
 

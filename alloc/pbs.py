@@ -57,26 +57,28 @@ class Pbs(Manager):
 
     def list_job_nodes(self, run: Run, environment: Mapping[str, str]) -> list[Node]:
         """Return the nodes of the current PBS job, each with its CPUs and the prefix that runs a command there."""
-        lines = Path(environment["PBS_NODEFILE"]).read_text().split()
-        cpus = int(environment.get(self.CPUS, "1"))
+        node_lines = Path(environment["PBS_NODEFILE"]).read_text().split()
+        default_cpus = int(environment.get(self.CPUS, "1"))
 
-        # NCPUS is `ompthreads` of the first chunk, and the file has a line for each of `mpiprocs`. Neither is `ncpus`.
+        # Ask qstat for the CPUs of each host, because the job's environment does not have them. NCPUS holds the PBS
+        # resource `ompthreads`, and the node file has a line for each of `mpiprocs`. Neither need be equal to `ncpus`.
         cpus_by_host = Counter[str]()
         with suppress(ManagerFailed):  # Some sites have no qstat on their nodes. The executor says what it uses.
-            job = run(["qstat", "-f", environment.get(self.JOB, "")]).replace("\n\t", "")
+            job_details = run(["qstat", "-f", environment.get(self.JOB, "")]).replace("\n\t", "")
             # `exec_host` looks like "node1/0*8+node2/0*8", where the number after "*" is the count of CPUs.
-            for chunks in re.findall(r"(?m)^ +exec_host = (\S+)", job):
+            for chunks in re.findall(r"(?m)^ +exec_host = (\S+)", job_details):
                 for host, count in re.findall(r"([^+/.]+)[^+/]*/\d+(?:\*(\d+))?", chunks):
                     cpus_by_host[host] += int(count or 1)
 
-        # Without an answer from qstat, fall back to NCPUS. `pbsdsh -n` takes the index of a line in the node file.
+        # Without an answer from qstat, fall back to NCPUS. A node has at least one CPU for each of its lines in the
+        # node file. `pbsdsh -n` takes the index of such a line.
         return [
             Node(
                 name,
-                max(cpus_by_host[name.partition(".")[0]] or cpus, count),
-                ["pbsdsh", "-n", str(lines.index(name)), "--"],
+                max(cpus_by_host[name.partition(".")[0]] or default_cpus, count),
+                ["pbsdsh", "-n", str(node_lines.index(name)), "--"],
             )
-            for name, count in Counter(lines).items()
+            for name, count in Counter(node_lines).items()
         ]
 
     def list_jobs(self, run: Run, jobs: Jobs) -> dict[str, Listed]:

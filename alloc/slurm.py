@@ -170,9 +170,11 @@ class Slurm(Manager):
 
         gpus = _gpus_by_host(run, environment, names)
         nodes = []
+        # Build each node's launcher. A node without an entry in `cpus` gets one CPU.
         for name, count in zip(names, chain(cpus, repeat(1)), strict=False):
             launcher = [*srun, f"--nodelist={name}", f"--cpus-per-task={count}"]
             if name in gpus:
+                # The variables in which sbatch describes the GPUs would override our own request. See GPU_VARIABLE.
                 unset = [f"-u{variable}" for variable in filter(GPU_VARIABLE.fullmatch, environment)]
                 # Slurm refuses a --gres above the job's smallest node, and not every site supports --gpus.
                 is_above_smallest = gpus[name] > min(gpus.values())
@@ -267,6 +269,7 @@ def _gpus_by_host(run: Run, environment: Mapping[str, str], hosts: Sequence[str]
             counts = re.findall(r"\bgpu(?::[^:,(]+)?(?::|\(CNT:)(\d+)(?=[(),]|$)", gres)
             gpus |= dict.fromkeys(_expand_hosts(run, host_list), sum(map(int, counts)))
 
+    # If scontrol has shown no GPUs, assume that every host has as many as this one.
     if any(gpus.values()):
         return gpus
     if local_gpus.isdecimal():

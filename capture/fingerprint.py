@@ -141,13 +141,17 @@ class Fingerprint:
         self.argument_code = {}
         # The order of the keywords counts only if the function can see it, through `**kwargs`.
         names = [*kwargs] if len(kwargs) > 1 and self._sees_order_of_keywords else sorted(kwargs)
+        # Put the call into one flat tuple: the number of positional arguments, these arguments, the keywords and their
+        # values.
         flat = (len(args), *args, *names, *map(kwargs.get, names))
+        # The False is `ignores_order`.
         digest, is_plain, has_order = self._digest_flat(flat, False)
         if not needs_unordered or not (has_order or (kwargs and names != sorted(names))):
             return Digests(digest, is_plain, digest)
 
         # The order of a dictionary or of the keywords has affected the digest, so compute another that ignores it.
         names.sort()
+        # The True is `ignores_order`, and item 0 is the digest.
         return Digests(
             digest, is_plain, self._digest_flat((len(args), *args, *names, *map(kwargs.get, names)), True)[0]
         )
@@ -178,11 +182,13 @@ class Fingerprint:
         walker = _ArgumentWalker(self._digest_code, self._sentinels, ignores_order)
         with doubt_on_error("an argument"):
             digest = walker.digest(flat)
-        # Release 0.8.0 sent a dataclass with a `default_factory` incorrectly, so its results must not match.
+        # Release 0.8.0 sent a dataclass with a `default_factory` incorrectly, so its results must not match. Mixing in
+        # a fixed word changes the digest.
         if not self._scope.is_versioned and not self._scope.task_module and any(map(_is_class_with_factory, flat)):
             digest = combine_digests("markers", [digest])  # The code can call a class that it gets, without naming it.
 
-        # Such a global is not sent with the call, so the worker has whatever value an earlier call has left there.
+        # `_unread` has the globals that are not among the parts. If a query reads one, it is not sent with the call, so
+        # the worker has whatever value an earlier call has left there.
         if queried_names := self._unread.intersection(find_query_variables(walker.queries)):
             raise Doubt(f"a query in its arguments reads the global {min(queried_names)}")
         return digest, walker.is_plain, walker.has_order
@@ -278,7 +284,9 @@ class _CodeWalker(Digester):
         """
         if isinstance(value, ModuleType):
             namespace = attributes_of(value)
-            # A package without `__init__.py` has no code of its own, but the user's modules may be its attributes.
+            # `_reach` returns whether the module is the user's own. If not, it counts by name, unless it is a package
+            # without `__init__.py`. Such a package has no code of its own, but the user's modules may be its
+            # attributes.
             if not self._reach(namespace) and (namespace.get("__file__") or "__path__" not in namespace):
                 return combine_digests(f"module {get_stored_name(str(namespace.get('__name__')))}", ())
             self._modules.append(namespace)
@@ -321,25 +329,26 @@ class _CodeWalker(Digester):
         code = function.__code__
         namespace = function.__globals__
         cells = [_read_cell(cell) for cell in function.__closure__ or ()]
-        values = self.of_all(name, cells, function.__defaults__, function.__kwdefaults__, vars(function))
+        values_digest = self.of_all(name, cells, function.__defaults__, function.__kwdefaults__, vars(function))
 
         if self._scope.is_versioned and code.co_name != "<lambda>":
-            return values
+            return values_digest
         if not self._scope.is_versioned and self._reach(namespace):
             name = self._label(namespace)
             self._follow(code, namespace)
+            # Note the script's top-level functions, whose annotations `_add_signatures` may add.
             if self.sends_definitions and function.__module__ == "__main__" and "." not in function.__qualname__:
                 self._functions.append(function)
-        return combine_digests(name, [values, _digest_of_bytecode(drop_random_hash(code))])
+        return combine_digests(name, [values_digest, _digest_of_bytecode(drop_random_hash(code))])
 
     def _follow(self, code: CodeType, namespace: dict[str, Any]) -> None:
         """Record the globals, attributes and imports that one of the user's functions uses, and queue these globals.
 
         Raises Doubt if the function can reach code or variables without naming them.
         """
-        used, names = _names_in(code)  # the globals that it loads, and all its global and attribute names
+        loaded_globals, names = _names_in(code)  # the globals that it loads, and all its global and attribute names
         # A builtin such as `eval` does not count if a global of the same name hides it.
-        opaque = _OPAQUE_BUILTINS.intersection(used).difference(namespace) | _OPAQUE_NAMES & names
+        opaque = _OPAQUE_BUILTINS.intersection(loaded_globals).difference(namespace) | _OPAQUE_NAMES & names
         if opaque or {"sys", "modules"} <= names:
             name = min(opaque, default="sys.modules")
             raise Doubt(f"{code.co_qualname} uses {name}, so it may run any code or read any variable")
@@ -351,13 +360,17 @@ class _CodeWalker(Digester):
                 raise Doubt(f"{code.co_qualname} builds a query that may read any variable")
             self._queried.append(namespace)
 
+        # Record the names for the later phases. `written` leaves out generated code, such as a dataclass's methods.
         self._names |= names
-        self._named.update(used)
+        self._named.update(loaded_globals)
         self._codes.append(code)
         if not is_generated(code):
-            self.written |= names if "type" in used else names - {"type"}  # A field of that name builds no object.
+            self.written |= (
+                names if "type" in loaded_globals else names - {"type"}
+            )  # A field of that name builds no object.
         self._imported |= imports_of(code)
-        for name in (*used, *sorted(names_in_strings(code))):
+        # Queue the globals that the code loads, and those that its strings may name in a query.
+        for name in (*loaded_globals, *sorted(names_in_strings(code))):
             self._visit(namespace, name)
 
     def _visit(self, namespace: dict[str, Any], name: str) -> None:
@@ -397,6 +410,7 @@ class _CodeWalker(Digester):
                     # The fields of a pydantic model already count with their evaluated annotations.
                     self._visit_hinted(() if "__pydantic_fields__" in vars(cls) else hinted)
                 if declarations := list_declarations(cls, self.written, self._had_copies):
+                    # Two classes may have the same name, so the digest includes any earlier part with this label.
                     self._parts[label] = self.of_all("", self._parts.get(label), declarations)
         return bool(self._pending_globals)
 
@@ -412,6 +426,7 @@ class _CodeWalker(Digester):
             if not is_only_called or function.__globals__.get(name) is not function:
                 with doubt_on_error(label := f"the declaration of {name}"):
                     if annotations := [*read_annotations(function).items()]:
+                        # Two functions may have the same name, so the digest includes any earlier part with this label.
                         self._parts[label] = self.of_all("", self._parts.get(label), annotations)
                         self._visit_hinted(find_hinted_globals(function))  # Another call may have sent them.
         return bool(self._pending_globals)
@@ -457,6 +472,7 @@ class _CodeWalker(Digester):
             self._loaded[name] = self._label(namespace)
             return True
 
+        # Anything else is a library.
         self._packages.add(name.partition(".")[0])
         label = f"the compiled module {name}"
         if isinstance(path, str) and label not in self._parts and modules.is_own_extension(name, path):
@@ -504,6 +520,7 @@ class _CodeWalker(Digester):
         for name, source in reached.items():
             self._parts[f"the module {name}"] = sha256(_normalize_source(source.text)).digest()
 
+        # The command line counts if the reached code, or a module that is imported late, seems to read it.
         uses_argv = not self._names.isdisjoint({"argv", "parse_args", "parse_known_args"})
         if self._scope.has_argv and (
             uses_argv or any(re.search(b"argv|parse_", late_source.text) for late_source in late_sources.values())

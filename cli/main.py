@@ -298,6 +298,7 @@ def _print_usage_error(error: click.ClickException, arguments: Sequence[str] | N
 
     message = error.format_message()
     hint = getattr(error, "hint", "")
+    # For an unknown option, the hint from `option_hint` replaces the error's own, even if it is empty.
     if isinstance(error, click.NoSuchOption) and (hint := option_hint(error)):
         message = error.message  # Omit click's own suggestion, because our hint replaces it.
     if context is not None:

@@ -85,6 +85,8 @@ class BlockFuture(JobFuture):
         load: Callable[[bytes], Any] = pickle.loads if call.is_pickled else values.unpack
         for number, value in enumerate(results):
             if number in errors:
+                # Wrap the error in the outcome of a dead job, so that it is raised as the error of a single job would
+                # be.
                 outcome = JobOutcome(call.reader.queue, call.receipt.wait(), JobStatus.DEAD, errors[number], None)
                 assert outcome.error is not None
                 raise exception_of(outcome, outcome.error, call.is_pickled, None)
@@ -202,6 +204,7 @@ class Blocks:
             header=self._maker.with_name(template.header, self._spec, self._function, self._prepared)
         )
 
+        # The future gets a function that resubmits the calls that the block has not run.
         make_future = partial(BlockFuture, len(items), partial(self._submit_singles, body, template, items))
         # Packing counts the datetimes that lose the name of their time zone, which deserves a warning.
         zone_count = values.lost_zones.count
@@ -223,6 +226,8 @@ class Blocks:
             else:
                 # An item is a tuple of numbers, a plain pickle, or the complete list from `_pickle_arguments`.
                 data = pickle.dumps((item, {})) if type(item) is tuple else item
+                # Give plain bytes the form of such a list: the pickle, followed by two lists that are empty for
+                # built-in data.
                 call_fields = {"arguments": [data, [], []] if type(data) is bytes else data}
             job = template._replace(body=values.pack(body | call_fields))
             futures.append(self._reader.submit(job, self._maker.options.pickled_results))

@@ -183,6 +183,8 @@ class CallMaker:
         """
         used_values: list[str] = []
         user_kwargs = kwargs
+        # If the results of other jobs are arguments, name these jobs in the spec. A pickled call also carries their
+        # `classes`.
         if inputs is not None:
             spec = spec.with_inputs([inputs])
             if self.options.is_pickled and (classes := inputs.classes):
@@ -199,16 +201,18 @@ class CallMaker:
         # Describe the call in a header, for people who look at the job. The broker keeps small arguments, so if these
         # are plain scalars, the header only has to name the function.
         if self._describer is not None:
+            # A pickled call has its pickle first in "arguments". A body with "call" has the old format, and never
+            # counts as small.
             is_small = len(body["arguments"][0] if "arguments" in body else packed) <= KEPT_BYTES and "call" not in body
             is_kept = is_small and not used_values and len(packed) <= KEPT_BODY_BYTES
             if is_kept and SCALARS.issuperset(map(type, (*args, *kwargs.values()) if kwargs else args)):
                 header = self.with_name(header, spec, function, prepared)
             else:
                 header = {**(header or {}), CALLED: describe(function, args, user_kwargs, count_supplied(spec))}
-        # The second item is the callback, or None.
-        return PackedJob(packed, header, template.args), partial(
-            self.on_call_done, used_values
-        ) if used_values else None
+        return (
+            PackedJob(packed, header, template.args),
+            partial(self.on_call_done, used_values) if used_values else None,
+        )
 
     def with_name(self, header: Any, spec: JobSpec, function: Any, prepared: Prepared | None) -> Any:
         """Add the description of a function to the headers of calls whose bodies show their arguments."""
@@ -251,6 +255,7 @@ class CallMaker:
                     header = NO_HEADER
                     if is_by_name and may_send_code:
                         module_name = body["function"].partition(":")[0]
+                        # The False says that the call contains no bytecode.
                         header = self._make_header([module_name], False)
                     # The job runs with the bundle, so it also needs the state that the function, or a partial's
                     # function, can reach.
@@ -258,6 +263,7 @@ class CallMaker:
                         wrapped = getattr(function, "func", function)
                         self.state.update({id(wrapped): wrapped})
 
+                # Check a call that may run on several MPI ranks, with the roots of both its arguments and its function.
                 if spec.uses_mpi and spec.options.get("ranks") != 1:
                     function_roots = prepared.findings.roots if prepared else {}
                     self._check_ranks(spec, {**self.latest_roots, **function_roots})
@@ -359,7 +365,7 @@ class CallMaker:
             used_values = list[str]()
             # The third argument is None for a function, and the keyword arguments otherwise.
             pickled = self._dump(function, findings, None)
-            # This stores the bundle, which shows whether the broker refuses it.
+            # This stores the bundle, which shows whether the broker refuses it. The header itself is not needed yet.
             self._make_header(findings.modules, findings.has_code)
             if self.program.is_refused or self._has_only_old_pools:
                 return None
@@ -448,6 +454,7 @@ class CallMaker:
             self._next_variable_check_s = now_s + POOL_QUERY_INTERVAL_S / 10
             warn_of_unsent_variables(self._wishes.env)
 
+        # Ask at intervals what the pools offer, until one of them can run the bytecode of this Python version.
         if VERSIONED_CALL not in self._offered_tasks and now_s >= self._next_pool_query_s:
             with suppress(PenstockError):  # calls can be submitted even while the broker is down
                 self._offers = self._connection.run(
@@ -460,6 +467,7 @@ class CallMaker:
             self._are_pools_here = {offer.info.host for offer in self._offers} == {socket.gethostname()}
             self._next_pool_query_s = time.monotonic() + POOL_QUERY_INTERVAL_S
 
+        # Pickle the initializer, unless that has been done. The None says that it is a function, and not arguments.
         if self.options.initializer is not None and self._initializer_findings is None:
             findings = self._new_findings()
             pickled = self._dump(self.options.initializer, findings, None)
@@ -517,6 +525,8 @@ class CallMaker:
             or not all(map(is_, cached_constants, constants))
         ):
             findings = self._new_findings()
+            # The None says that the value is a function. A small pickle needs no stored values, so the lists stay
+            # empty.
             pickled = self._dump(function, findings, None)
             prepared = None if pickled.is_large else Prepared(pickled, self._values.pack(pickled, []), findings, [])
             self._function_cache = len(sys.modules), constants, prepared
@@ -542,6 +552,7 @@ class CallMaker:
         if prepared is not None and arguments is not None and self._initializer_findings is None:
             pickled = prepared.pickled
             findings = prepared.findings  # Nothing new can be found.
+            # For a `map`, `prepare` has already added the function's roots to the state.
             roots = {} if is_map_call else findings.roots
         else:
             pickled, arguments, findings = self._dump_missing(function, args, kwargs, prepared, arguments, is_map_call)
@@ -626,6 +637,7 @@ class CallMaker:
                 self._queue,
             )
 
+        # A call by name gets the source code only if some pool may run code that is sent with jobs.
         has_sources = options.is_pickled or self._may_take_code
         header = program.header(bundle, has_sources, options.delay_s)  # This is None until the bundle is stored.
         return self._connection.run(program.store(bundle, has_sources, options.delay_s)) if header is None else header

@@ -104,7 +104,8 @@ def _read_signature(function: Any) -> tuple[str, Sequence[str]]:
         name = kind.__name__
         function = getattr_static(kind, "__call__", None)
 
-    # Unwrap up to 10 decorators. A decorator with only *args gets the names of the function that it wraps.
+    # Find the first function that names its positional parameters, looking through up to 10 decorators. A decorator
+    # with only *args gets the names of the function that it wraps, without the arguments that it supplies itself.
     for _ in range(10):
         inner = _get_wrapped(function)
         is_object = type(function) is not FunctionType
@@ -118,6 +119,7 @@ def _read_signature(function: Any) -> tuple[str, Sequence[str]]:
             skip += supplied
         if (function := inner) is None:
             break
+    # The parameters are unknown.
     return name, ()
 
 
@@ -136,13 +138,14 @@ def _count_supplied(wrapper: Any, body: FunctionType, inner: Any) -> int | None:
         from ..compute.tasks.wrapper_code import WrapperCode  # Only decorated functions need it.
 
         parameters, args, kwargs = getargs(body.__code__)
-        # Find the names by which the wrapper's code can refer to `inner`: its attributes, and in a method also `self`,
-        # which is the first parameter.
+        # Find the names by which the wrapper's code can refer to `inner`: the wrapper's attributes that hold it.
         references = {
             name: attribute
             for name in body.__code__.co_names
             if (attribute := getattr_static(wrapper, name, None)) is inner
         }
+        # In a method, the first parameter, `self`, refers to the wrapper. The slice takes one parameter if `body` is a
+        # method, and none otherwise. `WrapperCode` then analyzes how the bytecode passes the arguments on.
         code = WrapperCode(
             body, args, kwargs, inner, references | dict.fromkeys(parameters[: body is not wrapper], wrapper)
         )
@@ -171,6 +174,7 @@ def describe_value(value: Any, depth: int = 2) -> Any:
     if kind in SCALARS:
         return value
 
+    # The depth is 2 only at the top level. There, add the simple items, and the cells for nested fields, if any.
     items = {key: describe_value(item, 0) for key, item in list_items(value).items()} if depth == 2 else {}
     described = [
         shorten(_format_value(value, depth)),
@@ -222,9 +226,11 @@ def _format_value(value: Any, depth: int) -> str:
         return f"{name}.{getattr_static(value, '_name_')}"
     if kind in (FunctionType, BuiltinFunctionType, type):
         return str(value.__name__)
+    # Show an array or a data frame as its element type, or else its class, followed by its shape.
     if str(kind.__module__).partition(".")[0] in ("numpy", "pandas", "polars", "scipy", "torch", "xarray"):
         with suppress(AttributeError, TypeError, RuntimeError):
             return f"{value.dtype if hasattr(kind, 'dtype') else name}{[*value.shape]}"
+    # Show only the length of bytes, and of a container that is long or too deeply nested.
     if kind in (list, tuple, set, dict, bytes) and (kind is bytes or not depth or len(value) > ITEMS_SHOWN):
         return f"<{name} of {len(value):,}>"
     if kind is dict:

@@ -187,18 +187,22 @@ class Executor(futures.Executor):
         )
 
         # Build the spec, which holds the queue and the job options of the calls.
+        # Only the default queue is created unasked. A new queue keeps its results long enough for `reuse`.
         create = options.get("create", queue == FUNCTIONS_QUEUE)
         spec_options = {**job_options, "create": retention_options([reuse_age_ms]) if create is True else create}
         spec = spec_for(
             LOCAL if self._broker else EXECUTOR, queue, PICKLED if call_options.is_pickled else FUNCTION, spec_options
         )
         spec.pack(b"")  # reject invalid options early
+        # `Specs` derives the spec of each call from this one. If the user has passed `reuse=False`, it also makes tasks
+        # run although their results are stored.
         spec = spec._replace(reuse=None if reuse_age_ms is None else Reuse(reuse_age_ms, False, version))
         self._specs = Specs(spec, job_options, self._broker, reuse is False, is_isolated)
 
         self._seen_keywords: set[tuple[object, ...]] = set()  # See `_warn_of_options`.
         try:
             self._submitter = Submitter(endpoint, self._broker, self._specs, call_options, patterns)
+        # A user who passes a directory as the endpoint probably wants `Executor.local`.
         except InvalidArgument as error:
             if error.message.startswith("endpoint is") and (directory := _read_directory(endpoint)):
                 hint = f'for a directory, write Executor.local({directory!r}); for a broker, give "tcp://HOST:PORT"'
@@ -250,6 +254,7 @@ class Executor(futures.Executor):
             raise InvalidArgument(f"directory is {shown(directory)}", 'write Executor.local("study", max_workers=4)')
         warn_of_unused_nodes()
         options |= {"initializer": initializer, "initargs": initargs}
+        # The None says that there are no settings for a cluster.
         return cls._private(directory, max_workers and index(max_workers), max_tasks_per_child, None, options)
 
     @classmethod
@@ -510,10 +515,13 @@ class Executor(futures.Executor):
         spec, fn = self._specs.resolve(fn)
         if spec.reuse is not None and not isinstance(reuse, bool):
             raise InvalidArgument(f"reuse is {shown(reuse)}", "give True or False")
+        # `map` passes a `_Zip`, which keeps the original iterables. They are inspected here without consuming them.
         columns = iterable.iterables if isinstance(iterable, _Zip) else (iterable,)
         # Calls that take futures or jobs as arguments (each a `Handle`) cannot share a job.
+        # With a `chunksize` of 1, the search for such arguments is skipped.
         chunksize = 1 if chunksize == 1 or contains(columns, Handle) else chunksize
         spec = force_rerun(spec, not reuse)
+        # `is_ready` says that all arguments already exist, so that iterating cannot change an earlier one.
         is_ready = _is_ready(iterable) or type(iterable) is _ReadyZip
         begin = partial(self._submitter.begin_map, spec, fn, iterable, is_ready, chunksize, buffersize)
 
@@ -526,6 +534,8 @@ class Executor(futures.Executor):
         from .map_progress import CountedCalls
 
         # A `CountedCalls` collects the futures too, and shows the progress.
+        # The label is the name of the function, or of a partial's function. The total is estimated from the shortest
+        # iterable.
         name = getattr(getattr(fn, "func", fn), "__name__", "calls")
         counter = CountedCalls(name, min(map(length_hint, columns), default=0))
         try:
@@ -533,6 +543,7 @@ class Executor(futures.Executor):
         except BaseException:
             counter.close()
             raise
+        # Without a `buffersize`, all calls have been submitted by now, so the total is final.
         if buffersize is None:
             counter.mark_complete()
         return counter.close_after(
@@ -698,17 +709,21 @@ def _wishes(
     from ..capture.code.surroundings import read_variables
     from ..client.code.program import BundleSettings
 
-    names = [*read_variables(check_list(env, "env", 'names of variables, such as ["DATA_SET"]'))]
+    variable_names = [*read_variables(check_list(env, "env", 'names of variables, such as ["DATA_SET"]'))]
     if not isinstance(state, bool):
         raise InvalidArgument(f"state is {shown(state)}", "give True or False")
 
-    is_isolated = bool(bundle or has_initializer or names or patterns or state)
+    is_isolated = bool(bundle or has_initializer or variable_names or patterns or state)
     if bundle is False and is_isolated:
         raise InvalidArgument("initializer, env, files and state travel in the bundle", "leave out bundle=False")
     # The first two fields are `is_isolated` and `is_exclusive`, and the last is `sends_state`.
     if broker is not None:
-        return BundleSettings(True, True, names, (), broker.environment, broker.secrets, True)
-    return None if bundle is False else BundleSettings(is_isolated, is_isolated, names, patterns, sends_state=state)
+        return BundleSettings(True, True, variable_names, (), broker.environment, broker.secrets, True)
+    return (
+        None
+        if bundle is False
+        else BundleSettings(is_isolated, is_isolated, variable_names, patterns, sends_state=state)
+    )
 
 
 def _is_ready(iterable: object) -> bool:

@@ -45,9 +45,11 @@ class CountedCalls(deque[JobFuture | StoredResult]):
         A `BlockFuture` stands for a block, which is one job that runs several calls. Each of these calls is counted.
         """
         count = call.count if isinstance(call, BlockFuture) else 1
+        # Use the methods of `Future` itself here, because those of the subclass would count as reading the result.
         if call.cancelled() or Future.exception(call) is not None:
             self._count(JobStatus.CANCELLED if call.cancelled() else FAILED, count)
         elif isinstance(call, BlockFuture):
+            # A block's result has an entry in `values` for each call that it has run, including those in `errors`.
             values, _, errors = call.result()
             self._count(FAILED, len(errors))
             self._count(JobStatus.DONE, len(values) - len(errors))

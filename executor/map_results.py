@@ -78,6 +78,7 @@ def yield_as_completed(begun: Begun, deadline: Deadline) -> Iterator[Any]:
                 continue
 
             # A block has finished. Watch all the single jobs that it has left, and yield the block's own results.
+            # A deque without capacity consumes the iterator, like a loop that leaves no variable behind.
             deque(map(watch, calls[0].single_futures), maxlen=0)
             del unread[calls[0]]
             yield from calls[0].results(None)

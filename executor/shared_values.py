@@ -58,7 +58,8 @@ class SharedValues:
         """Return a pickle in the form that `unpickling.load` reads, with names in place of the stored values.
 
         A large value is stored when it is used for the second time, or immediately if `at_once` is true. Its name is
-        added to `used_values`, and the value is kept until that name is passed to `release`.
+        added to `used_values`, and the value is kept until that name is passed to `release`. The result has the form
+        [data, buffers, nested pickles]. `is_code` tells the broker that the stored values are code.
         """
         if not pickled.is_large:
             return [pickled.data, [], []]
@@ -111,15 +112,18 @@ class SharedValues:
         """
         names = self._seen[sample]
         for name in names[::-1]:
-            # Count this call first, so that the file cannot be deleted after the comparison.
+            # Count this call as a user first, so that the file cannot be deleted after the comparison. With None for
+            # the size, `_use` returns False if the file is no longer stored. If the contents differ, take the use back.
             if self._use(name, None, True, used_values):
                 if self._store.has(name, 0) and files.has_contents(name, data):
                     return name
                 self.release([used_values.pop()])
 
         self._wait_for_room(files, len(data))
-        # An earlier run of a study may have stored the same bytes under this name.
+        # In a study (`is_durable`), the name comes from the contents, so that an earlier run's file is used again.
         name = checksum_of([data]) + sample if files.is_durable else files.new_name([data])
+        # A value counts as repeated, and is kept for later calls, if this name or, outside a study, this sample was
+        # seen.
         is_repeated = bool(names) and (name in names or not files.is_durable)
 
         # Store the file. If a file of that name has other contents, try again with a new name.
@@ -139,6 +143,7 @@ class SharedValues:
         false.
         """
         warn_s = time.monotonic() + WARN_AFTER_S
+        # The free space must cover the new value, and as much again as the values in use already take.
         while (missing_bytes := size + self._used_bytes - files.free_bytes()) > 0:
             self._drop_idle(0)
             if not self._may_wait():

@@ -101,15 +101,18 @@ class Specs:
             return self.plain
 
         default_spec = self.plain
+        # A partial of a task counts as that task only with a private broker.
         task = function.func if type(function) is partial and self._broker else function
         if not is_task(task):
             warn_of_partial(task)
             return default_spec
+        # `_latest` caches the spec of the task that was called last.
         latest = self._latest
         if latest[0] is function:
             return latest[1]
 
         # Combine the task's options with the executor's. The shorter of their age limits for reused results applies.
+        # Without reuse, the executor has no age limit and no version.
         age_ms, is_forced, version = default_spec.reuse or (None, self._is_forced, None)
         spec = spec_for(LOCAL if self._broker else EXECUTOR, task, None, self._options, age_ms)
         if spec.reuse and age_ms:
@@ -121,11 +124,12 @@ class Specs:
                 warn_once(f"the executor's version, bundle, initializer, env and files do not apply to the task {spec}")
             return spec
 
-        # With a private broker, the task runs as an ordinary call in the executor's queue. Its version for reuse joins
-        # the executor's version and the task's.
+        # With a private broker, the task runs as an ordinary call in the executor's queue. It keeps the reuse settings
+        # from above, but its version for reuse joins the executor's version and the task's, if there are any.
         spec, reuse = TaskAccess(spec).local_spec()._replace(queue=default_spec.queue, unpack=None), spec.reuse
         reuse = reuse and reuse._replace(version=" ".join(filter(None, (version, reuse.version))) or None)
-        self._latest = function, (spec := self._broker.fit_needs(spec._replace(reuse=reuse)))
+        spec = self._broker.fit_needs(spec._replace(reuse=reuse))
+        self._latest = function, spec
         return spec
 
 

@@ -78,9 +78,11 @@ def lock(study: Path) -> int:
                 break
             except BlockingIOError:
                 pid, _, host = (study / LOCK).read_text().partition(" ")
+                # A program on another host cannot be checked, so it is assumed to be alive.
                 is_used = host and (host != socket.gethostname() or _is_running(pid))
                 # If the program in the lock file may be alive, wait only READER_S from the start, in case `user_of`
                 # holds the lock. Otherwise, wait until `end_s` for its broker to exit.
+                # `end_s - EXIT_TIMEOUT_S` is the time of the first attempt.
                 if time.monotonic() > (end_s - EXIT_TIMEOUT_S + READER_S if is_used else end_s):
                     hint = "wait until that program has shut down its executor, or use another directory"
                     raise AlreadyExists(

@@ -42,14 +42,15 @@ def serve_study_read_only(study: Path) -> Iterator[ServedBackup]:
             yield ServedBackup(endpoint, None)
             return
 
+        # `user` has the pid and the host of the program that holds the study's lock.
         if (user := user_of(study)) is not None and user[1] != socket.gethostname():
             raise AlreadyExists(
                 f"the study in {study.parent} is in use by process {user[0]} on {user[1]}",
                 f"run this command on {user[1]}; a study of Executor.cluster can be seen from any node",
             )
 
-        # No broker answers, so serve a copy of the data, or the original if there is no room. `shown` starts the
-        # server.
+        # No broker answers, so serve a copy of the data, or the original unless twice its size is free. `shown` starts
+        # the server.
         if shutil.disk_usage(directory).free < 2 * sum(path.stat().st_size for path in (study / DATA).glob("data.*")):
             warn(f"{directory.parent} has no room for a copy, so no script can open the study in the meantime")
             yield stack.enter_context(shown(study / DATA))

@@ -65,6 +65,7 @@ def _collect_constants(value: Any, main: dict[str, Any], constants: list[object]
     if names is None or value.__closure__ or value.__kwdefaults__ or vars(value):
         return False
 
+    # These are part of the pickle, as is whether the script still has the function under its name.
     constants += value.__code__, value.__name__, value.__doc__, main.get(value.__qualname__)
     dependencies = (value.__defaults__, *[main.get(name, _MISSING) for name in names])
     return all(_collect_constants(item, main, constants, visited) for item in dependencies)

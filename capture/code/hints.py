@@ -76,5 +76,6 @@ def _list_names(node: ast.AST, is_type: bool) -> Iterator[str]:
             is_type = False
         case ast.Subscript(ast.Name("Literal") | ast.Attribute(_, "Literal")):
             is_type = False
+    # Then visit all children. For `Annotated`, this yields the names in T a second time, which does no harm.
     for child in ast.iter_child_nodes(node):
         yield from _list_names(child, is_type)

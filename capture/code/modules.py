@@ -120,6 +120,7 @@ def sources_of(modules: Mapping[str, ModuleType]) -> Sources:
     for name, module in modules.items():
         cached = _source_cache.get(name)
         codes = [function.__code__ for function in _functions_of(module)]
+        # autoreload has patched the module if it now has another file time than when the source was cached.
         is_patched = cached is not None and name in times and cached.autoreloaded not in (None, times[name])
         # Read the file if the module is new or was reloaded. `importlib.reload` replaces the module's spec.
         if cached is None or cached.spec is not module.__spec__ or cached.codes != codes or is_patched:
@@ -133,6 +134,7 @@ def sources_of(modules: Mapping[str, ModuleType]) -> Sources:
                     source.path,
                 )
             cached = _source_cache[name] = _CachedSource(module.__spec__, codes, source, times.get(name))
+            # If autoreload does not watch the module yet, note its first file time as soon as it has one.
             if name not in times:
                 autoreload.after_each_cell(_record_first_times)
         sources[name] = cached.source
@@ -181,6 +183,7 @@ def collect_reachable(
     pending = [*names, *sources, *(name for source in sources.values() for name in imports_in(source.text))]
 
     while pending:
+        # Each top-level package is read as a whole, and its imports are queued in turn.
         top = pending.pop().partition(".")[0]
         if top in seen:
             continue
@@ -283,6 +286,7 @@ def _is_outside_libraries(name: str, path: str, also: str) -> bool:
         return False
 
     # Go up to the directory that contains the top-level package.
+    # That is one level for each dot in the name, and one more for a package's `__init__.py`.
     for _ in range(name.count(".") + (os.path.basename(path) == PACKAGE_FILE)):
         root = os.path.dirname(root)
     return not _is_installed(root) or (top == also and top not in sys.stdlib_module_names)

@@ -94,7 +94,8 @@ def home_of(value: object, depth: int = 0) -> Key | None:
 
     `depth` counts the aliases that were followed, which limits the recursion through `key_of`.
     """
-    # Look among the globals of the imported modules. The two counts only make the caches expire.
+    # Look among the globals of the imported modules. The numbers of modules and of notebook cells are passed only to
+    # make the caches expire.
     key = _index_homes(len(sys.modules), len(_get_cells())).get(id(value))
 
     # Otherwise, the object may be an alias: a global of the script such as `solver = config.RUN["solver"]`.
@@ -103,6 +104,8 @@ def home_of(value: object, depth: int = 0) -> Key | None:
         matching_aliases = (
             names for name, names in _collect_aliases(len(_get_cells())).items() if main.get(name, MISSING) is value
         )
+        # Take the key of the first alias's right side. Skip an alias that starts at the object itself, and stop after
+        # five levels, so that the recursion ends.
         key = next(
             (key_of(names, depth + 1) for names in matching_aliases if main.get(names[0]) is not value and depth < 5),
             None,
@@ -159,6 +162,7 @@ def arguments_of(call: Call) -> tuple[list[Any], dict[str, Any], list[Any]] | No
     # A decorator applies to the global with that name, which must still be the decorated definition.
     decorated = [main.get(call.decorated)] if call.decorated else []
 
+    # Find the calls and the `:=` assignments inside the arguments, which would run a second time.
     inner_calls = [
         child for child in top_level(ast.List(parts, ast.Load())) if isinstance(child, ast.Call | ast.NamedExpr)
     ]
@@ -202,7 +206,8 @@ def key_of(names: Key, depth: int = 0) -> Key | None:
     if key is None or key[0] == "__main__":
         return None
 
-    # Add the names in the middle, starting again at each module, and then the last name if there are several.
+    # Add the names in the middle, starting again at each module. The last name is added without looking it up, and
+    # the slices give nothing if there is only one name.
     for name in names[1:-1]:
         inner = value_at((*key, name))
         key = (inner.__name__,) if type(inner) is ModuleType and inner.__name__ in sys.modules else (*key, name)

@@ -85,22 +85,25 @@ class InputCheck:
         verdicts = [Verdict(changes[data]) for data in packed]
 
         # For each output file, list the index of each call that wrote it, and whether the file is still as it left it.
-        writers = dict[str, list[tuple[int, bool]]]()
+        writers_by_path = dict[str, list[tuple[int, bool]]]()
         written = {
             data: [recorded_input for recorded_input in record.inputs if recorded_input[0] == WRITTEN]
             for data, record in records.items()
         }
         for index, data in enumerate(packed):
             if written[data]:
+                # Of the paths that a name may stand for, the first is the one in this program's directory.
                 paths = [self._list_candidate_paths(records[data], name)[0] for _, name, _ in written[data]]
                 verdicts[index] = Verdict(changes[data], paths)
                 for path, output in zip(paths, written[data], strict=True):
-                    writers.setdefault(path, []).append((index, self._is_unchanged(records[data], *output)))
+                    writers_by_path.setdefault(path, []).append((index, self._is_unchanged(records[data], *output)))
 
         # Run a file's last writer again, unless the file matches a record or is going to be written anyway.
-        for path, calls in writers.items():
+        for path, calls in writers_by_path.items():
             is_being_written = path in self._writers and not self._writers[path].done()
             if not is_being_written and not any(is_intact or verdicts[index].changed for index, is_intact in calls):
+                # Mark the last writer's verdict as changed. Each item of `calls` is a call's index and whether the file
+                # is intact.
                 verdicts[calls[-1][0]] = verdicts[calls[-1][0]]._replace(changed=self._label(WRITTEN, path))
         return verdicts
 
@@ -196,6 +199,7 @@ class InputCheck:
         if kind == LIBRARY:
             return record.prefix != sys.prefix or name not in self._distributions
 
+        # Compare with made-up states, to ask whether the file is unreadable, and whether its directory is missing.
         if self._is_same(kind, name, (None, inputs.UNREADABLE)):
             return True
         directory = name.partition("\0")[0] if kind == inputs.LISTED else os.path.dirname(name)

@@ -33,7 +33,7 @@ def select_jobs(client: Client, id: str, latest: bool) -> JobArray:
     if "/" in id:
         return client.job_array(id).latest() if latest else client.job_array(id)
 
-    submitted_count = client.describe(id).next
+    submitted_count = client.describe(id).next  # The next offset is the number of jobs ever submitted.
     jobs = client.jobs(id)
     rights_notice = describe_reading_limit(client, id) if len(jobs) < submitted_count else ""
     if not jobs and rights_notice:

@@ -18,6 +18,7 @@ from ...common.spreadsheets.table_file import INDEX, Lines, TableFile, is_summar
 LAYOUT_HINT: Final = "; if the header or the delimiter is wrong, give --header-line or --delimiter"
 SAMPLE_ROWS: Final = 1_000  # The number of rows that show what a table's rows look like.
 TAIL_ROWS: Final = 8  # The number of last rows that may be totals or footnotes.
+_PAST_LAST_LINE: Final = 2**62  # A line number that is larger than that of any real line.
 MEAN_WORDS: Final = ("mean", "average", "mittel")
 # If a column has such words, "mean" or "sum" in its last row is one more method.
 METHOD: Final = re.compile(r"max(imum)?|min(imum)?|median|mode|avg|std|count|first|last|none|prod(uct)?|concat", re.I)
@@ -73,7 +74,8 @@ def select_job_rows(
         warn(f"line {header_copy.number} of {table.name} equals the header, and gives a job like any other row")
     _warn_of_odd_rows(table, warn)
 
-    # If the first row has only words in the index columns, it continues the header.
+    # `columns[0]` is the first column of values, so any columns before it are the skipped index. If the first row has
+    # no values, and only words in the index, it continues the header.
     first_row = sample[0].cells
     if columns[0] and not any(first_row[columns[0] :]) and not any(map(is_number, first_row)):
         raise InvalidArgument(f"{location}: the header has several rows", "give each column one name, in a single row")
@@ -83,7 +85,8 @@ def select_job_rows(
         table = table._replace(lines=Lines(lambda: (line for line in rows if line.number not in skipped)))
     # The file may come from `job result --csv` if it has a byte order mark or starts with that command's columns.
     may_be_saved_results = table.is_marked or header.cells[:2] == ["id", "status"]
-    return _remove_apostrophes(table, warn) if may_be_saved_results else table, columns
+    job_table = _remove_apostrophes(table, warn) if may_be_saved_results else table
+    return job_table, columns
 
 
 def _format_line_numbers(numbers: Sequence[int]) -> str:
@@ -188,8 +191,8 @@ def _find_totals(
     `without_last(n)` returns all but the last n rows of the table. `type_option` is the option that the messages
     suggest. Raise InvalidArgument if a total is next to a statistic, such as a median.
     """
-    # Walk up from the last row while the rows start with a word such as Total or Median. `tail[0]` is never a
-    # candidate.
+    # Walk up from the last row while a row's first filled cell is a word for a total (`is_summary`) or a statistic,
+    # such as Median. The slice reverses `tail` and omits `tail[0]`, so that at least one row remains above them.
     summary_rows = [
         *takewhile(lambda row: is_summary(row) or STATISTIC.fullmatch(next(filter(None, row.cells))), tail[:0:-1])
     ]
@@ -227,13 +230,15 @@ def _warn_of_odd_rows(table: TableFile, warn: Note) -> None:
     merged = list[int]()
     previous = table.header
     # The extra line at the end lets the loop check the last row as `previous` too.
-    for line in chain(table.lines, [Line(2**62, [""])]):
+    for line in chain(table.lines, [Line(_PAST_LAST_LINE, [""])]):
         # The test of the last five letters is a quick way to rule out most rows.
         if line.cells[0][-5:].lower() in ("total", "ebnis", "summe") and SUBTOTAL.fullmatch(line.cells[0]):
+            # Leave out plain totals, which `_find_totals` reports. Multiplying by False gives an empty list.
             subtotals += [line.number] * (not is_summary(line))
         # A gap in the line numbers means that the previous row may span several lines. It looks merged if a cell with a
         # line break has enough delimiters for a whole row.
         if line.number > previous.number + 1 and table.delimiter and len(previous.cells) > 1:
+            # A cell whose outer spaces were stripped keeps its full text in `whole`.
             texts = (getattr(cell, "whole", cell) for cell in previous.cells)
             looks_merged = (text.count(table.delimiter) >= len(previous.cells) - 1 for text in texts if "\n" in text)
             merged += [previous.number] * any(looks_merged)
@@ -253,7 +258,8 @@ def _warn_of_odd_rows(table: TableFile, warn: Note) -> None:
 
 def _check_footnotes(table: TableFile, sample: list[Line], tail: list[Line], type_option: str, warn: Note) -> None:
     """Refuse or point out the last rows if they have text only in their first cell, unlike all other rows."""
-    # Collect the last rows that have only text in their first cell, in the order of the file. `tail[0]` is never one.
+    # Collect the last rows that have only text in their first cell, in the order of the file. The inner slice reverses
+    # `tail` and omits `tail[0]`, so that each candidate has a row above it to be compared with.
     candidates = [*takewhile(lambda line: not any(line.cells[1:]) and not is_number(line.cells[0]), tail[:0:-1])][::-1]
     for line in candidates:
         earlier_rows = [row for row in sample if row.number < line.number] or tail[:1]
@@ -303,11 +309,14 @@ def _is_total_row(candidate: Line, rows_above: Iterable[Line]) -> bool:
         for (column, decimal_mark), total in sums.items()
         if total and math.isclose(total / divisor, parse_number(candidate.cells[column], decimal_mark), rel_tol=1e-3)
     }
+    # The candidate has gaps if it leaves a cell empty that all rows above fill, which speaks against data.
     has_gaps = any(not candidate.cells[column] for column in filled)
+    # A match proves nothing with a single row above, or in a column that has the same value in every row.
     if row_count < 2 or not matching & varying or (is_method and not has_gaps):
         return False
 
-    # A table's total is usually capitalized, and may have a ratio or a mean beside its sums.
+    # It is a total if it has gaps, or if all varying columns match. If only some match, the others may hold a ratio or
+    # a mean, so the label decides: it must not be lowercase, nor start with "sum" or a word for a mean.
     return (
         has_gaps
         or varying <= matching

@@ -163,6 +163,7 @@ def _render_body(sample: Sample, history: History, view: View, width: int, body_
         )
         return visible_lines or [Text()], 0
 
+    # The other pages have no selection. They keep their title line and scroll the rest, at most to the last line.
     title, *lines = [*_render_other_page(sample, view, width)]
     scroll = max(0, min(view.scroll, len(lines) - body_height + 1))
     return [title, *lines[scroll : scroll + body_height]], scroll
@@ -260,6 +261,7 @@ def sort_queues(queues: Mapping[str, QueueCounts], history: History, view: View)
         old_positions = {name: index for index, name in enumerate(view.order)}
         index = 0 if view.sort == "in" else 1  # The position of `published` or `settled` in `Rates`.
         buckets = {name: _rate_bucket(history.average_rates(name)[index]) for name in history.rates_of}
+        # Sort the fastest queues first. Within a bucket of similar rates, keep the old order and put new queues last.
         return sorted(
             names, key=lambda name: (-buckets.get(name, 0), old_positions.get(name, len(old_positions)), name)
         )

@@ -113,6 +113,7 @@ def _write_units(directory: Path, is_copied: bool) -> None:
     node_directories = [path.parent for path in sorted(directory.glob(f"node-*/{EXAMPLE}"))] or [directory]
     install_dir = INSTALL_DIR if is_copied else directory.absolute()
     for node_directory in node_directories:
+        # Warn if the node has data in a relative directory, because the unit uses DATA instead.
         data_setting = Path(load(node_directory / EXAMPLE).node.data)
         if not data_setting.is_absolute() and any((data := node_directory / data_setting).glob("*")):
             output.print_note(
@@ -185,6 +186,7 @@ def _init_joining(
     config = load(cluster_file)
     cluster = config.cluster
     peers = {peer.id: peer.address for peer in cluster.peers}
+    # The file must list at least one node, and each node must have a public key.
     if not all(address.key for address in peers.values()) or not peers:
         raise InvalidArgument(
             f"{cluster_file} lists no nodes with keys", "give the daemon.toml of a node of the cluster"
@@ -219,12 +221,12 @@ def _init_joining(
     # example file, the line of `max_value` is commented out.
     settings = _format_shared_settings(config)
     defaults = _format_shared_settings(Config())
-    changes = [
+    replacements = [
         (rf"(?m)^{'# ' * (key == 'max_value')}{key} = \S+", f"{key} = {text}")
         for key, text in settings.items()
         if text != defaults[key]
     ]
-    text = format_cluster_configuration(new_id, peers, (r"(?m)^join = false", "join = true "), *changes)
+    text = format_cluster_configuration(new_id, peers, (r"(?m)^join = false", "join = true "), *replacements)
     write_private_file(directory / EXAMPLE, text)
 
     add_command = (

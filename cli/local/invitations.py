@@ -41,6 +41,7 @@ def _find_token(lines: Iterable[str]) -> Token:
     """
     text = ""
     for line in islice(lines, LINES_MAX):
+        # Until the prefix is found, `text` is empty and lines are skipped. After that, every line is used whole.
         start = 0 if text else line.find(TOKEN_PREFIX)
         if start >= 0:
             for word in re.findall(r"[\w-]+", line[start:], re.ASCII):

@@ -109,9 +109,11 @@ def _set_up_first(
         key_file = key_path(replace(config, cluster=replace(config.cluster, is_generated=True)), source)
         if not key_file.exists() and key_file.name != KEY_FILE:  # The configuration names another file.
             key_file = Path(source or "").parent / config.security.key_file
+        # Read the node's key pair from that file, or generate the pair and store it there.
         keys = (read_keys if key_file.exists() else make_keys)(key_file)
 
         address = address_at(name, 1, keys.public)
+        # `text` is the content of CLUSTER_FILE. This version lists only this node, and joining replaces it.
         text = _format_configuration(config.node.id, {config.node.id: address}, config.cluster.name)
         config_file.with_cluster(config, config_file.parse(text, "--host"))  # Refuse unsuitable settings early.
         if invitation is None:
@@ -134,8 +136,10 @@ def _set_up_again(source: str | None, config: Config, name: str, has_explicit_na
     """
     data = Path(config.node.data)
     current_name = host_of(config)
+    # A name that differs counts as new if the user gave it with --host, or if the old name no longer leads here.
     is_new_name = name != current_name and (has_explicit_name or not is_local_host(current_name))
     if is_new_name:
+        # On a shared file system, the old name may be that of another host, which still uses the directory.
         if join is not None or (file_system_of(data).is_shared and not is_local_host(current_name)):
             raise _refuse_name(data, current_name, name)
         return _rename_node(source, config, name)
@@ -143,6 +147,7 @@ def _set_up_again(source: str | None, config: Config, name: str, has_explicit_na
     if join is not None:
         token = node_token(data, key_path(config, source))
         hint = "to join another cluster, or to join again after a removal, move that directory away first"
+        # Without `cluster.join`, this host has started the cluster. The node's token lists all nodes that it knows.
         if not config.cluster.join and (token is None or len(token.address.nodes) == 1):
             raise Refused(f"{data} belongs to a cluster that this host has started itself with --host", hint)
         output.print_note(f"No invitation is read, because {data} already belongs to node {config.node.id}; {hint}.")
@@ -159,6 +164,7 @@ def _rename_node(source: str | None, config: Config, name: str) -> Config:
     current_name = host_of(config)
     new_address = address_at(name, 1, read_keys(key_path(config, source)).public)
 
+    # A node that has joined but has no data yet has no log to ask, and its cluster has other nodes.
     if config.cluster.join and not (data / DATA).exists():
         raise _refuse_name(data, current_name, name)
     try:
@@ -249,6 +255,8 @@ def _join_as_pool(invitation: Token, keys: KeyPair, address: Address, data: Path
     """
     with _connect(invitation, keys) as client:
         identity = client.whoami()
+        # The invitation has admin rights if it is a node's key, or if its user is an admin and the token's scope does
+        # not exclude that role.
         is_admin = identity.kind == NODE or (
             ADMIN in identity.grants and (identity.scope is None or ADMIN in identity.scope)
         )
@@ -288,6 +296,7 @@ def _join(invitation: Token, keys: KeyPair, node_address: Address, data: Path) -
         with connect_with(Token(peers_address, keys.secret), CONNECT_TIMEOUT_S) as client:
             if listen_reached.wait(DIAL_TIMEOUT_S) and publish_reached.wait(DIAL_TIMEOUT_S):
                 save_login(client, node, host, is_new=True)
+                # If this host has run only a pool so far, it no longer needs the token for that.
                 if old_token := pool_host.find_own_token(client, data):
                     client.users.revoke_token(old_token, POOL_USER)
                 write_durably(data / ADDRESS_FILE, f"{get_published_address(client._connection)}\n".encode())
@@ -340,6 +349,8 @@ def _add_learner(client: Client, address: Address) -> int:
     deadline_s = time.monotonic() + CONNECT_TIMEOUT_S
     while True:
         info = client.cluster()
+        # An earlier attempt may already have added this node. It then is a member with our endpoint and key, and no
+        # vote.
         for member in info.members:
             if (member.endpoint, member.public_key, member.voter) == (address.client, address.key, False):
                 return member.node
@@ -368,7 +379,11 @@ def _add_learner(client: Client, address: Address) -> int:
 
 
 def _has_place(info: ClusterInfo, address: Address) -> bool:
-    """Return whether this host can be a node, or is a learner already. Raises Refused if the user has to decide."""
+    """Return whether the cluster has room for this host, or already lists it as a learner (a node without a vote).
+
+    Raise Refused if the cluster is unsuitable, if another member has this host's name or key, or if the cluster is full
+    but a member does not answer, so that the user may want to replace it.
+    """
     if info.protocol > PROTOCOL:
         raise Refused("the cluster runs a newer version of Penstock", "upgrade this host first")
     # A broker that runs alone lacks some of the endpoints or the key that the nodes of a cluster have.
@@ -376,7 +391,8 @@ def _has_place(info: ClusterInfo, address: Address) -> bool:
         raise Refused("the invitation is for a broker that runs alone", "start that broker with --host and its name")
 
     for member in info.members:
-        if (member.endpoint, member.public_key, member.voter) == (address.client, address.key, False):
+        is_own_learner = (member.endpoint, member.public_key, member.voter) == (address.client, address.key, False)
+        if is_own_learner:
             return True
         if member.endpoint == address.client or member.public_key == address.key:
             raise Refused(
@@ -389,7 +405,8 @@ def _has_place(info: ClusterInfo, address: Address) -> bool:
     if len(info.members) < NODES:
         return True
     silent_members = [member for member in info.members if not info.answers(member)]
-    if silent_members:  # A learner whose port is open only waits for the other learner.
+    if silent_members:
+        # Prefer to name a member whose port is closed. A learner whose port is open only waits for the other learner.
         member = next((member for member in silent_members if first_unreachable([member.endpoint])), silent_members[0])
         host = parse(member.endpoint or "").host
         state = "does not answer" if member.voter else "has not finished joining"
@@ -404,8 +421,9 @@ def _has_place(info: ClusterInfo, address: Address) -> bool:
 def wait_for_third(source: str | None, config: Config) -> Config:
     """Delay the first start of a joining broker until there can be three voters, and return its configuration.
 
-    With two voters, the loss of either would stop both. An open client port tells the other learner that this node has
-    passed its checks.
+    With two voters, the loss of either would stop both. So this node remains a learner (a node without a vote) until a
+    second learner is ready. Meanwhile it holds its client port open, which tells that learner that this node is ready
+    too. At the end, CLUSTER_FILE is rewritten with the current members.
     """
     data = Path(config.node.data)
     node = config.node.id

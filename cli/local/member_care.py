@@ -137,15 +137,17 @@ class MemberCare:
 
 
 def save_login(client: Client, node: int, host: str, is_new: bool) -> None:
-    """Store an admin's login for the Unix user who owns the node's key, and update the nodes in the cluster's logins.
+    """Save an admin's login for this node in the local user's login file, and update the cluster's other logins.
 
     A token is created if `is_new` says that the node is new, or if no login exists yet. The login becomes the current
-    one unless another is usable. A realm is the random string that identifies a cluster.
+    one unless another is usable. A realm is the random string that identifies a cluster. If the file cannot be written,
+    only log a warning.
     """
     name = _name_login(host)
     address = get_published_address(client._connection)
     try:
         with contexts.changing() as logins:
+            # Choose the login's name. `realm_name` is the alternative that includes the start of the realm.
             realm_name = _name_login(f"{address.realm[:6]}-{host}")
             if realm_name in logins.tokens or (
                 name in logins.tokens and logins.tokens[name].address.realm != address.realm
@@ -157,7 +159,8 @@ def save_login(client: Client, node: int, host: str, is_new: bool) -> None:
                 token = _replace_token(client, LOGIN_TOKEN_NAME.format(node))
 
             current_address = logins.tokens.get(logins.current, token).address
-            # A login of another broker leads nowhere while this cluster has the addresses of all its nodes.
+            # Switch to this login if there is no current one, or if the current one is obsolete: it belongs to another
+            # cluster, but all its endpoints are now used by this cluster.
             if not logins.current or (
                 current_address.realm != address.realm and current_address.nodes.keys() <= address.nodes.keys()
             ):
@@ -173,6 +176,7 @@ def save_login(client: Client, node: int, host: str, is_new: bool) -> None:
                 login_name: login._replace(address=address) for login_name, login in cluster_logins.items()
             }
 
+            # Tell the user of a new node if their commands would still go to another broker.
             if is_new and logins.tokens.get(logins.current, token).address.realm != address.realm:
                 output.print_note(
                     f"You are logged in to another broker. To use this one, run: penstock context use {name}"

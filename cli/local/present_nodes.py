@@ -33,7 +33,8 @@ def fetch_present_nodes(options: Options, config: Config) -> PresentNodes:
     from ...client.login.keys import resolve  # Imported late to keep startup fast.
 
     if not options.endpoint:
-        # The second item that `resolve` returns holds the credentials of the login, if there is one.
+        # Look up the login that a connection without an endpoint, password or token would use. Item 1 of the result
+        # holds its credentials, and is None if there is no such login.
         if config.has_users and resolve(None, options.user, None, None, 0)[1] is None:
             raise InvalidArgument("you are not logged in", "log in first: penstock login ADDRESS")
         if not config.has_users:
@@ -54,8 +55,10 @@ def fetch_present_nodes(options: Options, config: Config) -> PresentNodes:
         for member in info.members
     }
 
+    # Every node must have all three endpoints and a key.
     if info.free_id is None or not all(map(all, addresses.values())):
         raise PenstockError("its primary does not report the addresses and keys of all nodes")
+    # If no key of the file belongs to a current node, the file is outdated or is for another cluster.
     if {*configured_keys.values()}.isdisjoint(address.key for address in addresses.values()):
         nodes = ", ".join(map(str, addresses))
         raise InvalidArgument(

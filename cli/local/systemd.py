@@ -114,6 +114,8 @@ def write_unit(directory: Path, install_dir: Path) -> Path:
     unit = directory / UNIT_FILE
     write_private_file(
         unit,
+        # `data` adds --data if the configured directory is not used, and `writable` opens the sandbox for a directory
+        # other than DATA. Both are empty otherwise.
         UNIT.format(
             program=shlex.quote(str(program)), config=shlex.quote(str(install_dir / EXAMPLE)),
             home="read-only" if is_in_home else "yes", data="" if uses_configured_data else f" --data {DATA}",

@@ -57,6 +57,7 @@ def metrics(options: Options, listen: str | None, queues: str | None, alerts: bo
       penstock metrics --alerts > penstock-alerts.yaml
     """
     if alerts or dashboard:
+        # Only one of the two flags is allowed, and neither --listen nor --queues.
         has_other_options = (listen, queues, alerts and dashboard) != (None, None, False)
         if has_other_options:
             raise InvalidArgument(

@@ -60,6 +60,7 @@ def add_queues(
         _add_queue(families, node_labels, info, queues[info.name] if is_detailed else None)
         if info.kind == TOPIC:
             groups += [(info.name, group) for group in info.groups]
+    # Only the output without --queues includes the running totals of done and dead messages.
     return omitted + _add_groups(families, node_labels, groups, STATES if is_detailed else STATES + CUMULATIVE_STATES)
 
 

@@ -78,6 +78,7 @@ def main(source: str, data: str, parent_pid: int | None) -> None:
                     time.sleep(POLL_INTERVAL_S)
         except (PenstockError, OSError) as error:
             error_count += 1
+            # Log only when the count reaches the limit, so that a lasting problem is reported once.
             if error_count == QUIET_ERRORS:
                 log.warning("notices are not being sent: %s", error)
         time.sleep(POLL_INTERVAL_S)

@@ -107,7 +107,8 @@ def _send_mail(notice: Notice, destination: Destination, directory: Path, recipi
     )
     with closing(server):
         server.ehlo_or_helo_if_needed()
-        # A password never crosses the network in plain text: `starttls` fails if the server does not offer it.
+        # Switch to TLS for a remote server if it offers TLS or if we log in, and for any server if `ca_file` is set. A
+        # password never crosses the network in plain text: `starttls` fails if the server does not offer it.
         wants_tls = not _is_loopback(host) and (destination.user or server.has_extn("starttls"))
         if port != SMTP_OVER_TLS and (wants_tls or destination.ca_file):
             server.starttls(context=_make_tls_context(destination, directory))

@@ -105,6 +105,7 @@ class Sender:
         info = queues[name]
         # A different id means that the queue was deleted and created again. A queue's counts are in its only group.
         if info is None or info.get("id") != row.value["id"]:
+            # The None ends the watch, in addition to storing the notice.
             self._store_notice(row, "deleted", texts.describe_deletion(name), None, now_s)
         elif "jobs" in row.value:
             self._check_study(row, name, info["groups"][0], now_s)
@@ -125,6 +126,7 @@ class Sender:
         """
         watch = row.value
         state = self._study_states[row.created]
+        # The watched jobs are stored as ranges of offsets in the queue.
         spans = [(first, count) for first, count in watch["jobs"]]
         queue_counts = [totals[name] for name in ("done", "dead", "ready", "leased", "delayed", "waiting")]
         if queue_counts == state.queue_counts and now_s < state.checked_s + RECHECK_INTERVAL_S:
@@ -150,9 +152,9 @@ class Sender:
             state.changed_s = now_s
             state.is_stall_reported = False
 
-        stalls = watch.get(
-            "stalls", 0
-        )  # The number of stalls that have been reported. Each doubles the time to the next.
+        # The number of stalls that have been reported. Each doubles the time to the next.
+        stalls = watch.get("stalls", 0)
+        # Report the first dead job, but only once for each watch.
         if counts.get(JobStatus.DEAD) and not watch.get("is_told_dead"):
             study = study or self._read_summary(queue, spans)
             if study.unfinished:  # Otherwise the next turn reports the end, including the dead jobs.
@@ -172,6 +174,7 @@ class Sender:
                 self._store_notice(row, f"stalled{stalls}", text, {"stalls": stalls + 1}, now_s)
                 state.is_stall_reported = True
 
+        # Only a check that has got this far lets later turns skip the study while the queue's counts are unchanged.
         state.queue_counts = queue_counts
         state.checked_s = now_s
 
@@ -181,7 +184,10 @@ class Sender:
     def _store_notice(
         self, row: Row, event: str, text: texts.Text, changes: dict[str, Any] | None, now_s: float
     ) -> None:
-        """Store a notice, and atomically change the watch. If `changes` is None, the watch is deleted."""
+        """Store a notice, and atomically apply `changes` to the watch. If `changes` is None, the watch is deleted.
+
+        `event` names the occasion, and becomes part of the notice's id.
+        """
         id = f"penstock.{row.value['asked_ms']}.{row.created}.{event}"
         with self._client.transaction() as transaction:
             transaction.put(NOTICES, OUTBOX + id, [*Notice(id, row.value["to"], *text, now_s)])
@@ -194,6 +200,8 @@ class Sender:
 
     def _send_all(self, now_s: float) -> None:
         """Make the deliveries that are due, with first attempts before retries. Delete notices that need none."""
+        # Match `_unsent` to the stored notices, oldest first. Known notices keep their retry times, which are not
+        # stored.
         stored_errors = {row.key.removeprefix(TRIED): row.value for row in self._table.scan(TRIED)}
         notices = [Notice(*row.value) for row in sorted(self._table.scan(OUTBOX), key=lambda row: row.created)]
         self._unsent = {
@@ -203,8 +211,8 @@ class Sender:
         for id in stored_errors.keys() - self._unsent.keys():  # An admin or an older sender has deleted the notice.
             self._delete(id)
 
-        # List a delivery for each recipient as (time when it is due, notice, recipient). A first attempt has the time
-        # 0.
+        # List a delivery for each recipient as (due time, notice, recipient). `retries` holds the due time and the
+        # number of failures. A first attempt has no entry there, so it gets the time 0 and sorts first.
         deliveries = []
         for id, unsent in self._unsent.items():
             recipients = self._remaining_recipients(unsent)
@@ -212,6 +220,7 @@ class Sender:
                 self._delete(id)
             deliveries += [(unsent.retries.get(address, (0.0, 0))[0], unsent, address) for address in recipients]
 
+        # Count the seconds spent on each destination, so that a slow one does not hold up the others.
         spent_s: dict[str, float] = defaultdict(float)
         for due_s, unsent, recipient in sorted(deliveries, key=lambda delivery: delivery[0]):
             if due_s <= now_s and spent_s[unsent.notice.to] < DESTINATION_BUDGET_S:
@@ -244,11 +253,14 @@ class Sender:
             if now_s < notice.written_s + GIVE_UP_S:
                 _, failures = unsent.retries.get(recipient, (0.0, 0))
                 pause_s = RETRY_PAUSES_S[min(failures, len(RETRY_PAUSES_S) - 1)]
+                # Store the next due time with the new number of failures. Only the error's first argument may be shown
+                # to users.
                 unsent.retries[recipient], problem = (now_s + pause_s, failures + 1), texts.one_line(error.args[0])
                 log.warning("the notice %r for %s is sent again in %g s: %s", notice.subject, target, pause_s, reason)
             else:
                 log.error("the notice %r for %s is given up after 7 days: %s", notice.subject, target, reason)
 
+        # An error of None marks the recipient as finished.
         unsent.errors[recipient] = problem
         if not self._remaining_recipients(unsent):
             self._delete(notice.id)

@@ -119,18 +119,24 @@ def select_releasable(
 
     `idle_ms` says for how long each allocation has been idle, and `unused_ms` for how long calls have been waiting.
     """
-    widths = [width for kind, width in select_fitting_kinds(demand, nodes) if kind.ready]
-    is_quiet = not any(kind.leased for kind in demand)  # This is certain, whereas the reports of pools are a bit old.
+    waiting_widths = [
+        width for kind, width in select_fitting_kinds(demand, nodes) if kind.ready
+    ]  # of the waiting calls
+    is_nothing_running = not any(
+        kind.leased for kind in demand
+    )  # This is certain, whereas the reports of pools are a bit old.
 
     releasable = []
     retained_nodes = sum(allocation.nodes for allocation in alive if not allocation.reason)
     for allocation in (candidate for candidate in alive if candidate.tag in idle_ms and not candidate.reason):
         # An idle allocation is in the way if calls are waiting that it is too small for, or that it has not taken for
         # UNUSED_MS. An allocation with a `reason` is already being cancelled.
-        is_blocking = widths and (
-            (is_quiet and min(widths) > allocation.nodes) or min(idle_ms[allocation.tag], unused_ms) >= UNUSED_MS
+        is_blocking = waiting_widths and (
+            (is_nothing_running and min(waiting_widths) > allocation.nodes)
+            or min(idle_ms[allocation.tag], unused_ms) >= UNUSED_MS
         )
-        is_idle_too_long = idle_ms[allocation.tag] >= max(settings.idle_ms, 0 if is_quiet else UNUSED_MS)
+        # While calls are running, an allocation that seems idle may just have got one, so wait at least UNUSED_MS.
+        is_idle_too_long = idle_ms[allocation.tag] >= max(settings.idle_ms, 0 if is_nothing_running else UNUSED_MS)
         if is_blocking or (is_idle_too_long and retained_nodes - allocation.nodes >= settings.min_nodes):
             releasable.append(allocation)
             retained_nodes -= allocation.nodes

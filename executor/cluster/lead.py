@@ -80,10 +80,12 @@ class Lead:
         # The variable that lists this host's GPUs must not be copied to the other hosts as it is, so rename it.
         if "SLURM_GPUS_ON_NODE" in os.environ and (variable := gpus_of(os.environ)[0]) in os.environ:
             self._wide_environment[OF_FIRST_HOST + variable] = self._wide_environment.pop(variable)
+        # Tell the pools if their own Slurm steps do not keep other steps from using the CPUs.
         with suppress(ManagerFailed):  # If srun does not work, the start of the first pool says why.
             if len(job_nodes) > 1 and not is_in_step(os.environ) and not run.manager.pools_hold_cpus(run_program):
                 self._environment[HOLDS_NO_CPUS] = "1"
 
+        # Describe the batch job for the planning, as if each node had the CPUs of the smallest one.
         cpus = min(node.cpus for node in job_nodes)
         ranks = sum(run.settings.ranks or node.cpus for node in job_nodes)
         self._nodes = Nodes(Room(run.settings.ranks or cpus, cpus), len(job_nodes), ranks=ranks)
@@ -98,11 +100,13 @@ class Lead:
             self._children.remove(child)
             self._on_pool_exit(child)
 
+        # Each item of `kinds` pairs the calls that have the same needs with their width. The widest come first.
         kinds = select_fitting_kinds(self._client.demand(FUNCTIONS_QUEUE), self._nodes)
         # Fail the calls that need more nodes than are left after an error.
         if self.error and any(kind.ready and width > len(self._usable_nodes) for kind, width in kinds):
             self._report(self.error, len(self._usable_nodes) + 1)
 
+        # Plan the pools. Which nodes are busy matters only if there are wide calls.
         busy_nodes = self._find_busy_nodes() if any(width > 1 for _, width in kinds) else set()
         pools = {
             Pool(child.nodes, not busy_nodes.isdisjoint(child.nodes), child.is_leaving): child
@@ -114,8 +118,9 @@ class Lead:
         for nodes in to_start:
             self._start_pool(nodes)
 
-        # Tell the program, once, if a wide call has waited for QUIET_S because a leaving pool is still busy.
-        width = next((width for kind, width in kinds if kind.ready), 0)
+        # Tell the program, once, if a wide call has waited for QUIET_S because a leaving pool is still busy. As long as
+        # that is not the case, the time for the message keeps moving ahead.
+        width = next((width for kind, width in kinds if kind.ready), 0)  # The width of the widest waiting call.
         if not 1 < width <= len(self._usable_nodes) or not any(pool.is_busy and pool.is_leaving for pool in pools):
             self._explain_at_s = time.monotonic() + QUIET_S
         elif time.monotonic() > self._explain_at_s:
@@ -159,6 +164,7 @@ class Lead:
         nodes = [self._job_nodes[number] for number in numbers]
         cpus = nodes[0].cpus if len(nodes) == 1 else self._nodes.room.cores
         hosts = ",".join(f"{node.name}:{run.settings.ranks or node.cpus}" for node in nodes) if len(nodes) > 1 else ""
+        # Run the module `node_pool` as a script. Its last five arguments are those of `run_node_pool`.
         command = [
             *python_command(),
             "-P",
@@ -173,6 +179,7 @@ class Lead:
 
         if not hosts and run.settings.manager == "pbs":  # pbsdsh passes on neither variables nor the directory.
             write_private(exports := run.directory / f"environment-{id}", exports_of(self._environment))
+            # So let bash load the variables from that file, change the directory, and then become the pool.
             command = [
                 "/bin/bash",
                 "-c",
@@ -212,7 +219,8 @@ class Lead:
         # Under PBS, the exit code says nothing, so a pool writes the row `ended/ID` before a normal exit.
         has_died = self._run.settings.manager == "pbs" and self._table.get(f"ended/{child.id}") is None
         # A pool that was never ready could not start. If it is wide, the wide calls fail. Otherwise its node is given
-        # up, and all calls fail if that was the last node.
+        # up, and all calls fail if that was the last node. `_report` fails the calls of at least the given width, and
+        # only warns for 0.
         if self._table.get(f"ready/{child.id}") is None:
             text = f"the pool on {names} has not started. {self._log} ends with:\n{log_tail}"
             if len(child.nodes) > 1:
@@ -222,6 +230,7 @@ class Lead:
             self.error = text
             self._usable_nodes.remove(child.nodes[0])
             self._report(text, 0 if self._usable_nodes else 1)
+        # `run.job` is set if the pools run in the program's own batch job. There, any exit is unexpected.
         elif child.process.returncode or has_died or self._run.job:
             self._report(f"the pool on {names} has died, and is replaced. {self._log} ends with:\n{log_tail}", 0)
         else:

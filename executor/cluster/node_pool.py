@@ -50,13 +50,14 @@ def run_node_pool(run: Run, tag: str, id: str, cpus: int, hosts: str = "") -> No
     pass_on_options()
     sys.path[:] = path_after_setup(run.path)
     os.environ[LOG_FILE] = str(run.log_of(tag))
+    # Give the pool a private temporary directory, with a path that is short enough for sockets.
     default_temp = tempfile.gettempdir()
     directory = tempfile.tempdir = tempfile.mkdtemp(
         prefix="penstock-", dir=default_temp if len(default_temp) <= PATH_BYTES_MAX else "/tmp"
     )
 
     settings = run.settings
-    status = 1
+    status = 1  # The exit code, which stays 1 if the pool cannot start.
     # The positional arguments are the endpoint, no queues, no tasks module, and the number of ranks.
     config = PoolConfig(
         run.endpoint,
@@ -76,6 +77,7 @@ def run_node_pool(run: Run, tag: str, id: str, cpus: int, hosts: str = "") -> No
         cores=cpus,
     )
 
+    # Fork the workers before any thread starts. A pool on several hosts gets none here.
     fork_workers(0 if hosts else config.ranks, is_for_calls=True)
     if system.HAS_PRCTL:
         program_runner.adopt_orphans()
@@ -130,11 +132,14 @@ class _OrderFollower:
         has_reported_ready = False
         try:
             while True:
+                # Pause between two polls. Until the pool is ready, the pause ends as soon as it becomes ready.
                 time.sleep(POLL_INTERVAL_S) if has_reported_ready else self._is_ready.wait(POLL_INTERVAL_S)
                 if self._supervisor is not None and not has_reported_ready:
                     # A pool on one node reports that node's ranks, cores, GPUs and memory, the first four fields of
                     # `room`.
                     room = None if config.hosts else resources_of(config, os.environ).room(config.ranks)
+                    # Write the row for both the batch job and this pool. `put` returns a true value, so this happens
+                    # only once.
                     for name in {self._tag, self._id}:
                         has_reported_ready = bool(table.put(f"ready/{name}", room and [*room[:4]]))
 

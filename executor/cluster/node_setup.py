@@ -34,6 +34,7 @@ _READS: Final = re.compile(r"(?:os\.)?(?:environ\[|environ\.get\(|getenv\()'(\w+
 def digest_of_setup(setup: str) -> str:
     """Return the digest of some shell commands, of the files that they `source`, and of the variables that they use."""
     full_text = "\n".join(_expand_sourced(setup, dict(os.environ), set()))
+    # Take the variables that `setup` itself uses, but from the sourced files only those in their `export` lines.
     # Files such as a virtual environment's `activate` also test many variables that do not matter.
     used_names = re.findall(r"\$\{?(\w+)", "\n".join([setup, *re.findall(r"(?m)^export \w+=.*", full_text)]))
     # Leave out variables that differ in every session, and search paths that `setup` only extends.
@@ -74,12 +75,15 @@ def _expand_sourced(text: str, variables: dict[str, str], seen: set[str]) -> Ite
     Files are followed recursively. The commands' assignments are added to `variables`, and the visited files to `seen`.
     """
     yield text
-    inherited = dict.fromkeys(_EXTENDED.findall(text), "")  # Search paths differ between shells.
+    # Expand the search paths that the text extends as if they were empty, because they differ between shells.
+    blank_search_paths = dict.fromkeys(_EXTENDED.findall(text), "")
+    # Besides `source`, the text may read files with `$(cat FILE)` or in a loop over a pattern.
     files = [*_INSERTED.findall(text), *(pattern for _, pattern in _LOOP.findall(text))]
     # Each step has either a file to read, or the name and the value of an assignment.
     for file, name, value in [*_STEP.findall(text), *((pattern, "", "") for pattern in files)]:
-        expanded = _expand_word(file or value, variables | inherited)
+        expanded = _expand_word(file or value, variables | blank_search_paths)
         if name:
+            # Record the assignment, with a limited length. If its paths go through symbolic links, yield their targets.
             variables[name] = expanded[:4096]
             for path in (entry for entry in expanded.split(os.pathsep) if "/" in entry and "\0" not in entry):
                 if (target := os.path.realpath(path)) != os.path.abspath(path):

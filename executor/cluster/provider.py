@@ -148,9 +148,11 @@ class Reporter:
                 True,
                 self.nodes._replace(room=Room(*room)._replace(time_ms=known_room.time_ms)),
             )
+            # Every event includes `self.nodes`, so an empty event passes on the new description.
             self._send()
 
         ready = [kind for kind in self._client.demand(FUNCTIONS_QUEUE) if kind.ready]
+        # `select_fitting_kinds` drops the calls that do not fit. Report these at most once a second.
         if len(select_fitting_kinds(ready, self.nodes)) < len(ready) and time.monotonic() > self._refused_s + 1:
             self._refused_s = time.monotonic()
             self._send()  # The program fails the calls that do not fit.
@@ -193,10 +195,13 @@ class Allocations:
             for pool in self._client.pools():
                 pools.setdefault(pool.name.removeprefix(f"{NAME}/"), []).append(pool)
 
+        # Find out what has happened to the allocations and their calls.
         seen = Observation(now_ms, self._poll_manager(pools, now_ms), pools, demand)
         self._update_allocations(seen)
         self._learned = with_running(self._learned, seen)
 
+        # Plan with the resources that a node really has. `sizes` are the allocations to submit, whereas `blocking` and
+        # `spare` are pending ones that are in the way or not needed.
         ranks, cores, gpus, memory_bytes, _ = nodes.room
         settings = replace(self._run.settings, ranks=ranks, cpus=cores, gpus=gpus or 0, memory_bytes=memory_bytes)
         sizes, blocking, spare = plan_allocations(settings, nodes, self._learned, self.alive, seen)
@@ -213,6 +218,7 @@ class Allocations:
         ages = self._update_ages([*finished_counts.items(), *spare, *["calls"] * is_waiting], now_ms)
         idle_ms = {tag: ages[tag, done] for tag, done in finished_counts.items()}
 
+        # Carry out the plan. Nothing is submitted while the batch system cannot list its jobs.
         unused = select_releasable(settings, nodes, self.alive, idle_ms, ages.get("calls", 0), demand)
         self._cancel([*blocking, *(allocation for allocation in spare if ages[allocation] >= SPARE_MS), *unused])
         if not self._listing_error:
@@ -248,6 +254,7 @@ class Allocations:
             self._state = state
             self._changed_ms = now_ms
 
+        # Pause for a quarter of the time since the last change, within the two limits.
         pause_ms = min(LIST_MAX_MS, max(LIST_MIN_MS, (now_ms - self._changed_ms) // 4))
         if not self.alive or now_ms < self._listed_ms + pause_ms:
             return None
@@ -283,6 +290,7 @@ class Allocations:
         for old, new in zip(previous, [*self.alive], strict=True):
             if new.reason and not old.reason:
                 self._report_end(new, seen.now_ms)
+                # The list is empty if the allocation has already ended.
                 self._cancel([new] * new.is_alive)
         self.alive = [allocation for allocation in self.alive if allocation.is_alive]
 
@@ -294,11 +302,13 @@ class Allocations:
             # If the job appears after all, it is cancelled at the end.
             if seen.now_ms - allocation.made_ms > UNLISTED_MS:
                 self.alive.remove(allocation)
-                # Moving the time back by PAUSE_MS lets the first retry start at once.
+                # Moving the time back by PAUSE_MS lets the first retry start at once. There is no hint, and the True is
+                # `is_submission`.
                 self._on_failure(
                     allocation.nodes, self._timeout_error, "", seen.now_ms - PAUSE_MS, True, is_temporary=True
                 )
 
+        # Slurm gives this reason for a job that may be larger than its partition. Check each such job once.
         maybe_too_wide = [
             candidate
             for candidate in self.alive
@@ -334,6 +344,8 @@ class Allocations:
 
         if reason == REFUSED:
             self._on_failure(allocation.nodes, f"{job} can never start: {allocation.note}", "", now_ms)
+        # If a pool has started, only an unexpected end is mentioned. For a cancelled job, the log is added only if it
+        # mentions memory.
         elif allocation.was_ready or self._reporter.has_started(allocation.tag):
             if reason in (FAILED, FAILED_START, NODE_LOST, PREEMPTED, CANCELLED):
                 message = f"{job} has ended ({reason.replace('_', ' ')}), and its unfinished calls start again"
@@ -374,6 +386,7 @@ class Allocations:
                 self._reporter.send_note(text + "; trying again" * is_temporary)
             return
 
+        # Give up, and start counting anew for later calls, which may submit again after QUIET_MS.
         self._failures[size], self._next_ms[size] = 0, time.time_ns() // 1_000_000 + QUIET_MS
         # If the default size has failed, all calls fail. Otherwise only those fail that need this many nodes.
         self._reporter.send_error(text.strip(), hint, 1 if size == self._run.settings.nodes else size)
@@ -430,8 +443,10 @@ class Allocations:
             return
 
         nodes_text = "a node" if width == 1 else f"{width} nodes"
+        # Name the allocation that is closest to working. A pending one is named only if its state has just been listed.
         pending = next((allocation for allocation in candidates if allocation.state == WAITING and is_fresh), None)
         if starting := next((allocation for allocation in candidates if allocation.state == STARTING), None):
+            # A pool normally needs some seconds to start, so allow it more time before saying anything.
             if now_ms - starting.started_ms < 5 * QUIET_MS:
                 return
             text = f"waiting for the pool of job {starting.job} to start; its log is {self._run.log_of(starting.tag)}"

@@ -72,30 +72,33 @@ class Run:
         enclosing = [
             name for name, manager in MANAGERS.items() if os.environ.get(manager.JOB) and manager_name in (None, name)
         ]
+        # Prefer the batch system of the enclosing job, then the one that the user has named, then one that is
+        # installed. If there is none, the name stays None.
         with suppress(InvalidArgument):
             manager_name = enclosing[0] if enclosing else manager_name or detect_manager()
 
-        # Inside a batch job, and without a batch system, only the settings that apply everywhere can be wrong.
+        # Create preliminary settings, which checks them. Inside a batch job, and without a batch system, only the
+        # settings that apply everywhere can be wrong, so no manager is given then.
         settings = Allocator(**fields, manager=manager_name if manager_name and not enclosing else "")
         if manager_name is None:
             return None
 
         check_options(MANAGERS[manager_name], settings.options)
-        job = os.environ.get(MANAGERS[manager_name].JOB, "")
+        job_id = os.environ.get(MANAGERS[manager_name].JOB, "")
         if settings.setup:
             os.environ[SETUP] = digest_of_setup(settings.setup)
-            if job:
+            if job_id:
                 run_setup(settings.setup, request["path"])
 
         # Build the final settings. By default, a node has one rank for each GPU.
         gpus = settings.gpus
-        if job:
+        if job_id:
             gpus = _count_gpus_per_node(
                 MANAGERS[manager_name].list_job_nodes(run_program, os.environ) if manager_name == "slurm" else []
             )
-        fields |= {"cpus": 1} if job else {}
+        fields |= {"cpus": 1} if job_id else {}
         settings = Allocator(**fields | {"ranks": settings.ranks or gpus or None}, manager=manager_name)
-        run = cls(directory, settings, job, request["path"], request["jobs_per_process"], address)
+        run = cls(directory, settings, job_id, request["path"], request["jobs_per_process"], address)
         _ = run.listen  # This raises InvalidArgument if the address is invalid.
         return run
 
@@ -156,6 +159,7 @@ class Run:
         cpus = min(node.cpus for node in job_nodes)
         ranks = settings.ranks or cpus
         is_on_node = "SLURMD_NODENAME" in os.environ or settings.manager == "pbs"
+        # Round the GPUs down to a number that can be divided evenly among the ranks.
         gpus = _count_gpus_per_node(job_nodes) // ranks * ranks
         room = Room(ranks, cpus, *((gpus, memory_of(os.environ)) if is_on_node else ()))
         # The arguments after `room` are the number of nodes, `is_in_job`, and the total number of ranks.

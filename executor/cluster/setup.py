@@ -115,13 +115,17 @@ def _find_used_files(setup: str, old_environment: Mapping[str, str]) -> Iterator
 
     Each item is a kind of use and a path: READ for a file, LINK for a link, or LISTED for a directory with a pattern.
     """
+    # `trace_sourced_files` has put a line into this variable for each script: its working directory, a tab, and its
+    # name.
     paths = (os.path.join(*line.split("\t")) for line in os.environ.pop(_SOURCED, "").splitlines())
     # The scripts of the system may differ between nodes.
     scripts = [path for path in paths if os.path.isfile(path) and is_data(path, os.getcwd())]
     yield from ((READ, path) for path in scripts)
 
-    # Both Lmod and Environment Modules set these variables.
+    # Both Lmod and Environment Modules list the names and the files of the loaded modules in these variables.
     names, files = (os.environ.get(variable, "").split(":") for variable in ("LOADEDMODULES", "_LMFILES_"))
+    # Collect all words of `setup`, of its scripts, and of the lines in which module files load other modules.
+    # `read_metadata_file` returns the text of a file.
     load_commands = re.findall(
         r"\b(?:load|add|depends.on|prereq)\b.*", "\n".join(read_metadata_file("", path) for path in files)
     )
@@ -138,6 +142,8 @@ def _find_used_files(setup: str, old_environment: Mapping[str, str]) -> Iterator
         if is_default or name in mentioned_names or file not in ["", *old_environment.get("_LMFILES_", "").split(":")]:
             included = re.findall(r"""\b(?:source|dofile)\b[^/\n]*[\s"'](/[^\s"']+)""", read_metadata_file("", file))
             yield from ((READ, path) for path in [file, *included])
+        # The default version depends on the versions in the directory, on its link `default`, and on its settings
+        # files.
         if is_default:
             directory = os.path.dirname(file)
             yield from ((LISTED, f"{directory}\0*"), (LINK, f"{directory}/default"))
@@ -156,6 +162,7 @@ def _find_conflicts(added: list[str], path: list[str]) -> Iterator[str]:
             yield f"`setup` selects {python}, but calls run on the script's {sys.executable}, with its libraries"
             break
 
+    # Find the modules in the added directories that the program would import from another file.
     names = (module.name for module in pkgutil.iter_modules(added))
     if duplicates := sorted(name for name in names if _file_of(name, path) not in (None, _file_of(name, added))):
         names_text = ", ".join(duplicates[:5]) + " and more" * (len(duplicates) > 5)

@@ -158,6 +158,8 @@ class Call(Sample):
 
     def get_original_result(self, future: Future[Any]) -> Any:
         """Return the result as the call has returned it, or warn if only the copy that the program has read is left."""
+        # Once the program has read the result, it may have changed it, so decode the stored outcome again if it was
+        # kept.
         if self._original is not None and self.is_read:
             with suppress(PenstockError):  # A large result may have been deleted.
                 return self.reader.loader.value_of(self._original, self.is_pickled, self.classes)
@@ -178,12 +180,14 @@ class Call(Sample):
         if self.ended is not None:
             self.ended[outcome.status] += 1
 
-        # If the call depends on other calls, `first_error` is the first of them that did not succeed. `refusals` has
-        # the errors of the calls that were cancelled for lack of nodes.
+        # `first_error` describes the first of this call's inputs that did not succeed, if there is one.
         first_error = first_error_of(outcome) if self.has_inputs else None
+        # If the executor has itself cancelled this job's input, for example for lack of nodes, raise the reason for
+        # that.
         if (refusals := self.reader.refusals) and (cause := first_error_of(outcome)) and cause.id in refusals:
             self.fail(refusals[cause.id])
             return
+        # The future is cancelled if its own job, or one of its inputs, was cancelled on request.
         is_cancelled = outcome.status == JobStatus.CANCELLED and outcome.reason == CANCELLED
         if is_cancelled or (first_error is not None and first_error.reason == CANCELLED):
             self.end_cancelled()
@@ -191,6 +195,7 @@ class Call(Sample):
 
         if self.unpack is not None:
             set_unpacker(outcome, self.unpack)
+        # Keep the outcome in case the future becomes an argument later, if it is one already or the outcome is small.
         if not self.is_of_map and (self.is_input or len(outcome.data or b"") < COPIED_BYTES):
             self._original = outcome
 
@@ -202,6 +207,7 @@ class Call(Sample):
             if error is None:
                 value = (loader.defer_loading if self.is_input else loader.value_of)(outcome, is_pickled, self.classes)
             elif first_error is not None and first_error.status == JobStatus.DEAD:
+                # The input's exception may be unpickled only if it comes from the same queue.
                 error = loader.exception_of_stage(
                     first_error, is_pickled and first_error.id.startswith(f"{outcome.queue}/")
                 )

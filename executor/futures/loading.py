@@ -146,11 +146,13 @@ class ResultLoader:
             return _unpickle(classes, load_result, outcome.value) if pickled else outcome.value
 
         stub = outcome.data
+        # Work on a copy, because the stub is replaced with the downloaded data.
         outcome = copy(outcome)
         if not pickled:
             outcome.data = self._download(partial(read_inline, self._queue, outcome.offset, stub))
             return outcome.value
 
+        # A large pickle is read as a file, after the same check of the code's version that reading a small value makes.
         warn_of_other_code(outcome)
         files = files_of(self._connection)
         with open_pickle(self._download, files, self._queue, outcome.offset, stub, classes is not None) as file:

@@ -220,6 +220,7 @@ class FutureReader:
         call.unpack = unpack
         # `has_inputs` means that the call takes the results of other calls. That is assumed if its job is unknown.
         call.has_inputs = job is None or FROM_PARENTS in (job.header or ())
+        # `call.header` is None if the job is unknown.
         call.header = job and job.header
         self._sent.append(call)
         if begun is not None:
@@ -444,6 +445,8 @@ class FutureReader:
             except PenstockError as error:
                 call.fail(error)
                 continue
+            # Stop at the first job of a new queue. It and all later calls are taken out of `sent`, so they stay in
+            # `_sent`.
             if call.incarnation != self._ref.incarnation:
                 del sent[index:]
                 break
@@ -452,6 +455,7 @@ class FutureReader:
         # If the term has ever changed, a restore may have lost jobs. Check the calls that were sent in an earlier term.
         if (terms := self.connection.session.terms).count:
             self._fail_lost()
+            # `_count_terms` returns how many changes of the term the client had seen when it sent a call.
             for term_count in {_count_terms(call, terms.count) for _, call in stored} - {terms.count}:
                 same_term = [(offset, call) for offset, call in stored if _count_terms(call, terms.count) == term_count]
                 lost = self._fail_if_lost(term_count, same_term)
@@ -482,7 +486,8 @@ class FutureReader:
         from ...client.jobs.restores import find_lost, make_error  # imported here because few programs need it
 
         term = self.connection.session.terms.find_next(term_count)
-        # The index of a job that a call has adopted is only an upper bound.
+        # `find_lost` needs the log index at which each job was stored. For an adopted job, only an upper bound is
+        # known, so it gets 0.
         indexes = {
             offset: 0 if isinstance(call.receipt, KnownJob) else call.receipt.log_index for offset, call in calls
         }
@@ -502,10 +507,12 @@ class FutureReader:
 
         If nothing arrives for a while, check whether any pool can run the calls.
         """
+        # Read outcomes for up to WAIT_MS. With `may_filter`, the broker may send outcomes without their results.
         may_filter = not self._is_patient and self.connection.session.revision >= FILTER_REVISION
         outcomes = self._run(self._ref.tie(stream.read_own(WAIT_MS, self._admit_and_list_offsets, may_filter)))
         self._fail_lost()
 
+        # Count the reads that return nothing, and check the pools at certain counts.
         self._idle_reads = 0 if outcomes else self._idle_reads + 1
         if self._idle_reads % VERSION_CHECK_READS == 1:
             self._fail_for_other_python()
@@ -523,6 +530,8 @@ class FutureReader:
         for outcome in outcomes or self._run(
             self._ref.tie(find_ended_without_outcome(self.queue, list(self._waiting)))
         ):
+            # Take the call out of `_waiting`. Its result is spent only if it is streamed or nothing else can read the
+            # queue, and if no later call needs it.
             with self._changed:
                 call = self._waiting.pop(outcome.offset, None)
                 is_spent = call is not None and (call.is_streamed or self.spent.takes_all)
@@ -598,6 +607,7 @@ class FutureReader:
 
         infos = self._run(self._ref.tie(fetch_statuses(self.queue, errors))) if errors else ()
         queued = {info.offset for info in infos if info.status == JobStatus.QUEUED}
+        # Fail only the calls that are still queued, and remember why, for the calls that depend on them.
         for offset, call in calls:  # The futures come first, because the reader thread would mark them as cancelled.
             if offset in queued:
                 self.refusals[f"{self.queue}/{offset}"] = errors[offset]

@@ -85,6 +85,7 @@ class LocalBroker:
             "cluster": None if is_in_a_call() else cluster,
         }  # fmt: skip
 
+        # Start the child process. If it fails before it has replied, close everything again.
         with ExitStack() as stack:
             self._pipe = pipe = stack.enter_context(open(reply_reader, "rb"))
             # The settings are not an argument, because all users can read those, and `setup` may hold a secret.
@@ -102,6 +103,7 @@ class LocalBroker:
                 for descriptor in (reply_writer, *locks):
                     os.close(descriptor)
             atexit.register(self.close)
+            # Do other work while the child starts, and then wait for its reply, which is one line of JSON.
             try:
                 self._witness = _start_witness()
                 meanwhile()
@@ -134,6 +136,7 @@ class LocalBroker:
             return
 
         # Outside a batch job, the executor submits allocations. `_initial_nodes` then describes one of them.
+        # The workers run on other nodes, so they cannot write to this process's streams.
         self.prints, nodes = False, self._update_nodes(node_fields)
         self._initial_nodes = nodes if nodes.is_in_job else nodes._replace(most=cluster.get("nodes", 1))
         if nodes.is_in_job and (text := describe_current_job(nodes, cluster)):
@@ -181,27 +184,33 @@ class LocalBroker:
         return spec
 
     def with_all_ranks(self, spec: JobSpec) -> JobSpec:
-        """Give a collective task with `ranks="all"` a number, so that it spans nodes and that number counts for reuse.
+        """Return the spec of an MPI task that asks for all ranks, with the actual number of ranks filled in.
 
-        Raises InvalidArgument if the size of the nodes is unknown.
+        The number lets a call span nodes, and counts for reuse. Other specs are returned unchanged. Raises
+        InvalidArgument if the size of the nodes is unknown.
         """
-        if not spec.uses_mpi or spec.options.get("ranks") or spec.headers.get(AS_TASK):  # The header marks batch tasks.
+        # An MPI task without a number of ranks has `ranks="all"`. Batch tasks, which have the header AS_TASK, keep
+        # that.
+        if not spec.uses_mpi or spec.options.get("ranks") or spec.headers.get(AS_TASK):
             return spec
 
+        # Without a cluster, this machine counts as a batch job (`is_in_job` is True) with one node.
         nodes = self._initial_nodes or Nodes(Room(*self._room), 1, True)
-        if not (ranks := nodes.room.ranks):
+        if not (ranks_per_node := nodes.room.ranks):
             hint = "give Executor.cluster cpus and nodes, or write executor.options(ranks=8)"
             raise InvalidArgument(f'{spec} has ranks="all", but the size of the nodes is not known in advance', hint)
 
         # A share is one worker's part of a node. An MPI rank that needs more cores, GPUs or memory takes several.
-        shares_per_rank = ranks_for(needs_in(spec.header())[0], ranks, nodes.room)
+        shares_per_rank = ranks_for(needs_in(spec.header())[0], ranks_per_node, nodes.room)
+        # `nodes.ranks` is the total on all nodes, or 0 if that is unknown. Otherwise multiply by the number of nodes,
+        # `most`.
         if nodes.ranks and shares_per_rank == 1:
-            count = nodes.ranks
+            total_ranks = nodes.ranks
         else:
-            count = max(1, ranks // shares_per_rank) * nodes.most
+            total_ranks = max(1, ranks_per_node // shares_per_rank) * nodes.most
         if not nodes.is_in_job:
-            warn_once(f'ranks="all" means the {count} ranks of one allocation: for more, raise nodes or cpus')
-        return spec._replace(options={**spec.options, "ranks": count})
+            warn_once(f'ranks="all" means the {total_ranks} ranks of one allocation: for more, raise nodes or cpus')
+        return spec._replace(options={**spec.options, "ranks": total_ranks})
 
     def watch(self, on_lost: Callable[[], object], on_refusal: Callable[[ErrorOf], object]) -> None:
         """Follow the helper process in another thread.

@@ -78,6 +78,7 @@ class ChangedFiles:
         A large file is judged by its size and times alone.
         """
         stamp, _ = state  # A stamp has a file's size, modification time, change time and inode.
+        # A missing or small file is cheap to check exactly.
         if stamp is None or stamp[0] < inputs.SMALL_BYTES:
             return inputs.is_unchanged(kind, name, state)
 
@@ -85,7 +86,8 @@ class ChangedFiles:
         status = inputs.status_of(name)
         if status is None or status.st_size != size:
             return False
-        # The record is from the run that computed the result. A run that has reused it has compared the contents.
+        # If the modification time differs but the file has not changed since the run started, the run has itself
+        # compared the contents before it reused the result.
         return status.st_mtime_ns == modified_ns or status.st_ctime < self._started_s
 
 

@@ -27,6 +27,7 @@ class RecordedRun:
 def read_runs(connection: Connection, queue: str) -> list[RecordedRun]:
     """Return the recorded runs, starting with the oldest. Each has its calls in the order of its program."""
     runs: list[RecordedRun] = []
+    # A run is stored as several consecutive rows, each with some of its calls. Merge them.
     for row in scan_record(connection, queue):
         fields = row.value
         run = Run(*fields["run"])

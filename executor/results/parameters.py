@@ -29,6 +29,7 @@ class RecordedParameters:
     def __init__(
         self, calls: Sequence[RecordedCall], all_calls: Sequence[RecordedCall], list_unrecorded: Callable[[int], Cells]
     ) -> None:
+        """Index the calls that are parents of other calls, and collect the revealed baselines of each function."""
         self._list_unrecorded = list_unrecorded
         # A parent is a call whose future is an argument of another call. `call.parents` has (first offset, count)
         # spans.

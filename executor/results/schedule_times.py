@@ -44,6 +44,8 @@ def match_rows(schedule: ScheduleInfo, row_times_ms: Collection[int]) -> dict[in
         return {row_ms: row_ms for row_ms in row_times_ms}
 
     timing = make_timing(schedule, row_times_ms)
+    # The due times from `end_ms` on are in the future. A paused schedule has no next time, so its last row is the
+    # limit.
     end_ms = schedule.next_ms or max(row_times_ms, default=0) + 1
     matches: dict[int, int] = {}
     for row_ms in row_times_ms:

@@ -77,6 +77,7 @@ def _choose_table(client: Client, study: Path, is_running: bool, selection: Sele
     """Return the table of a study's calls or of its commands. A directory rarely has both."""
     # `queue.next` is the next offset, so it is 0 if the queue has never had a job.
     queues = {queue.name for queue in client.list_queues() if queue.next} & {FUNCTIONS_QUEUE, COMMANDS_QUEUE}
+    # Show the commands if the study has nothing else, or if the user has asked for them in place of a function.
     is_for_commands = COMMANDS_QUEUE in queues and (len(queues) == 1 or selection.function == COMMANDS_QUEUE)
     queue = COMMANDS_QUEUE if is_for_commands else FUNCTIONS_QUEUE
     if not queues:
@@ -142,6 +143,7 @@ class _TableMaker:
         Also add warnings to the table, and add the results of earlier runs if the user has asked for them.
         """
         recorded = self._choose_run(runs)
+        # Drop the calls that were replaced. Parameters may come from any call, so select by function only afterwards.
         self._jobs.fetch_states(call.offset for call in recorded.calls)
         calls = select_current_calls(recorded, self._jobs.list_succeeded())
         parameters = RecordedParameters(calls, recorded.calls, self._jobs.list_parameters)
@@ -153,6 +155,7 @@ class _TableMaker:
             self._table.changed_files.check_sources(recorded.contexts[number].files)
 
         points = self._make_points(calls, parameters, recorded)
+        # Warn if the parameter columns cannot tell two different calls apart.
         if (lookalike := _find_lookalike(calls, points)) is not None:
             advice = "pass a name or a number as well"
             if not recorded.run.is_script:
@@ -218,6 +221,7 @@ class _TableMaker:
         numbers: dict[str, dict[str, int]] = defaultdict(dict)  # function -> variant -> number
         first_variants: dict[tuple[str, int], str] = {}  # by function and settings
         changed_functions = set()
+        # Many calls share one `Version` object, so look at each object only once.
         distinct_versions = {id(call.version): call.version for call in calls}
         for version in distinct_versions.values():
             variants = numbers[version.function]
@@ -240,6 +244,7 @@ class _TableMaker:
 
     def _warn_of_earlier_results(self, runs: list[RecordedRun], recorded: RecordedRun, points: list[Point]) -> None:
         """Add a warning if the study has results of the selected function that are not among the table's `points`."""
+        # A job stores only the last part of its function's name, as its task.
         task = None
         if self._selection.function is not None and self._queue == FUNCTIONS_QUEUE:
             task = _get_last_name(self._selection.function)
@@ -247,6 +252,7 @@ class _TableMaker:
         # The newest calls of a running program may not be in its record yet, so the search leaves out its jobs.
         until = recorded.run.started_s if self._is_running else None
         stored_offsets = {*offsets_of(self._client.jobs(self._queue, status="done", task=task, until=until))}
+        # Add the results that this run has asked for, and count those that have no row.
         requested_offsets = {call.offset for call in recorded.calls if self._is_selected(call.version.function)}
         stored_offsets |= requested_offsets & self._jobs.list_succeeded()
         omitted_count = len(stored_offsets - {point.offset for point in points})

@@ -98,6 +98,7 @@ class StudyJobs:
         """Return what a table needs of a job: its function, its arguments, and whether its result is pickled."""
         task = fields.get("task") or ""
         if task == COMMAND:
+            # A command has all its arguments, no pickled result, and no version of the code.
             return _Job(COMMANDS_QUEUE, list_arguments(fields), True, False, None)
 
         function = ""
@@ -106,10 +107,12 @@ class StudyJobs:
         # The field `called` describes an executor's call. Jobs from early releases lack it.
         if fields.get("called"):
             function, arguments, has_all_arguments = unpack_called(*fields["called"])
+            # `setdefault` returns the first equal string, so that all jobs share it.
             function = self._names.setdefault(function, function)
             arguments = {self._names.setdefault(name, name): value for name, value in arguments.items()}
 
         body = value_of(fields.get("body"))
+        # If the body is not available as a dictionary, the task's name shows whether the call was pickled.
         is_pickled = body.get("pickled_results") if isinstance(body, dict) else task.startswith((CALL, PICKLED))
         return _Job(function, arguments, has_all_arguments, bool(is_pickled), fields.get("code"))
 

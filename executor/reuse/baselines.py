@@ -44,6 +44,7 @@ class Baselines:
             return None, None
 
         # A column also varies if its value differs from the baseline. The types are compared because 1 equals 1.0.
+        # If the implied cells are the same as in the previous call, its concealed form is used again.
         latest_implied, latest_types, concealed = self._latest
         types = [*map(type, implied.values())]
         if implied != latest_implied or types != latest_types:
@@ -51,6 +52,7 @@ class Baselines:
             varying |= {column for column, cell in concealed.items() if cell is not AT_BASELINE}
             self._latest = implied, types, concealed
 
+        # Reveal, once, the baseline of each column that varies or that some call passes as an argument.
         newly_revealed = {column for column in (varying | self._passed) - self._revealed if column in self._values}
         self._revealed |= newly_revealed
         return concealed or None, {column: self._values[column] for column in newly_revealed} or None

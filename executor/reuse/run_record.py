@@ -138,6 +138,7 @@ class RunRecord:
         self._timer: threading.Timer | None = None  # It calls `flush` while there are unwritten calls.
         self._has_rows = False  # whether this object has written any row
 
+        # Read the key, the run and the function of each row. The rows are in order, so the last is from the latest run.
         headers = [(row.key, Run(*row.value["run"]), row.value["function"]) for row in scan_record(connection, queue)]
         latest_run = headers[-1][1] if headers else None
         self._run = _choose_run(study, latest_run)
@@ -145,6 +146,7 @@ class RunRecord:
         if self._run.is_script:
             self._baselines = _baselines_of_scripts.setdefault(self._run, self._baselines)
 
+        # A function's rows from earlier runs are replaced once this run calls it, so remember their keys.
         self._keys_of_earlier_runs: dict[str, list[str]] = defaultdict(list)  # by function
         for key, run, function in headers:
             if run.number != self._run.number:
@@ -215,6 +217,7 @@ class RunRecord:
         with self._write_lock:
             was_open = self in _open_records
             _open_records.discard(self)
+            # Write the closing row only once, and only if the record is complete and not empty.
             if not (was_open and self.flush() and self._has_rows):
                 return
             try:
@@ -259,6 +262,7 @@ def _pack_calls(calls: Sequence[RecordedCall]) -> Iterator[dict[str, Any]]:
     # their indexes in place of its fields 3 (`version`) and 4 (`implied`).
     versions = {id(call.version): call.version for call in calls}
     implied = {id(call.implied): call.implied for call in calls}
+    # Map the id of each shared object to its position in its own list.
     indexes = {identity: index for shared in (versions, implied) for index, identity in enumerate(shared)}
     fields = {
         "versions": [[*version] for version in versions.values()],

@@ -34,6 +34,7 @@ class Samples:
         series = self._series.get(id)
         # Start a new series, unless the current one has unread results (`count`) or belongs to the same `map`.
         if series is None or not (series.count or series.group is group):
+            # The last argument says whether this program has made such a call before.
             series = self._series[id] = Unread(group, get_ident(), hash(id) in self._seen)
             self._seen.add(hash(id))
 
@@ -41,7 +42,8 @@ class Samples:
         number = series.length
         series.count += 1
         series.length += 1  # the number of all its calls, whether read or not
-        return job_id(id.encode(), b"sample %d" % number) if number else id, series
+        sample_id = job_id(id.encode(), b"sample %d" % number) if number else id
+        return sample_id, series
 
     def report_repetition(self, name: str) -> None:
         """Tell the user once that a call has taken the result of an equal call of this program."""

@@ -80,6 +80,7 @@ class RunDescriber:
             function = function.func
 
         name = get_qualified_name(function)
+        # Without a fingerprint, the hash of the code object has to tell the variants apart.
         if parts is None:
             parts = {"the code": str(hash(getattr(function, "__code__", None))).encode()}
         classes = _list_reached_classes()
@@ -95,6 +96,8 @@ class RunDescriber:
 
         # The arguments of a partial have columns of their own, so they do not make another variant.
         parts_of_code = {part: digest for part, digest in parts.items() if not part.endswith("of the partial")}
+        # The variant is a short digest of the code. A lambda or a local function, which has "<" in its name, may share
+        # that name with others, so a later one does not count as its redefinition.
         version = Version(
             name,
             digest_of_parts(parts_of_code).hex()[:12],
@@ -136,6 +139,7 @@ class RunDescriber:
             argument_cells, argument_implied = described.bound[name] if is_bound else list_cells({name: value})
             cells |= argument_cells
             if type(value) not in SCALARS:
+                # `implied` may be shared with other calls, so it is not changed in place.
                 implied = implied | argument_implied
                 columns[name, type(value).__name__] = frozenset(argument_implied)
 
