@@ -74,7 +74,10 @@ def may_wait(cluster: ClusterInfo, member: MemberInfo) -> bool:
 
 
 def find_cluster_alerts(cluster: ClusterInfo) -> list[Alert]:
-    """Return alerts for a missing primary, for nodes that are down or low on disk space, and for a fragile majority."""
+    """Return alerts for a missing primary, for nodes that are down or low on disk space, and for a fragile majority.
+
+    A node that has not started yet gets only a warning (`is_bad` is False). All other alerts are serious.
+    """
     alerts = []
     command = "penstock node list"
     if cluster.primary is None:
@@ -102,7 +105,8 @@ def describe_risk(cluster: ClusterInfo) -> str:
     A single node that was never part of a replicated broker gets no warning.
     """
     voters = [member for member in cluster.members if member.voter]
-    is_single = len(cluster.members) == 1 and cluster.members[0].listen is None
+    is_single = len(cluster.members) == 1 and cluster.members[0].listen is None  # It listens for no other nodes.
+    # `spare` is the number of nodes that can still be lost without losing the majority.
     if cluster.primary is None or is_single or cluster.majority.spare > 0:
         return ""
 
@@ -113,7 +117,8 @@ def describe_risk(cluster: ClusterInfo) -> str:
     else:
         reason = f"only {_format_nodes(voters)} {'has' if len(voters) == 1 else 'have'} a vote"
 
-    # Suggest a remedy. A learner is a node that copies the log, but has no vote yet. "One" means a vote.
+    # Suggest a remedy. A learner is a node that copies the log, but has no vote yet. In the texts below, "get one"
+    # means "get a vote", because they follow the reason.
     learners = [member for member in cluster.members if not member.voter]
     silent = [member for member in learners if not cluster.answers(member)]
     if any(may_wait(cluster, member) for member in silent):
@@ -138,9 +143,10 @@ def _format_nodes(members: Sequence[MemberInfo]) -> str:
 
 
 def find_queue_alerts(rows: Iterable[QueueCounts], stuck: Container[str] = ()) -> list[Alert]:
-    """Return alerts for queues and topics. Alerts about dead jobs come first, and then the longest waits.
+    """Return alerts for the queues and topics that have dead jobs, or whose ready messages are late or paused.
 
-    `stuck` names those that get an alert whatever their counts are. `add_cause` adds the reason.
+    Alerts about dead jobs come first, and then the longest waits. `stuck` names further queues and topics, which get an
+    alert whatever their counts are. The alerts give only the counts; `add_cause` can add the reason.
     """
     troubled = [
         counts

@@ -145,7 +145,9 @@ class AsyncClient(
         wait: Duration | None = None,
         trim: bool = False,
     ) -> int:
-        # Apply each batch of messages to one transaction, and commit it together with their acks.
+        # Call `function` for each message of a batch, with one transaction for the whole batch. Then commit that
+        # transaction together with the acks of the messages. Return the number of messages that were applied.
+        # The group's consumer receives the batches. `Folding` keeps the current batch and its transaction.
         consumer = await self._run(self._open_consumer(topic, group, start))
         folding = Folding(self._connection, consumer, AsyncFoldTransaction, wait, trim)
         try:

@@ -26,15 +26,15 @@ class AuditReading:
         limit: int | None = None,
         key: str | None = None,
     ) -> None:
+        """Prepare to read the records that match all given filters, or only the newest `limit` of them."""
         self.over = False
         # The arguments of the "audit" request that select records.
         self._filters: dict[str, Any] = {} if user is None else {"user": user}
         self._filters |= {} if key is None else {"key": key}
         self._filters |= {} if ops is None else {"ops": check_list(ops, "ops", "operations")}
         self._since = {} if since is None else {"since_ms": past_ms(since, "since")}
-        self._limit = (
-            None if limit is None else check_count(limit, "limit")
-        )  # Read only this many of the newest records.
+        # If this is not None, read only this many of the newest records.
+        self._limit = None if limit is None else check_count(limit, "limit")
         # the numbers of the first record, of the next record to read, and of the last record plus one
         self.first = self._next = self._end = 0
         self.newest = ""  # the hash of the newest record

@@ -155,6 +155,7 @@ def connect_async(
         connection.tracing = traces
         try:
             await connection.run(connection.reach())
+            # Save newly learned nodes with the stored login, and schedule the login's renewal.
             remember(connection)
         except BaseException:
             await connection.close()

@@ -25,10 +25,12 @@ def print_if_hidden(logger: logging.Logger, level: int, message: str) -> None:
 
     Do nothing if the program has configured the "penstock" logger, or has disabled logging for this level.
     """
+    # `log` is the "penstock" logger, whereas `logger` is the one that has logged the message.
     if log.level or log.handlers or log.filters or not log.propagate or logging.root.manager.disable >= level:
         return
 
-    # Without any handler, `logging` uses its handler of last resort.
+    # The user has seen the message if any handler other than a FileHandler or NullHandler has accepted it. Without any
+    # handler, `logging` uses its handler of last resort.
     handlers = [*logger.handlers, *logging.root.handlers] or [logging.lastResort or logging.NullHandler()]
     visible_handlers = (
         handler for handler in handlers if not isinstance(handler, logging.FileHandler | logging.NullHandler)

@@ -35,10 +35,12 @@ def warn_of_lost_zone(subject: str, zone_name: str) -> None:
     """Warn once for each subject, such as "an argument of tasks.remind", that its times lose their zone."""
     if len(_warned_subjects) >= SUBJECTS_MAX:
         return
+    # `setdefault` is atomic, so only the first call for a subject gets its own object back, even with several threads.
     claim = object()
-    if _warned_subjects.setdefault(subject, claim) is not claim:  # Only one of several threads gets its own claim.
+    if _warned_subjects.setdefault(subject, claim) is not claim:
         return
 
+    # Put the name in the example only if it looks like "Europe/Berlin", and not like the path of a file.
     is_known_name = "/" in zone_name and not zone_name.startswith("/")
     example = repr(zone_name) if is_known_name else "name"
     warn(

@@ -367,6 +367,7 @@ def translate_option(name: str, call: str, accepted: Collection[str]) -> str:
     spellings = {_normalize(option): option for option in accepted}
     guess = _normalize(name)
 
+    # Use the first row that lists this name, applies to this call, and recommends no option that the call lacks.
     for row in OPTIONS:
         if guess not in row.guesses.split() or (row.calls and call not in row.calls):
             continue
@@ -376,7 +377,8 @@ def translate_option(name: str, call: str, accepted: Collection[str]) -> str:
             return f"use {spellings[row.option]} instead" + (f", {row.advice}" if row.advice else "")
 
     # The option may exist with another spelling, such as `--max-dead` for `--max_dead`.
-    return f"use {spellings[guess]} instead" if spellings.get(guess, name) != name else ""
+    has_other_spelling = spellings.get(guess, name) != name
+    return f"use {spellings[guess]} instead" if has_other_spelling else ""
 
 
 def explain_option(name: str, call: str, accepted: Collection[str]) -> str:

@@ -48,7 +48,8 @@ def may_accept(outline: str, refusing_outline: str, names: Collection[str]) -> b
     """Return whether a task may accept arguments with these names, although another version has refused them.
 
     `outline` describes the task, and `refusing_outline` the version that refused. `names` is UNKNOWN_NAMES if the names
-    are not known. Extra items with the prefix BLAMED name the arguments whose values were refused.
+    are not known; then any other outline may accept them. Besides the names of all arguments, `names` may have extra
+    items with the prefix BLAMED, which name the arguments whose values were refused.
     """
     if tuple(names) == UNKNOWN_NAMES:
         return outline != refusing_outline
@@ -61,6 +62,7 @@ def may_accept(outline: str, refusing_outline: str, names: Collection[str]) -> b
     if not _accepts_names(refusing_outline, names):
         return True
     # Both versions know the names, so a value was refused. The task may accept it if that parameter has changed.
+    # If no argument is blamed, it can have been any of them.
     return any(_find_digest(outline, name) != _find_digest(refusing_outline, name) for name in blamed_names or names)
 
 

@@ -75,7 +75,10 @@ class Run(NamedTuple):
 
 
 def slice_runs(runs: Sequence[RunFields], first: int, end: int) -> tuple[RunFields, ...]:
-    """Return the records of the jobs [first, end). `runs` must be sorted, and must not overlap."""
+    """Return the records of the jobs [first, end), cutting down any record that reaches beyond that range.
+
+    `runs` must be sorted, and must not overlap.
+    """
     records: list[RunFields] = []
     # Start at the last record that begins at or before `first`, because it may reach into the range.
     first_index = max(0, bisect_right(runs, first, key=_FIRST) - 1)
@@ -117,6 +120,7 @@ def _is_run(value: Any) -> bool:
         if number is not None and (type(number) is not int or not 0 <= number < OFFSET_MAX):
             return False
 
-    # 2**57 microseconds after 1970 is in the year 6536.
+    # The last sharing mode, ESTIMATED, is only for the broker's own use. The end must be a plausible time: 2**57
+    # microseconds after 1970 is in the year 6536.
     is_possible = 0 < count <= DELIVERED_MAX and sharing <= SHARED and began_us + took_us < 1 << 57
     return bool(is_possible and len(ranks) <= (RANKS_MAX if count == 1 else WORKERS_MAX))

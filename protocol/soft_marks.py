@@ -64,7 +64,8 @@ def add_soft_mark(data: bytes) -> bytes:
 
     longer_header = _format_header(inner.longer_code, inner.number)
     prefix = data[: inner.start]
-    if outer.longer_code == EXT32:  # The length of an extension counts bytes.
+    if outer.longer_code == EXT32:
+        # An extension's header has its length in bytes, which has just grown. So rewrite that header too.
         size = outer.number + len(longer_header) - (inner.end - inner.start)
         prefix = _format_header(outer.code if size < 1 << 16 else EXT32, size) + prefix[outer.end :]
     return prefix + longer_header + data[inner.end :]
@@ -86,6 +87,7 @@ def may_have_soft_mark(data: bytes) -> bool:
 
 
 def _may_be_widened(header: _Header) -> bool:
+    """Return whether this header is longer than necessary, or is a container's longest, which cannot be lengthened."""
     return header.code in _MIDDLE or header.number < _NEEDED_FROM.get(header.code, 0)
 
 
@@ -95,7 +97,8 @@ def _find_inner_header(data: bytes, outer: _Header) -> _Header | None:
     Items without a longer form, such as None and floats, are skipped. Return None if there is no suitable item among
     the first SKIPPED_MAX, or if the search meets an item that it cannot skip.
     """
-    position = outer.end + (outer.longer_code == EXT32)  # The length of an extension is followed by its type.
+    # The first item follows the header. An extension has one more byte in between, for its type.
+    position = outer.end + (outer.longer_code == EXT32)
     for _ in range(SKIPPED_MAX):
         if position >= len(data):
             break
@@ -104,7 +107,7 @@ def _find_inner_header(data: bytes, outer: _Header) -> _Header | None:
 
         if data[position] < _NEGATIVE_FIXINT and data[position] not in _FIXED_SIZES:
             break  # The size of this item is unknown.
-        position += _FIXED_SIZES.get(data[position], 1)
+        position += _FIXED_SIZES.get(data[position], 1)  # A small negative integer takes one byte.
     return None
 
 

@@ -72,8 +72,9 @@ def compare(namespaces: Sequence[Mapping[str, Any]], digests: str) -> Comparison
     # For modules that are not imported: the paths of the files in a top-level package, by module name.
     list_files = cache(lambda top: dict(modules.files_of(top, top)))
     first_root = next(iter(roots), "")
-    comparison = Comparison(first_root, {}, [])
+    comparison = Comparison(first_root, {}, [])  # The loop fills in its `changed` and `imports`.
 
+    # Visit each module that the pool has too. The pool's digests are keyed by the digest of a module's name.
     pending_names = [*roots]
     seen = set()
     while pending_names:
@@ -95,6 +96,7 @@ def compare(namespaces: Sequence[Mapping[str, Any]], digests: str) -> Comparison
             digest = _digest(text)
             if digest != pool_digests[_digest(name)]:
                 comparison.changed[name] = digest
+            # Follow the module's imports. Relative ones start from the module's package.
             pending_names += _find_imports(text, name if source.is_package else name.rpartition(".")[0], pool_digests)
     return comparison
 
@@ -110,8 +112,9 @@ def _read_source(namespace: Mapping[str, Any]) -> Source | None:
     if not isinstance(path, str) or not path.endswith(".py"):
         return None
 
-    # IPython's `%run` and autoreload replace code without a new spec.
+    # IPython's `%run` and autoreload replace code without a new spec, so the cache cannot be trusted then.
     is_replaced = "IPython" in sys.modules and (spec is None or "IPython.extensions.autoreload" in sys.modules)
+    # Each entry of the cache is a pair (spec, source).
     if path not in _imported or _imported[path][0] is not spec or is_replaced:
         _imported[path] = spec, modules.read_source(import_name(namespace), path)
     return _imported[path][1]

@@ -53,11 +53,16 @@ class CodeStore:
     def add(self, name: str, data: Buffer, delay_s: float, is_code: bool, is_claimed: bool = True) -> Steps[bool]:
         """Keep `data` under its name. Return False if a file of this name has other contents, and True otherwise.
 
-        Rows are kept `delay_s` longer, for delayed jobs. The files of a temporary executor need not be claimed
-        (`is_claimed`). They are then kept as long as the executor.
+        There are three ways to keep it: as rows in an old broker, as a plain file of a temporary executor, or as a
+        large value. A value is claimed, which makes the broker keep it until this program releases it.
+
+        Rows are kept `delay_s` longer, for delayed jobs. If `is_claimed` is false, a temporary executor may use a plain
+        file, which is kept as long as the executor. `is_code` tells the broker that the value is code.
         """
         connection = self._connection
         files = files_of(self._connection)  # None unless the broker is private, and keeps large values as files.
+
+        # Remember the session of the first claim, and find the owner with which the ids of values start.
         self._epoch = self._epoch or connection.session.epoch
         self.reference = self.reference._replace(user=(yield from parts.owner_of(connection)))
         value_id = f"{self.reference.user}/{name}"
@@ -69,6 +74,7 @@ class CodeStore:
             self._items[name] = _Item(None, keys, time.time() + rows.KEPT_S + delay_s)
             return True
 
+        # A temporary executor's files are not durable. If no claim is wanted, just write the file.
         if files is not None and not (is_claimed or files.is_durable):
             files.write(name, [data])
             self._items[name] = _Item({}, [], 0)
@@ -76,7 +82,7 @@ class CodeStore:
 
         # Otherwise claim the value, so that the broker keeps it, and then write its file or send its contents.
         claim = {"queue": self.reference.queue, "id": value_id, "size": len(data), "code": is_code, "shared": True}
-        # Count the claim only once for each name.
+        # Count the claim only once for each name. A name that has an id is already claimed.
         if not self.ids([name]):
             parts.count_claim(connection, value_id)
         self._items[name] = _Item(claim, [], 0)
@@ -108,6 +114,7 @@ class CodeStore:
         """Claim the values in the current session. Forget those that the broker has lost, and return their names."""
         epoch = self._connection.session.epoch
         files = files_of(self._connection)
+        # Repeat the request of each claim, without the value's contents. The replies tell what the broker still has.
         requests = {name: Request("value_put", item.claim) for name, item in [*self._items.items()] if item.claim}
         yield AllOf([*requests.values()])
 

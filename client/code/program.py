@@ -103,11 +103,13 @@ class Program:
         With `has_script`, the bundle also gets the definitions in the `__main__` script. Raises InvalidArgument if a
         variable or file that is listed in `env` or `files` is missing, and TooLarge if the bundle is too large.
         """
+        # Scan again at regular intervals, and at once if a call refers to a module that no call has referred to before.
         is_scan_due = time.monotonic() >= self._next_scan_s or not self._names.issuperset(names)
         # Reloading a module gives it a new spec object.
         is_reloaded = not all(map(is_, self._specs, map(_SPEC, self._modules.values())))
 
         bundle = self._bundle
+        # The stamps are a cheap summary of the modules, files and variables, which changes if any of them does.
         if bundle is None or is_scan_due or is_reloaded or self._last_stamps != self._read_stamps():
             bundle = self._collect_bundle(names)
         if has_script and bundle.script is None and (main := script()) is not None:
@@ -128,8 +130,9 @@ class Program:
     def store(self, bundle: Bundle, has_sources: bool, delay_s: float) -> Steps[dict[str, str]]:
         """Store the bundle in the broker, and return the job header that refers to it.
 
-        Unless `has_sources` is true, only the hashes of the modules are stored. If the broker refuses the bundle, a
-        warning is logged and jobs are sent without it. For an isolated bundle, the error is raised instead.
+        Unless `has_sources` is true, only the hashes of the modules are stored. The bundle is kept long enough for jobs
+        with a delay of `delay_s`. If the broker refuses the bundle, a warning is logged and the header is empty, so
+        jobs are sent without it. If the settings have `is_isolated`, the error is raised instead.
         """
         data = (self._without_secrets(bundle) if has_sources else only_digests(bundle.modules)).pack()
         _check_size(len(data))
@@ -257,6 +260,7 @@ class Program:
             self._names.update(names)
             self._loaded, self._sources = loaded, collect_reachable(loaded, self._names, self._sources)
 
+        # Take new stamps, which are a cheap summary that changes with the modules, files, variables and initializer.
         self._files = matching_files(settings.files, self.directory)
         previous_stamps = self._last_stamps
         self._last_stamps = self._read_stamps()
@@ -271,6 +275,7 @@ class Program:
 
         # Update the environment variables, the files and the initializer.
         if previous_stamps != self._last_stamps:
+            # The current values of the listed variables replace those in the bundle.
             variables = {**dict(bundle.variables), **read_variables(settings.env)}
             files = _read_files(self._files)
             bundle = bundle._replace(variables=tuple(variables.items()), files=files, initializer=self.initializer)

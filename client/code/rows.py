@@ -89,11 +89,11 @@ def fetch(
     """
     from ..tables.rows import Scan
 
-    # Read all rows whose keys have this prefix, in ascending order.
+    # Read all rows whose keys have this prefix. The last arguments mean: from the start, in ascending order, no limit.
     scan = Scan(connection, reference.table, reference.prefix(digest), "", False, None)
     hasher = sha256()
     size = 0
-    with suppress(NotFound):
+    with suppress(NotFound):  # A missing table is reported below, like missing rows.
         while not scan.is_over:
             for row in (yield from scan.read_page()):
                 # A row that does not hold bytes has been overwritten. The placeholder makes the hash check fail.

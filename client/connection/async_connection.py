@@ -63,6 +63,7 @@ class AsyncConnection(BaseConnection):
         is_first = not session.outstanding
         now_ms = self.now_ms()
         session.ask(request, now_ms)
+        # `hurry` makes the timers run no later than the given time.
         if request.deadline_ms is not None:
             self.hurry(request.deadline_ms)
         # the first outstanding request starts the check for an unresponsive node
@@ -124,8 +125,8 @@ class AsyncConnection(BaseConnection):
             step = next(steps)
             while True:
                 try:
-                    # A single job skips `_run_step`. This shortcut is safe because a cancelled task leaves its job
-                    # alone.
+                    # A `Submission` is the request for a single job. It skips `_run_step`, which would abandon the
+                    # request after a cancellation. That is safe, because a cancelled task leaves its job alone.
                     if type(step) is Submission:
                         await self._submit(step)
                         step_result: object = self._check_reply(step)
@@ -176,8 +177,8 @@ class AsyncConnection(BaseConnection):
             raise self.dead
 
         future = self._loop.create_future()
-        job.then = lambda _: _set_done(future)
-        self.limit(job)
+        job.then = lambda _: _set_done(future)  # This is called with the answered request.
+        self.limit(job)  # Give the request a deadline.
         self.ask(job)
 
         # The session holds back the jobs for a queue, to send them as one batch. Send a batch early once it is large.
@@ -191,7 +192,7 @@ class AsyncConnection(BaseConnection):
         """Wait until `ready()` is true, and return True. Return False if the timeout passes first."""
         end_s = None if timeout_s is None else self._loop.time() + timeout_s
         while not ready():
-            self.check()
+            self.check()  # This raises Closed if the connection has ended.
             if end_s is not None and self._loop.time() >= end_s:
                 return False
 
@@ -222,7 +223,7 @@ class AsyncConnection(BaseConnection):
 
         for request in requests:
             request.then = on_answer
-            self.limit(request)
+            self.limit(request)  # Give the request a deadline.
             self.ask(request)
 
         try:
@@ -282,6 +283,7 @@ class AsyncConnection(BaseConnection):
             if socket is not None:
                 self._io_loop.read_events(socket, now_ms)
             has_changed = self._io_loop.turn(now_ms)
+            # The turn may have opened a new socket, or changed when the next timer is due.
             self._watch_socket()
             self._set_timer()
             if has_changed:

@@ -52,11 +52,11 @@ class Background:
 
         if isinstance(step, Request):
             step.then = self._on_answer
-            connection.limit(step)
+            connection.limit(step)  # Give the request a deadline.
             connection.ask(step)
         elif isinstance(step, Wait) and step.timeout_s is not None:
             self.due_ms = connection.now_ms() + max(1, math.ceil(step.timeout_s * 1000))
-            connection.hurry(self.due_ms)
+            connection.hurry(self.due_ms)  # Make sure that the timers run by then.
         else:
             raise TypeError(f"{step} cannot be carried out in the background")
 

@@ -130,6 +130,8 @@ class BaseConnection(ABC):
         If that takes long, log one warning, because a program that starts before its broker would otherwise seem to
         hang.
         """
+        # If the broker is reached through SSH, wait for the login first. Then send a ping, without waiting for its
+        # reply.
         yield from self._io_loop.ssh_logins.wait_for_login(self._endpoints)
         request = Request("ping", {})
         self.limit(request)
@@ -140,8 +142,10 @@ class BaseConnection(ABC):
             if not is_answered:
                 is_endless = self.retry_for_ms >= ENDLESS_MS
                 how_long = "until the broker is back" if is_endless else f"up to {self.retry_for_ms / 1000:g} s"
+                # `missing` says what has not answered.
                 log.warning("%s yet: waiting %s", self.session.missing, how_long)
 
+        # The ping ends with a reply or at its deadline. Raise its error, if any, with a hint about a failed SSH login.
         yield Wait(lambda: request.done)
         request.error = self._io_loop.ssh_logins.add_failure_hint(request.error)
         self._check_reply(request)
@@ -178,13 +182,15 @@ class BaseConnection(ABC):
         """
         if not self.is_impatient and isinstance(request, PatientRequest):
             return
-        # A long poll that changes nothing (it is not `counted`) may outlast an outage longer than `retry_for`.
+        # A long poll (it has `wait_ms`) that changes nothing (it is not `counted`) may outlast an outage longer than
+        # `retry_for`. `outage_ms` is the outage that this request tolerates.
         if self.has_patient_waits and request.wait_ms and not request.counted:
             request.outage_ms = LONG_OUTAGE_MS
 
         slack_ms = IMPATIENT_SLACK_MS if self.is_impatient else CALL_SLACK_MS
         timeout_ms = max(self.retry_for_ms, request.outage_ms) + slack_ms
-        # `patience_ms` is how long the reply may be overdue. Keep a shorter value that the caller has set.
+        # `patience_ms` is how long the reply may be overdue, or 0 if it is not set. Keep a shorter value that the
+        # caller has set.
         if not 0 < request.patience_ms < timeout_ms:
             request.patience_ms = timeout_ms
 

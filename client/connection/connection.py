@@ -100,21 +100,22 @@ class Connection(BaseConnection):
         self._used_ms = now_ms = RealClock.monotonic_ns() // NS_PER_MS
         session.ask(request, now_ms)
         if request.deadline_ms is not None:
-            self.hurry(request.deadline_ms)
+            self.hurry(request.deadline_ms)  # Make sure that the timers run by then.
 
         if io_loop.is_running:
             # The caller is a callback inside the I/O loop, which sends the request itself.
             return
 
-        # the first outstanding request starts the check for an unresponsive node
+        # The first outstanding request starts the check for an unresponsive node, which is due after `check_ms`.
         if is_first and session.state is READY:
             if now_ms + session.check_ms < io_loop.tick_ms:
                 self.hurry(now_ms + session.check_ms)
             if self._leader is None:
                 io_loop.send(now_ms)  # only send: no reply can have arrived yet, and no thread is polling
                 return
-        # The session may hold a job back while other requests are outstanding, so that further jobs can join it.
-        if session.sends or not (session.held and session.outstanding):  # Otherwise, a reply will release the job.
+        # Send now, unless the session is only holding jobs back (`held`) so that further jobs can join them. It does
+        # that while other requests are outstanding, and the next reply releases the jobs.
+        if session.sends or not (session.held and session.outstanding):
             self._turn_for_others()
 
     def listen(self) -> None:
@@ -169,14 +170,13 @@ class Connection(BaseConnection):
         while not ready():
             if self.dead is not None:
                 raise self.dead
-            # If this thread is already doing the I/O (`_leader == thread_id`), the caller is a signal handler that has
-            # interrupted it. The handler must then do the I/O itself.
-            # Any thread may also take over from the background thread.
+            # Lead if no thread does, or take over from the background thread. If this thread is already the leader,
+            # the caller is a signal handler that has interrupted it, and the handler must do the I/O itself.
             if self._leader is None or self._leader in (thread_id, self._io_ident):
                 outcome = self._lead(thread_id, ready, deadline_ms)
-                if outcome is not None:
+                if outcome is not None:  # With None, another thread has taken over or the connection has closed.
                     return outcome
-            elif not self._follow(deadline_ms):
+            elif not self._follow(deadline_ms):  # Another application thread leads, so wait for it.
                 return False
         return True
 
@@ -266,6 +266,7 @@ class Connection(BaseConnection):
         self._leader = thread_id
 
         try:
+            # A turn sends, receives and runs the timers. It also stores the current time in `_turn_ms`.
             has_changed = self._turn()
             if not is_nested:
                 self._led_since_ms = self._turn_ms
@@ -313,7 +314,8 @@ class Connection(BaseConnection):
         self._leader = None
         if self._follower_count:
             self._changed.notify_all()
-        # If an application thread has led, let the background thread know, so that it takes over when needed.
+        # If an application thread has led, wake the background thread if it is resting (see `REST_MS`) and has work
+        # now, or if it has been sleeping until this thread stops. It then takes over when needed.
         if thread_id != self._io_ident:
             self._used_ms = self._turn_ms
             self._has_other_led = True
@@ -398,6 +400,7 @@ class Connection(BaseConnection):
                 with self.lock:
                     # `sleep_ms` is None if this thread is to sleep until it is woken.
                     sleep_ms = self._lead_if_needed(sleep_ms or USED_MS)
+                    # `hurry` wakes this thread if a timer is due before this time.
                     self._io_check_ms = self.now_ms() + (sleep_ms or LONG_LEAD_MS)
                 if self.dead is None:
                     self._wake_io.wait(sleep_ms)
@@ -428,6 +431,7 @@ class Connection(BaseConnection):
             # Lead until another thread uses the connection or takes over.
             self._lead(threading.get_ident(), lambda: False, None)
         elif self._leader is not None and now_ms - self._led_since_ms > LONG_LEAD_MS:
+            # Another thread has been leading for a long time. `_stop_leading` wakes this thread afterwards.
             self._is_io_asleep = True
             return None
         elif has_other_led:

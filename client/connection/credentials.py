@@ -72,6 +72,7 @@ def diagnose_handshake(
     for at most half a second. The mechanism is "CURVE" if the node has users, and "NULL" otherwise.
     """
     mechanism = query_mechanism(endpoint) if greeting is None else _parse_mechanism(greeting)
+    # First look for a mismatch, in which only one side uses keys.
     if credentials is None and mechanism == "CURVE":
         login_command = (
             f"penstock login {shlex.quote(endpoint)} --user NAME"
@@ -86,7 +87,7 @@ def diagnose_handshake(
     if credentials is not None and mechanism == "NULL":
         return Unauthenticated(f"the node at {endpoint} has no users", "connect without a token")
     if credentials is None or mechanism != "CURVE":
-        return None
+        return None  # Neither side uses keys, or the node has not answered.
 
     # Both sides use CURVE, so the node's key may be wrong. Report that only after several failures in a row.
     credentials.broken[endpoint] += 1

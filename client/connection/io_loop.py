@@ -77,6 +77,7 @@ class IoLoop:
                 self._run_timers(now_ms)
                 has_changed = True
 
+            # Repeat until the session has nothing to send, no finished requests and no wish to reconnect.
             # A ZeroMQ socket's file descriptor signals again only after the socket has been drained, and any use of the
             # socket may consume the signal. So each send is followed by a check for messages.
             may_have_replies = True
@@ -111,6 +112,7 @@ class IoLoop:
                     if request.then is not None:
                         request.then(request)
 
+                # The callbacks may have added jobs that are held back, which the loop's condition does not notice.
                 if session.held:
                     session.send_held(now_ms)
         finally:
@@ -153,6 +155,7 @@ class IoLoop:
                 self._receive(socket, now_ms)  # process replies that arrived before the disconnect
                 if session.link != self._link:
                     return  # One of these replies has already sent the session to another node.
+                # `refusal` is the error if the node has refused the handshake, for example because of the key.
                 if socket.refusal is None:
                     session.disconnected(now_ms, f"{socket.endpoint}: {disconnect_reason}")
                 else:
@@ -184,6 +187,7 @@ class IoLoop:
 
     def _run_timers(self, now_ms: int) -> None:
         """Run the session's checks and the timers that are due, warn about an outage, and schedule the next run."""
+        # While replies are outstanding, check from time to time whether bytes are still moving on the connection.
         if self._session.outstanding and self.socket is not None and now_ms >= self._flow.updated_ms + FLOW_CHECK_MS:
             self._check_flow(self.socket, now_ms)
         self._session.tick(now_ms)
@@ -195,6 +199,7 @@ class IoLoop:
         for timer in list(self.timers):
             if timer.due_ms <= now_ms:
                 timer.tick(now_ms)
+        # Run again when the next timer or check of the session is due, and after POLL_MAX_MS at the latest.
         self.tick_ms = min((timer.due_ms for timer in self.timers), default=now_ms + POLL_MAX_MS)
         self.tick_ms = min(self.tick_ms, self._session.next_ms(now_ms), now_ms + POLL_MAX_MS)
 
@@ -224,7 +229,7 @@ class IoLoop:
         session = self._session
         # A failed attempt makes the session choose again, which changes `link` and repeats the loop.
         while session.link != self._link:
-            self._link, self._flow = session.link, Flow(now_ms)
+            self._link, self._flow = session.link, Flow(now_ms)  # The new connection's byte counters start afresh.
             if self.socket is not None:
                 if self.before_close is not None:
                     self.before_close(self.socket)
@@ -234,7 +239,7 @@ class IoLoop:
             if session.endpoint is not None:
                 try:
                     check_free_files(FILES_PER_CONNECTION)
-                    key = session.known_nodes.keys.get(session.endpoint, "")
+                    key = session.known_nodes.keys.get(session.endpoint, "")  # The node's public key, if it has one.
                     context = self.context_share.context
                     self.socket = NodeSocket(context, session.endpoint, self._credentials, key, self.ssh_logins)
                 except LimitReached as error:
@@ -244,4 +249,5 @@ class IoLoop:
             if self.socket is not None:
                 # A new socket signals its events only after they have been read once.
                 self.read_events(self.socket, now_ms)
+        # Make sure that the timers run in time for the session's next check.
         self.tick_ms = min(self.tick_ms, session.next_ms(now_ms))

@@ -75,6 +75,7 @@ class QueueRef:
         try:
             step = next(steps)
             while True:
+                # Tie the step's requests that are about this queue, unless they are tied already.
                 tied_request = None  # The first request of this step that is about this queue.
                 for request in _list_requests(step):
                     args = request.args
@@ -83,9 +84,10 @@ class QueueRef:
                         request.args = {**args, **self.args}
 
                 try:
-                    # If a restore may have happened, check the holder's jobs before the request, and again after it.
-                    # In an outage, a read skips the first check, because only the request itself knows how long the
-                    # caller wants to wait. A request that changes something (`counted`) never skips it.
+                    # If a restore may have happened (the holder is stale), check the holder's jobs before the request,
+                    # and again after it. In an outage (not `stands`), a read skips the first check, because only the
+                    # request itself knows how long the caller wants to wait. A request that changes something
+                    # (`counted`) never skips it.
                     if (
                         tied_request
                         and holder is not None
@@ -93,7 +95,7 @@ class QueueRef:
                         and (tied_request.counted or holder._connection.stands)
                     ):
                         yield from holder._check_kept()
-                    step_result = yield step
+                    step_result = yield step  # The caller carries out the step. Its outcome goes back into `steps`.
                     if tied_request and holder is not None and _is_stale(holder):
                         yield from holder._check_kept()
                 except BaseException as error:

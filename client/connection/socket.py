@@ -176,6 +176,7 @@ class NodeSocket:
                 return search.failure_reason
             self._connect(search.resolved_endpoint)
 
+        # Take the next event from the monitor, if there is one.
         if not self._get_int_option(monitor, zmq.EVENTS) & POLL_IN:
             return None
         event = socket_event(monitor.recv_multipart(NOBLOCK))
@@ -184,7 +185,8 @@ class NodeSocket:
             self._fd = event.value if has_counters(self.endpoint) else -1
             return self.read_event()
 
-        # Record why a handshake has failed. After a successful handshake, reset the count of broken ones.
+        # Record why a handshake has failed. The status NO_ROOM means that the user has too many connections. After a
+        # successful handshake, reset the count of broken ones.
         if kind == zmq.EVENT_HANDSHAKE_FAILED_AUTH and event.value == NO_ROOM:
             message = f"{self.endpoint} takes no further connection of this user now"
             self.refusal = LimitReached(message, CONNECTION_LIMIT_HINT, retryable=True)
@@ -196,7 +198,7 @@ class NodeSocket:
         elif kind == zmq.EVENT_HANDSHAKE_SUCCEEDED and self._credentials is not None:
             self._credentials.broken.pop(self.endpoint, None)
 
-        reason = REASONS.get(kind, "")
+        reason = REASONS.get(kind, "")  # Only a successful handshake has no reason.
         # If ssh has failed, it knows the reason better than libzmq.
         if isinstance(search, SshLink) and reason:
             return search.failure_reason or reason

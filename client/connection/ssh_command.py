@@ -178,6 +178,7 @@ def explain_failure(address: SshAddress, code: int, stderr: str) -> tuple[str, P
     """
     lines = [*dict.fromkeys(line.strip() for line in stderr.splitlines() if line.strip())]  # without duplicates
     host = address.host
+    # By default, the last two lines of stderr are the reason.
     reason = "; ".join(lines[-2:]) or f"ssh ended with exit code {code}"
 
     # ssh itself has failed.
@@ -186,6 +187,7 @@ def explain_failure(address: SshAddress, code: int, stderr: str) -> tuple[str, P
             return reason, NotFound(reason, "check the host name, your ssh configuration and this machine's network")
         if "bad configuration options" in stderr:
             return reason, InvalidArgument(f"ssh cannot read its configuration: {reason}", "correct that line")
+        # A refused login is permanent. Any other failure of ssh may be temporary.
         refusal_lines = [line for line in lines if any(refusal in line for refusal in REFUSALS)]
         if not refusal_lines:
             return reason, None

@@ -110,7 +110,8 @@ class SshLogins:
         Raise the error if all endpoints fail permanently.
         """
         if self.may_ask and all(map(is_ssh, endpoints)):
-            # Wait until every endpoint has an outcome, or one of them has no permanent error (None).
+            # Wait until every endpoint has an outcome, or any outcome is None, which means a success or a temporary
+            # failure.
             yield Wait(
                 lambda: self.first_outcomes.keys() >= {*endpoints} or None in self.first_outcomes.values(), LOGIN_S
             )
@@ -132,6 +133,8 @@ class SshLogins:
         may have asked the user something.
         """
         is_up = not reason
+
+        # After a failed login that may have prompted, later logins must not prompt. Remember its reason for them.
         if has_asked:
             self._prompted_failures[endpoint] = reason
         elif (
@@ -146,7 +149,7 @@ class SshLogins:
 
         self._failures[endpoint] = 0 if is_up else self._failures[endpoint] + 1
         self._last_failure = reason
-        self.may_ask = self.may_ask and not is_up
+        self.may_ask = self.may_ask and not is_up  # After the first success, ssh never prompts again.
         # A temporary failure does not replace an earlier outcome.
         if is_up or error is not None or endpoint not in self.first_outcomes:
             self.first_outcomes[endpoint] = error
@@ -295,7 +298,7 @@ class SshLink:
             # The remote script prints an empty line as soon as it starts.
             first_byte = self._read_first_byte(process, process.stdout) if is_watched else process.stdout.read(1)
             login_stack.close()
-            if first_byte is None:
+            if first_byte is None:  # The shared connection is silent.
                 process.stdin.close()
                 return False
 
@@ -303,7 +306,7 @@ class SshLink:
             with process.stdout as ssh_output:
                 is_up = _skip_greeting(ssh_output, first_byte)
                 if is_up and not may_share:
-                    self._logins.bypasses = 0
+                    self._logins.bypasses = 0  # A separate connection has helped, so reset the time limit.
                 if not is_up or not self._serve(ssh_output, process.stdin):
                     process.stdin.close()
                 code = _wait_or_kill(process)
@@ -350,10 +353,12 @@ class SshLink:
         ).start()
 
         wait([byte_future], min(LOGIN_S, SHARED_S * 2**self._logins.bypasses))
-        # `is_shared` runs ssh and takes time, so check again afterwards whether the byte has arrived.
+        # Keep waiting for the byte unless a shared connection exists. `is_shared` runs ssh and takes time, so check
+        # again afterwards whether the byte has arrived.
         if byte_future.done() or not is_shared(self._address) or byte_future.done():
             return byte_future.result()
 
+        # Give up on this ssh. Its output is closed once the thread's read has returned.
         self._logins.bypasses += 1
         process.kill()
         process.wait()
@@ -371,7 +376,7 @@ class SshLink:
             # libzmq asks the proxy for this endpoint. Its host name is the secret, and its port does not matter.
             self.resolved_endpoint = Endpoint(secret, "1")
             self._set_socket(listener)
-            self._finish("", None)
+            self._finish("", None)  # No reason and no error: the login has succeeded.
             zmq_connection = _accept(listener, secret)
             self._set_socket(zmq_connection)
         if zmq_connection is None:
@@ -384,6 +389,7 @@ class SshLink:
         self._sender.start()
         with suppress(OSError):
             while data := ssh_output.read(CHUNK_BYTES):
+                # Keep the start of the broker's greeting, from which a failed handshake can be diagnosed.
                 if len(self.greeting) < GREETING_BYTES:
                     self.greeting += data[:GREETING_BYTES]
                 zmq_connection.sendall(data)

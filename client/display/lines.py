@@ -82,11 +82,15 @@ def compute_widths(columns: Sequence[Column[Any]], width: int) -> dict[int, int]
     indexes = list(range(len(columns)))  # The columns that are still shown.
 
     def spare_cells() -> int:
+        """Return the cells that are left if each column has its minimum width. The last column needs no gap."""
         return width - sum(columns[index].min_width + GAP for index in indexes) + GAP
 
     # While the columns do not fit, hide the one with the highest `hide_rank`. Stop if only rank 0 is left.
-    while spare_cells() < 0 and columns[victim := max(indexes, key=lambda index: columns[index].hide_rank)].hide_rank:
-        indexes.remove(victim)
+    while (
+        spare_cells() < 0
+        and columns[least_important := max(indexes, key=lambda index: columns[index].hide_rank)].hide_rank
+    ):
+        indexes.remove(least_important)
 
     # Start from the minimum widths, and hand out the spare cells from left to right, up to each `max_width`.
     width_by_index = {index: columns[index].min_width for index in indexes}

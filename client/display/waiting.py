@@ -75,6 +75,7 @@ class Waiting:
         if self._rate_start is None:
             self._rate_start = now_s, self.done
 
+        # Wait until enough time has passed and enough jobs have finished since the measurement started.
         measured_s = now_s - self._rate_start[0]
         done_since = self.done - self._rate_start[1]
         if measured_s < MIN_MEASURED_S or done_since < min(MIN_FINISHED_JOBS, MIN_FINISHED_FRACTION * self.total):
@@ -84,7 +85,7 @@ class Waiting:
             (0.0 if job.since_s is None else now_s - job.since_s, job.progress) for job in self.running
         ]
         is_last = self.ended.total() + len(ages_and_progress) >= self.total  # No job is still waiting to start.
-        by_rate_s = max(0.0, self.total - self.done) * measured_s / done_since
+        by_rate_s = max(0.0, self.total - self.done) * measured_s / done_since  # Remaining jobs times seconds per job.
         return estimate_time_left(by_rate_s, ages_and_progress, is_last)
 
     def lines(self, width: int, now_s: float) -> Iterator[Text]:
@@ -98,6 +99,7 @@ class Waiting:
         queued_count = max(0, self.total - ended_count - running_count)
         remaining_s = self.estimate_remaining_s(now_s) if queued_count or running_count else None
 
+        # Each part of the line is a pair of a text and its style.
         status_parts = [
             (f"{count_text(count)} {status}", COLORS.get(status, DIM))
             for status, count in sorted([*self.ended.items()])
@@ -181,6 +183,7 @@ def show_progress_in_python(name: str, total: int) -> Iterator[Waiting]:
         while not stopping.wait(pause_s):
             show()
 
+    # Choose how to show the progress, and the pause between two updates.
     show: Callable[[], object]
     if getattr(sys.modules.get("IPython") and sys.modules["IPython"].get_ipython(), "kernel", None) is not None:
         # In a notebook, which has an IPython kernel, update one output of the cell.

@@ -50,7 +50,7 @@ def _call(
     # Do not overtake the messages that this client still has waiting to be sent.
     yield from wait_for_lanes(connection, deadline)
     queue = spec.queue
-    (_, header, properties) = spec.pack(body, is_checked=False)
+    (_, header, properties) = spec.pack(body, is_checked=False)  # `properties` are job options, such as a priority.
 
     # The job must not start after the caller has given up, even if the connection is lost and `job_cancel` cannot be
     # sent. So the job gets a ttl as long as the timeout.
@@ -67,13 +67,14 @@ def _call(
     abandon = None if keep else lambda reply: _abandon(connection, _job_args(queue, reply))
     request = yield Request("call", call_args, payload, wait_ms=wait_ms, orphaned=abandon)
 
+    # Remember the job's offset, and how many elections (terms) the client has seen so far.
     offset = int(request.body["offset"])
     terms = connection.session.terms
     term_count = terms.count
     job_args = _job_args(queue, request)
     abandon = None if keep else lambda _: _abandon(connection, job_args)
 
-    # Poll until the job has finished or the deadline has passed.
+    # Poll until the job has finished or the deadline has passed. Meanwhile, warn if no pool takes the job.
     if request.body["status"] in UNFINISHED and not deadline.over:
         Background(connection, idle.warn_if_not_taken(queue, offset))
     while request.body["status"] in UNFINISHED and not deadline.over:
@@ -86,6 +87,7 @@ def _call(
             yield from _check_not_lost(queue, offset, term)
 
     status = request.body["status"]
+    # The call has also timed out if the job has expired because of the ttl that was added above.
     has_timed_out = status in UNFINISHED or (has_timeout_ttl and request.body.get("reason") == TTL_OVER)
     if has_timed_out:
         hint = yield from _handle_timeout(queue, offset, status, job_args, keep)

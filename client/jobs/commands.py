@@ -90,6 +90,7 @@ def check_command(
     if umask is not None and not 0 <= umask <= 0o777:
         raise InvalidArgument(f"umask is {umask}", "give a number from 0 to 0o777")
 
+    # Check every string of the job. `env` now has all variables, including the inherited ones.
     env = {**(inherited or {}), **(env or {})}
     texts = {"command": command, "cwd": [cwd or ""], "env": [*env, *env.values()]}
     for name, values in texts.items():
@@ -111,6 +112,7 @@ def capture_environment() -> tuple[dict[str, Any], list[str]]:
     umask = os.umask(0o077)
     os.umask(umask)
 
+    # Every token starts with "pstk1_".
     variables = {
         name: value for name, value in os.environ.items() if not name.startswith("PENSTOCK_") and "pstk1_" not in value
     }

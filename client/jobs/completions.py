@@ -85,7 +85,8 @@ class OutcomeStream:
         outcomes = yield from self._read(wait_ms, {"bodies": False} if skipped_results else {})
         own_offsets = get_own_offsets()
 
-        # The reply has all results. Decide whether the next request should leave them out.
+        # If this reply has all results, return it. Leave the results out of the next request if the caller is only
+        # waiting, or if many of the downloaded bytes belong to other programs.
         if not skipped_results:
             wasted_bytes = sum(
                 [len(outcome.data) for outcome in outcomes if outcome.data and outcome.offset not in own_offsets]
@@ -93,7 +94,8 @@ class OutcomeStream:
             self._skips_results = may_filter and (not outcomes or wasted_bytes > OTHERS_BYTES)
             return outcomes
 
-        # The reply has no results, so read the caller's own jobs again, this time with their results.
+        # Otherwise the reply has no results, so read the caller's own jobs again, this time with their results. Go on
+        # leaving results out, unless this reply had outcomes and all of them were the caller's.
         needed_offsets = sorted([outcome.offset for outcome in outcomes if outcome.offset in own_offsets])
         self._skips_results = len(needed_offsets) < len(outcomes) or not outcomes
         foreign_outcomes = [outcome for outcome in outcomes if outcome.offset not in own_offsets]
@@ -106,6 +108,7 @@ class OutcomeStream:
         Each span is (first offset, count). The outcomes are between the log positions `cursor` and `end`.
         """
         outcomes: list[JobOutcome] = []
+        # One request can name at most RANGES_MAX spans, and its outcomes may take several replies.
         for first in range(0, len(spans), RANGES_MAX):
             jobs = spans[first : first + RANGES_MAX]
             after = cursor
@@ -186,6 +189,7 @@ class Completions(Generic[J]):
         """
         # Start a new pass over all queues that have unfinished jobs.
         if not self._round:
+            # `_round` is empty after a pass, and None before the first.
             if self._deadline.over and self._round is not None:
                 example_id = next(
                     f"{ref.name}/{offset}" for ref, waiting in self._waiting.items() for offset in waiting
@@ -201,6 +205,7 @@ class Completions(Generic[J]):
             del self._streams[queue]
             self._new[queue] = [job for jobs in waiting.values() for job in jobs]
 
+        # Jobs that were just added may have finished already, so check those before reading the stream of outcomes.
         # `tie` makes the requests raise NotFound if the queue was deleted or a restore has lost the jobs.
         if queue in self._new:
             ended = yield from queue.tie(self._check_new_jobs(queue, waiting), self)
@@ -222,6 +227,7 @@ class Completions(Generic[J]):
         terms = self._connection.session.terms  # A restore shows as a change of the broker's Raft term.
         count = terms.count
         for queue, stream in self._streams.items():
+            # `rewind` returns a lower log position if a restore since the last check has taken this one back.
             if terms.rewind(self._terms, stream.cursor) < stream.cursor:
                 self._rewound.add(queue)
         yield from check_handles(
@@ -238,12 +244,14 @@ class Completions(Generic[J]):
         new_jobs = self._new[ref]
         stream = self._streams.get(ref)
         if stream is None:
-            # A job that another process submitted has no known log position, so start at the current end of the log.
+            # Start at the earliest log position at which a job was submitted. For a job that another process
+            # submitted, that position is unknown (0), so start at the current end of the log.
             cursor = min(job.cursor for job in new_jobs) or (yield from fetch_current_cursor())
             stream = OutcomeStream(queue, cursor)
 
         ended: list[J] = []
-        # The dictionary removes duplicate offsets and keeps their order.
+        # Ask for the statuses of the jobs that were submitted before the stream's position. The dictionary removes
+        # duplicate offsets and keeps their order.
         early_offsets = {job.offset: None for job in new_jobs if job.cursor < stream.cursor}
         for info in (yield from fetch_statuses(queue, early_offsets)):
             check_exists(queue, info)

@@ -87,21 +87,26 @@ def run_hooks(queue: str, task: str | None, options: Mapping[str, Any]) -> tuple
     A header or tenant in `options` takes precedence over what a hook sets. Raises InvalidArgument, or what a hook
     raises.
     """
+    # Let the hooks change a copy of the caller's headers. `build_header` validates headers, and returns None if there
+    # are none.
     explicit_headers = build_header(options.get("headers"), None) or {}
     tenant = options.get("tenant")
     job = NewJob(queue, task, {**explicit_headers}, tenant)
     for hook in hooks:
         call_hook(partial(hook, job))
 
+    # Keep only what the hooks have added, so that the caller's own values win.
     added_headers = {
         name: value for name, value in (build_header(job.headers, None) or {}).items() if name not in explicit_headers
     }
     tenant = job.tenant if tenant is None else tenant
     if tenant is not None:
+        # Validate the tenant, and record it both in a header and as an option.
         added_headers[OWN_TENANT] = tenant = PROPERTIES["tenant"].item_kind.pack(tenant, "tenant")
         options = {**options, "tenant": tenant}
 
-        # Warn about an id or idempotency key that another tenant might use, too. Of `ids`, only the first is checked.
+        # Warn about an id or idempotency key that another tenant might use, too, because it has neither the tenant's
+        # name nor a random part. Of `ids`, only the first is checked.
         ids = options["ids"][:1] if isinstance(options.get("ids"), list | tuple) else ()
         for unique_key in map(str, filter(None, [options.get("id"), options.get("once"), *ids])):
             if str(tenant) not in unique_key and not RANDOM.search(unique_key):

@@ -69,13 +69,16 @@ class Decoders:
         for offset in () if self._common_decoder else offsets:
             # A job without a row is treated like a job from a code bundle, whose real task is named only in a header.
             name = (rows[offset].task or "") if offset in rows else BUNDLED
+            # The row is enough if it names the real task, and that task is imported or has been asked about before.
+            # Otherwise read the job's headers.
             if without_suffix(name) == BUNDLED or not (name in self._by_name or name in self._is_converted):
                 info = (yield Request("job_info", {"queue": self._queue, "offset": offset})).body
-                # The header has the form "module:name".
+                # For a job from a bundle, the header TARGET has the form "module:name". Prefer the full name if a
+                # task is imported under it, then the short name, and then the task that the job itself names.
                 module, _, short_name = str(info["headers"].get(TARGET, "")).partition(":")
                 full_name = f"{module}.{short_name}"
                 name = full_name if full_name in self._by_name else short_name or info["task"] or ""
-                self._is_converted[name] = TYPED in info["headers"]
+                self._is_converted[name] = TYPED in info["headers"]  # This header marks converted arguments.
             self._names[offset] = name
 
     def attach(self, outcomes: Sequence[JobOutcome]) -> Steps[None]:
@@ -83,11 +86,14 @@ class Decoders:
 
         No request is sent if no result may need decoding.
         """
+        # If an imported task has a return annotation, any result may need decoding. Otherwise only a result that looks
+        # converted or pickled does.
         has_types = any(decoder and decoder.returns is not None for decoder in self._by_name.values())
         candidates = [
             outcome for outcome in outcomes if outcome.data and (has_types or _may_need_decoding(outcome.data))
         ]
 
+        # Find out the candidates' tasks, with one search of their offsets. The False leaves out the jobs' arguments.
         rows: dict[int, JobRow] = {}
         with suppress(PermissionDenied):  # A worker may lack the right to search, and `learn` then asks for each job.
             if candidates:
@@ -105,13 +111,16 @@ class Decoders:
         If the result may have lost its type, a warning is logged, or with `typed`, InvalidArgument is raised.
         """
         name = self._names.get(offset, "")
+        # If the task is imported and has a return annotation, use it. Otherwise check whether the plain value may have
+        # lost something.
         if (decoder := self._common_decoder or self._by_name.get(name)) and decoder.returns is not None:
             try:
                 return decoder.result(data, self._typed)
             except InvalidArgument as error:
                 self._report_lost_type(offset, f"it does not fit this version of its task: {error.message}")
         elif is_marked(data) or (
-            # A very long list or dictionary may have been converted, unless its task is imported or built in.
+            # A very long list or dictionary cannot show a mark, so it may have been converted too. That is ruled out
+            # if its task is imported, or is built into pools (it has a `pool_option`).
             data[0] in _LONG_HEADERS and not (decoder or name in self._by_name or pool_option(name))
         ):
             self._report_lost_type(offset, _UNKNOWN_TASK_REASON)
@@ -133,7 +142,7 @@ class Decoders:
                     arguments[key] = decoder.decode_argument(key, value)
                 except InvalidArgument as error:
                     self._report_lost_type(offset, f"it does not fit its annotation: {error.message}")
-        elif self._is_converted.get(name):
+        elif self._is_converted.get(name):  # The task is not imported, and its arguments were converted.
             self._report_lost_type(offset, _UNKNOWN_TASK_REASON)
         return arguments
 

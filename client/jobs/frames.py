@@ -37,6 +37,7 @@ def rows_of(frame: Any, labels: Any = None) -> list[dict[str, Any]]:
             raise InvalidArgument(
                 "the labels have another index than the arguments", "select both from the same data frame"
             )
+        # Turn the named levels of the index into columns.
         if levels := [name for name in frame.index.names if name is not None and name not in frame.columns]:
             frame = frame.reset_index(levels)
         columns = [(name, _values_of_pandas(column)) for name, column in frame.items()]
@@ -53,7 +54,7 @@ def rows_of(frame: Any, labels: Any = None) -> list[dict[str, Any]]:
                 f"the data frame has {columns_text} called {name!r}", "name each column after an argument"
             )
 
-    # Turn the columns into rows.
+    # Turn the columns into rows. A frame without columns still has rows, which are empty.
     rows = zip(*(values for _, values in columns), strict=True) if columns else [()] * len(frame)
     return [{name: value for name, value in zip(names, row, strict=True) if value is not None} for row in rows]
 
@@ -99,12 +100,12 @@ def to_pandas(rows: Iterable[Mapping[str, Any]]) -> Any:
     for name, values in _to_columns(rows).items():
         kinds = _column_types(values)
         has_gaps = any(value is None for value in values)
-        # With None, pandas infers the dtype.
+        # Mixed types and enums need the dtype `object`. With None, pandas infers the dtype.
         dtype: Any = object if len(kinds) > 1 or any(issubclass(kind, Enum) for kind in kinds) else None
         if any(hasattr(kind, "shape") and hasattr(kind, "__len__") for kind in kinds):  # The values are arrays.
             dtype = object
         elif kinds == {float} or (not kinds and name == "seconds"):
-            dtype = "float64"
+            dtype = "float64"  # The column "seconds" gets this dtype even if it has no values.
         elif kinds == {bool} and has_gaps:
             # "boolean" and "Int64" are the dtypes that allow missing values.
             dtype = "boolean"
@@ -123,6 +124,7 @@ def _is_kept(value: Any, stored: Any, warnings: set[str] | None) -> bool:
     if type(value).__name__ == "ndarray":  # A plain NumPy array has no mask to lose.
         return True
     value = to_python_values(value, warnings)
+    # Compare containers item by item. Arrow has turned the keys of a dictionary into strings.
     if isinstance(value, dict):
         names = (key.decode() if isinstance(key, bytes) else key for key in value)
         return _is_kept([*value.values()], [stored[name] for name in names], warnings)

@@ -46,8 +46,11 @@ def function_job(
 ) -> tuple[str, dict[str, Any]]:
     """Return the task and the arguments of a job that calls this function. Raises InvalidArgument.
 
+    With `pickled` or `pickled_results`, the whole call is pickled for the task PICKLED. Otherwise the task FUNCTION
+    gets the function's name and plain arguments. With `final`, an exception makes the job dead at once.
+
     `new_format_call` is the same call in the newer format of the task CALL. It is appended to the pickle, where older
-    pools ignore it.
+    pools ignore it. So is the Python version, if the pickle contains bytecode.
     """
     if pickled or pickled_results:
         data = _pickle((function, tuple(args), dict(kwargs)))

@@ -70,6 +70,7 @@ def warn_if_not_taken(queue: str, offset: int, after_s: float = 0) -> Steps[None
             problem = yield from describe_problem(queue, offset)
             if problem and not reported_problem:
                 log.warning("job %s/%d %s", queue, offset, reported_problem := problem)
+            # Stop if this is not a task, or if the job has finished.
             if lending.lend_rank is None or not (yield from _find_unfinished([(queue, offset, 1)])):
                 return
             yield Wait(lambda: False, WARN_AFTER_S)
@@ -122,7 +123,8 @@ class IdleCheck:
         """
         # Restart the timers that have expired, with longer pauses. `is_idle` means that no job has finished lately.
         if is_idle := self._next.over:
-            self._pause_s *= BACKOFF_FACTOR if lending.lend_rank is None else 1  # A task may have to lend its rank.
+            # In a task, the pause does not grow, because the task may have to lend its rank.
+            self._pause_s *= BACKOFF_FACTOR if lending.lend_rank is None else 1
             self._next = Deadline(self._pause_s)
         if self._next_if_busy.over:
             self._busy_pause_s *= BACKOFF_FACTOR
@@ -131,9 +133,11 @@ class IdleCheck:
         with suppress(PenstockError):  # ignore errors here, because the caller that waits for the jobs gets them too
             for queue, spans in jobs.items():
                 if not spans:
+                    # Find the newest queued job. The arguments mean: newest first, one job, from the start, without
+                    # its arguments.
                     page = yield from search_jobs(queue, True, 1, None, False, {"status": JobStatus.QUEUED})
                     queued_jobs = page.jobs
-                    spans = [(parse_id(job.id)[1], 1) for job in queued_jobs]
+                    spans = [(parse_id(job.id)[1], 1) for job in queued_jobs]  # An id is parsed into (queue, offset).
 
                 # Choose the job to explain: one that no pool accepts, or else the job that the caller is waiting for.
                 offset = yield from find_first_untaken(queue, spans)
@@ -141,6 +145,7 @@ class IdleCheck:
                     # A span is (first offset, count), so its sum minus 1 is its last offset.
                     offset = sum(spans[-1]) - 1 if waits_for is None else waits_for
 
+                # Warn only if the problem differs from the previous one of this queue.
                 problem = "" if offset is None else (yield from describe_problem(queue, offset))
                 if problem and problem != self._warnings.get(queue):
                     log.warning("job %s/%d %s", queue, offset, problem)
@@ -198,8 +203,9 @@ def describe_problem(queue: str, offset: int) -> Steps[str]:
     if lending.lend_rank is None:
         return (yield from _describe_obstacle(queue, offset, reasons))
 
+    # While the job waits for parents, move on to an unfinished parent, because the rank is needed there first.
     prefix = ""
-    while any(reason.code == "parents" for reason in reasons):  # The rank is needed earlier in the pipeline.
+    while any(reason.code == "parents" for reason in reasons):
         parents = (yield Request("job_info", {"queue": queue, "offset": offset})).body["parents"]
         if (unfinished_parent := (yield from _find_unfinished(parents))) is None:
             break
@@ -207,9 +213,10 @@ def describe_problem(queue: str, offset: int) -> Steps[str]:
         prefix = f"waits for job {queue}/{offset}, which "
         reasons = yield from explain(queue, offset)
 
-    # If the job only lacks a free worker, try to lend this task's rank to it.
+    # If the job only lacks a free worker, try to lend this task's rank to it. A job that needs several ranks may
+    # already be leased, because a pool holds it while it gathers the ranks.
     codes = {reason.code for reason in reasons}
-    if codes <= NEEDS_FREE_RANK or codes == {JobStatus.LEASED}:  # A pool holds a wide job while it gathers the ranks.
+    if codes <= NEEDS_FREE_RANK or codes == {JobStatus.LEASED}:
         job = yield from describe_job(queue, offset)
         awaited_job = lending.AwaitedJob(queue, job.task, job.needs, JobStatus.LEASED in codes)
         # `lend_rank` returns "" if it has lent the rank, the reason if it cannot, and None if it is not concerned.
@@ -217,7 +224,7 @@ def describe_problem(queue: str, offset: int) -> Steps[str]:
             return problem and f"{prefix}has not started: {problem}"
 
     problem = yield from _describe_obstacle(queue, offset, reasons)
-    return problem and prefix + problem
+    return problem and prefix + problem  # Without a problem, the result is "".
 
 
 def _describe_obstacle(queue: str, offset: int, reasons: Sequence[Reason]) -> Steps[str]:

@@ -90,13 +90,15 @@ def contains(value: Any, kind: type) -> bool:
 
     Every call is searched, so this works on a whole level of nesting at a time, without a loop in Python.
     """
-    # The garbage collector tracks only objects that can contain others. `gc.get_referents` lists their items.
+    # The garbage collector tracks only objects that can contain others, so an untracked built-in value contains no
+    # such instance. Below, `gc.get_referents` lists the items of many containers in one call.
     if type(value) in _PLAIN and not gc.is_tracked(value):
         return False
 
-    # The fast path: look at a few small levels that have only built-in types.
+    # The fast path: look at up to 4 levels of up to 16 items that have only built-in types. The arguments of most calls
+    # end within these limits, which also make a guard against cycles unnecessary.
     level = [value]
-    for _ in range(4):  # The arguments of most calls are so small and flat that they need no guard against cycles.
+    for _ in range(4):
         if len(level) > 16 or not _PLAIN.issuperset(map(type, level)):
             break
         if not (level := gc.get_referents(*filter(gc.is_tracked, level))):
@@ -107,6 +109,7 @@ def contains(value: Any, kind: type) -> bool:
     while types := {*map(type, level)} - _LEAVES:
         if any(issubclass(item_type, kind) for item_type in types):
             return True
+        # Go on with the items of this level's containers that have not been visited yet.
         types = {item_type for item_type in types if issubclass(item_type, _CONTAINERS)}
         # The garbage collector does not track a tuple or dictionary that holds only numbers and strings.
         containers = {
@@ -132,9 +135,11 @@ def replace_instances(
         if isinstance(item, kind):
             return replace_item(item)
         if not isinstance(item, _CONTAINERS) or id(item) in replacements:
+            # A plain value stays as it is, and a container that was visited before gets the same replacement.
             return replacements.get(id(item), item)
         replacements[id(item)] = item  # This ends the recursion if the container contains itself.
 
+        # Let `replace_list` replace a whole list if all its elements are instances of `kind`.
         is_uniform_list = (
             replace_list is not None
             and type(item) is list
@@ -183,10 +188,12 @@ def describe_repeats(value: Any) -> bytes:
 def with_references(value: Any, is_pickled: bool = False) -> tuple[Any, Inputs]:
     """Return `value` with references in place of its handles, and the parents that they refer to.
 
-    Raises InvalidArgument. `is_pickled` says whether the call may unpickle the results of its parents.
+    A handle is a future, job or job array. Its reference has a negative index into the job's list of parents, in which
+    the arrays come first and the single jobs last. Raises InvalidArgument. `is_pickled` says whether the call may
+    unpickle the results of its parents.
     """
-    handles = dict[int, Handle]()
-    uses = Counter[int]()
+    handles = dict[int, Handle]()  # The distinct handles, by their `id`.
+    uses = Counter[int]()  # How often each of them occurs.
 
     def record_use(handle: Handle) -> Handle:
         uses[id(handle)] += 1
@@ -210,7 +217,8 @@ def with_references(value: Any, is_pickled: bool = False) -> tuple[Any, Inputs]:
         ):
             raise make_deleted_error(parent.queue, is_replaced=True)
 
-    # The single jobs are at the end of the list of parents, sorted. So their indexes run up to -1.
+    # The single jobs are at the end of the list of parents, sorted. So their indexes run up to -1. Each is a pair
+    # (queue, offset), and its offset is the start of its only span.
     single_jobs = sorted({(source.queue, source.spans[0][0]) for source in sources.values() if not source.is_array})
     index_by_job = {job: index - len(single_jobs) for index, job in enumerate(single_jobs)}
     offsets_by_queue: dict[str, list[int]] = {}
@@ -222,7 +230,7 @@ def with_references(value: Any, is_pickled: bool = False) -> tuple[Any, Inputs]:
     index = -len(single_jobs)
     references = {}
     for key, source in sources.items():
-        count = sum(count for _, count in source.spans) if source.is_array else None
+        count = sum(count for _, count in source.spans) if source.is_array else None  # None means a single job.
         if count is not None:
             index = index - count
             parents = [(source.queue, [*source.spans]), *parents]
@@ -241,7 +249,8 @@ def with_references(value: Any, is_pickled: bool = False) -> tuple[Any, Inputs]:
         One reference keeps the body of a call with many parents small.
         """
         item_sources = [sources[id(item)] for item in items]
-        # All items must be single jobs of the same queue and format, and each may be used only once.
+        # All items must be single jobs (`is_array` is False) of the same queue and format, and each may be used
+        # only once in the whole call.
         kinds = {(source.queue, source.is_array, source.is_pickled) for source in item_sources}
         if kinds != {(item_sources[0].queue, False, item_sources[0].is_pickled)} or any(
             uses[id(item)] > 1 for item in items
@@ -307,7 +316,8 @@ def identify_parents(queue: str, sources: Sequence[Source]) -> Steps[bytes]:
     source_by_queue = {source.queue: source for source in sources if source.queue != queue and source.spans}
     submitted_times = []
 
-    # For the parents in `queue`, check only that it is still the same queue. The incarnation identifies it.
+    # For the parents in `queue`, check only that it is still the same queue. The incarnation, if it is known,
+    # identifies it, and `ask` raises NotFound otherwise. Only a broker that other programs share needs this check.
     for incarnation in {source.incarnation for source in sources if source.queue == queue and source.is_shared} - {
         None
     }:

@@ -134,6 +134,7 @@ class BaseJob(Handle):
 
         once = check_key(once)
         try:
+            # Retry a dead job. The result is a list of (first offset, count), here with the one new job.
             retry_reply = yield from retry_part("job_retry", self._job_args, fresh, once)
             ((offset, _),) = yield from finish_retry(self.queue, retry_reply)
         except (InvalidArgument, NotFound):
@@ -143,7 +144,7 @@ class BaseJob(Handle):
             if not is_stalled(info["status"], info.get("reason")) or (info.get("retried_as") and once is None):
                 raise
             if info.get("retried_as"):
-                offset = parse_id(info["retried_as"])[1]
+                offset = parse_id(info["retried_as"])[1]  # An id is parsed into (queue, offset).
             else:
                 repair = yield from plan_repair(self.queue, [self.offset])
                 ((offset, _),) = yield from repair.run({"fresh": bool(fresh)})
@@ -183,7 +184,8 @@ class BaseJob(Handle):
         connection = self._connection
         read_ahead = read_ahead_of(self._connection)
         started_s = monotonic()
-        # If the broker's term has changed, a restore from a backup may have lost the job. `stands` means connected.
+        # If the broker's term has changed since the last check, a restore from a backup may have lost the job. Check
+        # that now, unless the client is disconnected (not `stands`).
         if self._terms != connection.session.terms.count and connection.stands:
             yield from self._check_kept()
 
@@ -200,6 +202,8 @@ class BaseJob(Handle):
             )
 
         outcome = yield from steps
+        # `record_read` tells whether it is worth fetching the following outcomes now. That fetch does not wait for
+        # them.
         if read_ahead.record_read(connection, outcome, monotonic() - started_s):
             with suppress(Timeout, NoQuorum, Closed):  # The caller has its result, and the next call gets the error.
                 yield from within(Deadline(0), read_ahead.fetch(connection, self._ref, self.offset + 1))

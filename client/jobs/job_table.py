@@ -99,6 +99,7 @@ class JobTable:
         job_by_offset = yield from fetch_rows(self._queue, first, first + count, True)
         if decoders := self._decoders:
             yield from decoders.learn([*job_by_offset], job_by_offset)
+        # Count the rows whose arguments are missing, except pickled calls whose parameters are shown anyway.
         self._incomplete_count += sum(
             not job.has_all_arguments and not _is_described_pickle(job) for job in job_by_offset.values()
         )
@@ -118,7 +119,7 @@ class JobTable:
             row = _build_row(f"{self._queue}/{offset}", job, outcome)
             if job is not None:
                 row[APPENDED] = _columns_of_call(job, self._cells.read(job, row["result"]))
-                self._gaps.add(job, "job.call" in row[APPENDED])
+                self._gaps.add(job, "job.call" in row[APPENDED])  # Collect the parameters that have no cell.
                 if decoders:
                     row["arguments"] = decoders.arguments(offset, job.arguments)
 
@@ -175,6 +176,7 @@ def _columns_of_call(job: JobRow, result_columns: dict[str, Any]) -> dict[str, A
     if not job.call:
         return result_columns
 
+    # `job.call` is a string such as "simulate(x=3)".
     function = job.call.partition("(")[0]
     parameters = job.parameters or {}
     columns: dict[str, Any] = {"job.function": function}
@@ -232,6 +234,7 @@ def _columns_of_mapping(name: str, mapping: Mapping[Any, Any], arguments: Any) -
     """
     taken_by_arguments: Container[str] = ()
     if name == "labels":
+        # Arguments that are not a mapping have a single column, which is called "arguments".
         taken_by_arguments = arguments if isinstance(arguments, Mapping) else ("arguments",)
 
     columns = []

@@ -62,6 +62,8 @@ def describe_missing_results(connection: BaseConnection, queue: str, missing: Ma
         f"{count:,} {'acked' if status == JobStatus.DONE else status}" for status, count in missing.items()
     )
     text = f"{missing_count:,} of {total:,} jobs {'has' if missing_count == 1 else 'have'} no result: {statuses}"
+
+    # Add advice, if there is any. A study is a directory in which an executor keeps its calls and their results.
     if study := _find_study(connection, queue):
         return f"{text}. For one row for each call of the latest run: penstock study results {shlex.quote(study)}"
     return (

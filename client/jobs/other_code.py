@@ -71,6 +71,7 @@ def find(queue: str, body: Mapping[str, Any]) -> Steps[list[tuple[set[int], tupl
 
     marks = []
     compare, comparisons = _watched[queue]
+    # Each item names a task, the version of its pool's code, and the jobs that it has computed, as (first, end).
     for task, version, ranges in body.get("codes", ()):
         comparison = comparisons.get((task, version))
         # Compare this process's code with the pool's, unless that was done and no module has been reloaded since.
@@ -84,7 +85,8 @@ def find(queue: str, body: Mapping[str, Any]) -> Steps[list[tuple[set[int], tupl
                 break
             comparison = comparisons[task, version] = compare(task or code["default"], code["modules"])
 
-        # `_warned` has the (module, digest) pairs for which the warning has been logged.
+        # Report the jobs unless all changed modules have been warned about: `_warned` has those (module, digest)
+        # pairs. Reused results are exempt.
         if comparison.changed and not comparison.changed.items() <= _warned.keys():
             offsets = {offset for first, end in ranges for offset in range(first, end)} - _reused.get(queue, set())
             marks.append((offsets, (comparison.module, comparison.changed)))

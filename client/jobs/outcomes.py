@@ -117,12 +117,14 @@ class JobOutcome:
             origin = "" if first.id == find_failed_parent(self.status, self.reason) else f"; it began in {first.name}"
             return JobCancelled(f"job {self.id} was cancelled", f"{self.reason}{origin}")
 
+        # Build the error that the first job itself would raise.
         cause = JobOutcome(*parse_id(first.id), first.status, first.data, first.reason).error
         assert cause is not None
         if takes_results and isinstance(cause, JobFailed):
             cause.hint = f"job {self.id} needs the result of {first.name}"
             return cause
 
+        # Use the first job's own reason if that is about a failed parent, and the message of its error otherwise.
         reason = first.reason if first.reason.startswith(PARENT_FAILED) else cause.message
         error = JobCancelled(f"job {self.id} was cancelled", f"{self.reason}; it began in {first.name}: {reason}")
         error.__cause__ = cause
@@ -142,14 +144,17 @@ class JobOutcome:
 def explain_cancelled(outcomes: Iterable[JobOutcome], shared_cache: dict[str, FirstError] | None = None) -> Steps[None]:
     """Find the first error of each job that a parent's failure has cancelled, and store it in the job's outcome.
 
-    `shared_cache` keeps the first errors by job id across calls. Without it, only the first EXPLAINED_MAX different
-    parents are looked up.
+    The first error is that of the job with which the pipeline began to fail. `shared_cache` keeps the first errors by
+    job id across calls. Without it, only the first EXPLAINED_MAX different parents are looked up, and the outcome also
+    records whether the job takes its parents' results as arguments.
     """
     # By (queue, failed parent): the first error, and whether the cancelled job takes results as arguments.
     first_errors: dict[tuple[str, str], tuple[FirstError, bool]] = {}
     cache = {} if shared_cache is None else shared_cache
     for outcome in outcomes:
         if outcome.status == _CANCELLED and (parent := find_failed_parent(outcome.status, outcome.reason)) is not None:
+            # Look up each failed parent only once. The cancelled job's own details are needed only to follow the
+            # chain of parents, or to read its headers.
             key = (outcome.queue, parent)
             if key not in first_errors and (shared_cache is not None or len(first_errors) < EXPLAINED_MAX):
                 if shared_cache is not None and parent in shared_cache:
@@ -163,7 +168,7 @@ def explain_cancelled(outcomes: Iterable[JobOutcome], shared_cache: dict[str, Fi
             outcome._first = first_errors.get(key)
             if shared_cache is not None:
                 # The job may be the parent of other cancelled jobs, which have the same first error.
-                shared_cache[outcome.id] = first_errors[key][0]
+                shared_cache[outcome.id] = first_errors[key][0]  # The first item of the pair is the error.
 
 
 def complete_outcomes(outcomes: Collection[JobOutcome]) -> Steps[None]:

@@ -190,6 +190,7 @@ class _RowPacker:
         task = self._task
         pack = values.small_packer()
         uses_mpi = spec.uses_mpi
+        # These words are for the error if `rows` is not iterable.
         name, row_kind = ("arguments", "dictionaries") if task else ("many_args", "values")
 
         check_arguments = None  # the task's function for checking arguments, if they need no conversion
@@ -197,14 +198,16 @@ class _RowPacker:
             body = None
             zone_count = lost_zones.count  # The generator may have packed other values.
 
-            # Try the quick packer first. `body` stays None if the row needs the full treatment.
+            # Try the quick packer first. `body` stays None if the row needs the full treatment. With a task, the
+            # quick packer is used only once `check_arguments` is known, which is never the case for the first row.
             try:
                 if task is None:
                     body = pack(row)
                 elif check_arguments and type(row) is dict:
                     check_arguments(row)
                     body = pack(row)
-                elif not getattr(task, "validate", None):  # The first row is always prepared fully.
+                elif not getattr(task, "validate", None):
+                    # A task that has a `validate` function never gets the quick check.
                     check_arguments = getattr(task, "_plain_check", None)
             except Exception:  # `_pack_fully` handles parents and large arrays, and raises for a wrong row.
                 pass
@@ -225,12 +228,14 @@ class _RowPacker:
         """
         task = self._task
         try:
-            # Replace each handle of another job with a reference to that job's result.
+            # Replace each handle of another job with a reference to that job's result. The number of jobs that
+            # are packed so far is this job's index.
             if has_inputs := contains(row, Handle):
                 row, self.inputs[len(self.packed)] = with_references(row)
             if task is not None:
                 if not isinstance(row, Mapping):
                     raise InvalidArgument(f"the arguments of {self._spec} are {shown(row)}", "give a dictionary")
+                # Let the task check and convert the row, which has only keyword arguments.
                 row, call_headers = task._prepare((), row, False, has_inputs)
                 self.headers.add(call_headers)
             return values.pack(row)
@@ -252,7 +257,8 @@ def pack_task_calls(spec: JobSpec, iterables: Sequence[Iterable[Any]]) -> tuple[
     whose results it takes), and the body of each call.
     """
     calls = zip(*iterables, strict=False)
-    if all(type(column) in (list, tuple, range) for column in iterables):  # These calls are checked faster together.
+    if all(type(column) in (list, tuple, range) for column in iterables):
+        # These calls are checked faster together. Afterwards, warn if packing has dropped a time zone.
         spec, rows = spec.for_calls([(args, {}) for args in calls])
         zone_count = lost_zones.count
         bodies = [*map(values.pack, rows)]
@@ -265,6 +271,7 @@ def pack_task_calls(spec: JobSpec, iterables: Sequence[Iterable[Any]]) -> tuple[
     headers = CallHeaders()
 
     def pack_call(number: int, args: Sequence[Any], has_inputs: bool) -> bytes:
+        """Let the task check and convert one call, record the call's headers, and return its body."""
         try:
             row, call_headers = task._prepare(args, {}, True, has_inputs)
         except InvalidArgument as error:
@@ -321,4 +328,5 @@ def _pack_calls(
         if has_inputs:
             args, inputs[number] = with_references(args)
         bodies.append(pack_call(number, args, has_inputs))
-    return bodies, [*map(inputs.get, range(len(bodies)))] if inputs else []
+    inputs_by_job = [*map(inputs.get, range(len(bodies)))] if inputs else []
+    return bodies, inputs_by_job

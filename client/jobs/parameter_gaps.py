@@ -31,6 +31,7 @@ class ParameterGaps:
         missing_names = set[str]()
         # Find the rows that lack a parameter which another call of the same function has.
         for counts in self._rows.values():
+            # The keys of `counts` are the sets of parameters that rows have, and its values are numbers of rows.
             all_names = set[str]().union(*counts)
             row_count += sum(count for names, count in counts.items() if names != all_names)
             missing_names |= all_names - all_names.intersection(*counts)

@@ -52,7 +52,8 @@ class ReadAhead:
         key, until_s, outcomes = self._fetched
         if not outcomes:
             return None
-        # The key is (queue, count of changing requests, incarnation).
+        # The key is (queue, count of changing requests, incarnation). All three must still match, except that a
+        # handle may not know its incarnation yet.
         is_stale = key[:2] != (ref.name, _count_changes(connection)) or ref.incarnation not in (None, key[2])
         if is_stale or monotonic() > until_s or connection.dead is not None:
             self._fetched = NO_KEY, 0.0, {}
@@ -87,6 +88,7 @@ class ReadAhead:
         # The user may lack the right, or an older broker the filter. Each job is then read on its own.
         with suppress(InvalidArgument, NotFound, PermissionDenied, ProtocolError):
             reply = yield Request("outcomes", args | {"wait_ms": 0})
+            # The payload has one body for each outcome, in order. A large result is only a stub, and is not kept.
             bodies = iter(wire.unpack_payload(reply.data)[0] if reply.data else ())
             for start, count, status, reason in reply.body["outcomes"]:
                 for offset, body in zip(range(start, start + count), bodies, strict=False):
@@ -96,6 +98,7 @@ class ReadAhead:
             yield from other_code.mark(queue, reply.body, [*outcomes.values()])
 
         self._fetched = key, until_s, outcomes
+        # Next time, ask for twice as many outcomes as were useful.
         self._count = min(JOBS_MAX, max(JOBS_MIN, 2 * len(outcomes)))
         if not outcomes:
             self._streak = -JOBS_MIN  # Reading ahead was useless, so require more reads in order before the next try.

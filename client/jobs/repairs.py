@@ -76,10 +76,11 @@ class Repair:
 
         `args` has the arguments of the `job_rerun` request. The other jobs get only its "fresh" flag.
         """
-        # Warn only about the first missing job.
+        # Warn only about the first missing job of the first range that has one.
         for job_id, *_ in islice(self._missing.values(), 1):
             log.warning("the retry does not wait for job %s, which is no longer stored and may not have run", job_id)
 
+        # Go through the graph in rounds. Each round has the nodes whose parents were all handled in earlier rounds.
         order = TopologicalSorter(self.needs)
         new_offsets = dict[int, int]()
         order.prepare()
@@ -123,7 +124,7 @@ class Repair:
         self._check_retriable(job, info)
         if info["status"] == JobStatus.DEAD:
             self.dead.add(job)
-            # With "release", the job runs even if its parents fail.
+            # With "release", the job runs even if its parents fail, so they are only ordered before it.
             if info["properties"].get("on_failure") == "release":
                 yield from self._put_after_parents(job, info["parents"])
                 if info["headers"].get(FROM_PARENTS):  # All parents are arguments, so the job needs them.
@@ -131,11 +132,13 @@ class Repair:
                         waiting.update(self._list_unplanned(key))
                 return
 
-        # The parents of a dead job have succeeded, but their retries may have failed.
+        # Use the latest retries of the parents if the broker names them. The original parents of a dead job have
+        # succeeded, so they need no check, but their retries may have failed.
         parent_ranges = info.get("latest_parents", () if job in self.dead else info["parents"])
         self.needs[job] = [(*parents,) for parents in parent_ranges]
         for parents in self.needs[job]:
-            # The incarnation tells the parents' queue from a later queue with the same name.
+            # Each range of parents starts with its queue. The incarnation tells that queue from a later queue with
+            # the same name. Check each queue and each range only once.
             ref = QueueRef.of_parent(parents[0], info.get(INCARNATIONS))
             if (ref.name, ref.incarnation) not in self._queues:
                 yield from self._check_queue(ref)

@@ -42,13 +42,14 @@ class KeptJobs:
         A try that is refused or does not reach `offset` halves the number of probes, to waste few requests.
         """
         while self.last < offset and self._probe_count:
-            offsets = [offset + 2**power - 1 for power in range(self._probe_count)]
+            offsets = [offset + 2**power - 1 for power in range(self._probe_count)]  # At distances 0, 1, 3, 7, ...
             try:
                 reply = yield Request("job_status", {"queue": queue, "offsets": offsets, "term_ms": term.began_ms})
             except (InvalidArgument, PermissionDenied):  # The node is older, or a job belongs to another user.
                 self._probe_count //= 2
                 continue
 
+            # `is_later` is False for a job that was submitted before the term.
             self.last = max([self.last, *(job["offset"] for job in reply.body["jobs"] if job.get("is_later") is False)])
             if self.last < offset:
                 self._probe_count //= 2
@@ -69,13 +70,14 @@ def find_lost_in(terms: Terms, ref: QueueRef, term: Term, indexes: Mapping[int, 
     if not doubted:
         return []
 
-    # Get the client's record of the kept jobs. It is discarded whenever the term changes.
+    # Get the client's record of the kept jobs. It is discarded whenever the term changes, and -1 matches no count.
     count, by_queue = _kept_by_client.get(terms, (-1, {}))
     if count != terms.count:  # The latest term may have begun on a backup.
         by_queue = {}
         _kept_by_client[terms] = terms.count, by_queue
     kept_jobs = by_queue.setdefault((ref.name, ref.incarnation, term), KeptJobs())
 
+    # Probing clears most jobs at once. Ask about the others one by one.
     yield from kept_jobs.extend(ref.name, term, max(doubted))
     remaining = {offset: indexes[offset] for offset in doubted if offset > kept_jobs.last}
     return (yield from find_lost(ref.name, term, remaining))
@@ -96,7 +98,7 @@ def find_lost(queue: str, term: Term, indexes: Mapping[int, int]) -> Steps[list[
             is_later |= {job["offset"]: job["is_later"] for job in jobs if "is_later" in job}
             is_later |= {job["offset"]: True for job in jobs if job["status"] == JobStatus.UNKNOWN}
 
-    # If the broker has not answered for a job, its log index decides.
+    # If the broker has not answered for a job, it counts as lost if its log index is at or after the term's start.
     return [offset for offset in doubted if is_later.get(offset, indexes[offset] >= term.start)]
 
 
@@ -117,12 +119,12 @@ def check_handles(handles: Iterable[Any]) -> Steps[None]:
 
     for (terms, checked_count, queue, incarnation), jobs in groups.items():
         count = terms.count
-        term = terms.find_next(checked_count)
+        term = terms.find_next(checked_count)  # The earliest term that has started since the last check.
         # Skip the handles that were created from an id and have not found a job yet. They have no job to lose.
         bound_jobs = (job for job in jobs if job._ref.incarnation is not None and not _was_unknown(job))
         indexes = {job.offset: job._index for job in bound_jobs}
         for offset in (yield from find_lost_in(terms, QueueRef(queue, incarnation), term, indexes)):
-            raise make_error(queue, offset)
+            raise make_error(queue, offset)  # Only the first lost job is reported.
 
         for job in jobs:
             job._terms = count

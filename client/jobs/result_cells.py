@@ -32,6 +32,7 @@ def flatten_result(job: JobRow | JobDetails, result: Any, is_saved: bool = False
     `is_saved` means that the table is saved rather than displayed. Only a saved table gets the fields of dataclasses,
     because a pickle does not say which of them have `repr=False`.
     """
+    # The job's arguments say whether its result is pickled. If they were not kept, assume that it is.
     flags = job.arguments if isinstance(job.arguments, dict) else {"pickled_results": True}
     is_pickle = type(result) is bytes and flags.get("pickled_results") and str(job.task).startswith((CALL, PICKLED))
     # A pickle starts with the byte 0x80.
@@ -43,7 +44,7 @@ def flatten_result(job: JobRow | JobDetails, result: Any, is_saved: bool = False
     if literal is None:
         return {}
     if is_saved:
-        literal = fields_of(literal) or literal
+        literal = fields_of(literal) or literal  # A dataclass becomes a dictionary of its fields.
     if type(literal) not in (dict, tuple) or len(literal) > COLUMNS_MAX:
         literal = {"value": literal}
 
@@ -71,6 +72,7 @@ def _collect_cells(literal: Any, expands_dataclasses: bool) -> dict[Any, Any]:
             expanded_count += len(fields)
             value = fields
         elif depth > 1 or not is_small_container:
+            # The value gets a cell of its own. An ellipsis stands for an object that is not a scalar.
             cell_key = path if depth > 1 else path[0]
             cells[cell_key] = value if type(value) in SCALARS else ...
             return

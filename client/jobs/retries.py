@@ -47,8 +47,9 @@ def retry_jobs(queue: str, spans: Iterable[Span], fresh: bool = False, should_wa
     with suppress(ProtocolError):  # A broker before 0.9.0 has no plans.
         plans = yield from apply_to_spans("job_retry_plan", queue, spans)
 
-    # In the common case, no job needs special care, and all are moved in bulk.
-    if not any(plan["runs"] or plan["forgotten"] is not None for plan in plans):  # These requests can share commits.
+    # In the common case, no plan has runs or a forgotten job, so no job needs special care. All dead letters are then
+    # moved back in bulk, with concurrent requests that can share commits.
+    if not any(plan["runs"] or plan["forgotten"] is not None for plan in plans):
         return (yield from finish_retry(queue, (yield from _move_letters(queue, spans, fresh)), should_warn))
 
     # Otherwise follow a fresh plan for each part. The steps get no idempotency keys.
@@ -80,13 +81,14 @@ def retry_dead(queue: str, limit: int | None, fresh: bool = False, once: str | N
     remaining = None if limit is None else check_count(limit, "limit")
     key = check_key(once)
 
+    # Retry at most RETRY_MAX jobs at a time. The parts have the keys "KEY", "KEY/1", "KEY/2" and so on.
     while remaining != 0:
         request_limit = RETRY_MAX if remaining is None else min(remaining, RETRY_MAX)
         part = yield from retry_part("job_retry_dead", {"queue": queue, "limit": request_limit}, fresh, key)
         retried += part
         if sum(count for _, count, _ in part) < request_limit:  # No dead jobs are left.
             break
-        remaining = remaining and remaining - request_limit
+        remaining = remaining and remaining - request_limit  # None stays None.
         part_number = part_number + 1
         key = once and f"{once}/{part_number}"
     return (yield from finish_retry(queue, retried))
@@ -104,7 +106,7 @@ def retry_part(op: str, args: Mapping[str, Any], fresh: bool, once: str | None =
     """
     request_args = {**args, **_fresh_args(fresh)}
     # Look up what an earlier call with this key has done. `prefix` starts the key of each step. It is a hash of the key
-    # and the request, without the argument that identifies the instance of the queue.
+    # and the request, without the argument that identifies the instance of the queue. Without `once`, it is None.
     prefix = once and sha256(repr((once, op, {**request_args, INCARNATIONS: None})).encode()).hexdigest()
     stored_reply = (yield from fetch_stored_reply(once)) if once else None
     done_steps = (yield from _read_steps(prefix)) if prefix else []
@@ -112,7 +114,8 @@ def retry_part(op: str, args: Mapping[str, Any], fresh: bool, once: str | None =
     if done_steps and stored_reply is not None:  # The earlier call has finished.
         return retried
 
-    # Plan the rest. Without a plan, a single request is enough.
+    # Plan the rest. Only `job_retry_dead` has a "limit", which the jobs that are retried already reduce. Without a
+    # plan, a single request is enough.
     remaining_args = (
         {**args, "limit": args["limit"] - sum(count for _, count, _ in retried)} if "limit" in args else args
     )
@@ -120,10 +123,12 @@ def retry_part(op: str, args: Mapping[str, Any], fresh: bool, once: str | None =
     if not runs and not done_steps:
         return _list_retried((yield from _send(op, request_args, once)))
     if not runs and remaining_args.get("limit"):  # An interrupted call has left only jobs that need no plan.
-        runs = [(0, remaining_args["limit"], False)]
+        runs = [(0, remaining_args["limit"], False)]  # One run without `job_rerun`. Its first job does not matter.
 
+    # Number the keys of the new steps after those that are done.
     keys = (prefix and f"{prefix}/{number}" for number in itertools.count(len(done_steps)))
-    # With a key, a skipped step would leave a gap in the stored replies.
+    # A request for several jobs may skip those that are gone. With a key it may not, because a skipped step would
+    # leave a gap in the stored replies.
     may_skip = not once and ("limit" in args or args.get("count", 1) > 1)
     retried += yield from _follow_plan(op, request_args, runs, keys, may_skip)
     if once:
@@ -145,7 +150,8 @@ def _follow_plan(
     reruns = list[int]()
     for first, count, has_new_parents in runs:
         if not has_new_parents:
-            # The jobs keep their parents, so one request retries the whole run.
+            # The jobs keep their parents, so one request retries the whole run. `job_retry_dead` selects its jobs by
+            # a limit, and `job_retry` by a range.
             selection = {"limit": count} if "limit" in args else {"offset": first, "count": count}
             if body := (yield from _try_step(args["queue"], _send(op, common_args | selection, next(keys)), may_skip)):
                 retried += _list_retried(body)
@@ -289,6 +295,7 @@ def finish_retry(queue: str, retried: Sequence[Retried], should_warn: bool = Tru
         offset for old, count, _ in retried if should_warn and old is not None for offset in range(old, old + count)
     )
     jobs = yield from _read_jobs(queue, itertools.islice(dead_offsets, WARNED_MAX))
+    # Each pair has a dead job and one range of its children, which is (queue, first offset, count).
     dependents = [(offset, child) for offset, info in jobs.items() for child in info["dependents"] or ()]
 
     for offset, (child_queue, first, count) in dependents[:1]:  # Warn at most once, naming the first range of children.

@@ -66,7 +66,7 @@ def find_schedule_jobs(connection: Connection, schedule: ScheduleInfo) -> Schedu
         elif job["status"] == JobStatus.DEAD and "retried_as" in job:
             continue  # The failure must not return as a row when the result of its retry has expired.
         elif scheduled["due_ms"] is not None:
-            latest[scheduled["due_ms"]] = job
+            latest[scheduled["due_ms"]] = job  # A later job for the same due time replaces an earlier one.
         elif "retried_as" not in job:  # Otherwise its retry is counted.
             undated.append(job)
     return ScheduleJobs(dict(sorted(latest.items())), undated, foreign_count)
@@ -93,6 +93,7 @@ def _may_have_lost_jobs(state: ScheduleState, jobs: ScheduleJobs, result_ttl_ms:
     That is possible if fewer jobs were found than the schedule has created, or if results may have expired by now.
     """
     schedule = state.info
+    # `fired` counts the jobs that the schedule has created since `created_ms`.
     dated_count = sum(due_ms >= schedule.created_ms for due_ms in jobs.latest)
     lacks_fired_jobs = schedule.fired > dated_count + len(jobs.undated) + jobs.foreign_count
 

@@ -138,6 +138,7 @@ class JobSpec(NamedTuple):
         `afters` name. Raises InvalidArgument.
         """
         options = {**self.options}
+        # Find the parents that the user has named for each job.
         explicit_afters = options.pop("afters", None) or [options.get("after")] * len(job_inputs)
         explicit_afters = check_list(explicit_afters, "afters", "one for each job")
         if len(explicit_afters) != len(job_inputs):
@@ -149,6 +150,7 @@ class JobSpec(NamedTuple):
             [*parents_of(after), *(inputs.after if inputs else ())]
             for after, inputs in zip(explicit_afters, job_inputs, strict=True)
         ]
+        # A single job lists its parents in `after`, and an array in `afters`.
         options |= {"after": afters[0]} if len(job_inputs) == 1 else {"after": None, "afters": afters}
         # The header says that results are arguments. Its value says whether all parents come from the arguments.
         headers = {**self.headers, FROM_PARENTS: all(after is None for after in explicit_afters)}
@@ -163,8 +165,11 @@ class JobSpec(NamedTuple):
     ) -> tuple[JobSpec, list[Any]]:
         """Check the arguments of calls of the task, and return the spec and the bodies of their jobs.
 
-        With `is_table`, the arguments are cells, which get the annotated types. `is_written` is false if the
-        submitter gave dictionaries instead of calls. Raises InvalidArgument.
+        Each call is a pair (args, kwargs). The bodies are not packed yet. The returned spec also has the headers that
+        the calls need, and their *inputs*, which are the other jobs whose results they take.
+
+        With `is_table`, the arguments are cells, which get the annotated types. `is_written` is false if the submitter
+        gave dictionaries instead of calls. Raises InvalidArgument.
         """
         task = self.source
         bodies: list[Any] = []
@@ -181,6 +186,7 @@ class JobSpec(NamedTuple):
                     (args, kwargs), inputs[len(bodies)] = with_references((args, kwargs))
                 if type(kwargs) is not dict and not isinstance(kwargs, Mapping):
                     raise InvalidArgument(f"the arguments of {self} are {shown(kwargs)}", "give a dictionary")
+                # Convert the cells of a table, unless the row refers to other jobs. Then let the task check the call.
                 kwargs = task._signature.from_table(kwargs) if is_table and not inputs[len(bodies)] else kwargs
                 body, call_headers = task._prepare(args, kwargs, is_written, has_inputs)
             except InvalidArgument as error:
@@ -193,6 +199,7 @@ class JobSpec(NamedTuple):
 
         if "ranks" in self.features:
             warn_of_fortran_order(str(self), bodies)
+        # The headers of a single call need no collecting, so they are used directly.
         spec = self.with_headers(call_headers) if len(calls) == 1 else self.with_call_headers(headers)
         return (spec.with_inputs(inputs) if has_inputs else spec), bodies
 
@@ -216,8 +223,9 @@ class JobSpec(NamedTuple):
                 deque(map(check, rows[1:]), maxlen=0)  # This checks each row without a loop in Python.
                 if "ranks" in self.features:
                     warn_of_fortran_order(str(self), rows)
-                # `for_calls` checks the first row, and provides the spec.
+                # `for_calls` checks the first row. The first item of its result is the spec for all rows.
                 return self.for_calls([((), rows[0])], is_written=False)[0], [*rows]
+        # The slow way checks each row as a call. Only a data frame has a `signature`, and is then treated as a table.
         return self.for_calls([((), row) for row in rows], signature is not None, is_written=False)
 
     @property
@@ -315,7 +323,9 @@ def check_job_names(options: Iterable[str], destination: str, function: Callable
 def spec_for(
     destination: str, queue: Any, task: Any, options: Mapping[str, Any], reuse_ms: int | None = None
 ) -> JobSpec:
-    """Describe jobs for a destination, which warns about options that it lacks, or raises InvalidArgument.
+    """Describe jobs for a destination, such as a single job, an array or a schedule.
+
+    If the destination lacks one of the options, a warning is logged or InvalidArgument is raised.
 
     Either `queue` or `task` may be a task object. `task` may also be a spec, which `Task.submit` passes through the
     client's public methods, so that an application can wrap these methods.
@@ -330,7 +340,7 @@ def spec_for(
         spec = JobSpec(queue, task.task, options, *task[3:])  # The remaining fields are copied.
     elif isinstance(queue, str) and isinstance(task, str | None):
         spec = JobSpec(queue, task, options)
-    elif is_task(target := queue if task is None else task):
+    elif is_task(target := queue if task is None else task):  # A task object may stand in place of the queue.
         spec = target._job_spec(options, reuse_ms)
         if task is not None and queue != spec.queue:
             raise InvalidArgument(f"the queue of {spec} is not {shown(queue)}", "give the task in place of the queue")
@@ -364,7 +374,8 @@ def job_for(destination: str, queue: Any, args: Any, task: Any, options: Mapping
     Jobs and futures among the arguments become the job's parents. Raises InvalidArgument.
     """
     spec = spec_for(destination, queue, task, options)
-    # A task object checks the arguments. If `task` is a spec, `Task.submit` has done that already.
+    # A task object (`spec.source`) checks the arguments, as the keyword arguments of one call. If `task` is a spec,
+    # `Task.submit` has done that already. Otherwise, replace the handles of other jobs with references.
     if spec.source is not None and type(task) is not JobSpec:
         spec, (args,) = spec.for_calls([((), {} if args is None else args)], is_written=False)
     elif contains(args, Handle):

@@ -53,7 +53,7 @@ def bind(listener: zmq.Socket[bytes], endpoint: str, is_member: bool) -> str:
         raise CannotListen(f"cannot listen on {endpoint}: {zmq.strerror(error.errno or 0)}", hint) from error
 
     bound_endpoint = listener.getsockopt_string(zmq.LAST_ENDPOINT)
-    # The name was replaced with 0.0.0.0, which covers only IPv4.
+    # If the name was replaced with 0.0.0.0, that covers only IPv4. So listen on the same port for IPv6 too.
     if requested.is_name and address.host in ANY_HOSTS:
         _bind_ipv6(listener, int(parse(bound_endpoint).port))
 
@@ -92,6 +92,8 @@ def _resolve_bind_address(endpoint: Endpoint, is_member: bool) -> Endpoint:
             f"cannot listen on {endpoint}: this machine knows no host {endpoint.host}", "give one of its addresses"
         ) from error
 
+    # Sort the IPv4 addresses first. The first item of an info is its family, and that of a socket address is the IP
+    # address.
     addresses = [
         str(socket_address[0])
         for family, *_, socket_address in sorted(infos, key=lambda info: info[0] != socket.AF_INET)

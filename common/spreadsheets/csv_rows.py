@@ -61,7 +61,8 @@ class CsvRows:
         self.bom_lines, self.quoted_lines = set[int](), set[int]()
         csv.field_size_limit(max(CELL_CHARS_MAX, csv.field_size_limit()))
 
-        # Decode the whole file. `chunk` ends up empty only if the encoding is valid and there is no NUL character.
+        # Decode the whole file in chunks, and keep the first as a sample. The loop leaves `chunk` empty only if it
+        # reaches the end without finding a NUL character. An invalid encoding is treated like such a character.
         try:
             with self._open_text() as file:
                 sample = chunk = file.read(SAMPLE_CHARS)
@@ -78,10 +79,12 @@ class CsvRows:
         self.delimiter = delimiter or (_guess_delimiter(sample) if sep_match is None else sep_match[1])
 
         # Build the patterns for `_correct_quoted_cells`. Spaces may surround a quoted cell, unless the delimiter is a
-        # space.
+        # space. In that case, `space` is empty.
         separator = re.escape(self.delimiter)
         space = "" if self.delimiter == " " else rf"[^\S\r\n{separator}]*+"
+        # A quoted cell, in which "" stands for a quotation mark. A delimiter or the end of the row must follow it.
         quoted = rf'{space and " *+"}"((?:[^"]++|"")*+)"{space}(?={separator}|[\r\n]*\Z)'
+        # Either a quoted cell, or a cell that does not start with a quotation mark.
         field = rf'(?:{quoted}|(?! *")[^{separator}]*+)' if space else rf'(?:{quoted}|(?!")[^ ]*+)'
         # This matches a row in which each cell that starts with a quotation mark is properly quoted.
         self._well_formed = re.compile(rf"{field}(?:{separator}{field})*+[\r\n]*")
@@ -106,7 +109,7 @@ class CsvRows:
                 yield line
 
         rows = csv.reader(read_lines(), delimiter=self.delimiter, skipinitialspace=self.delimiter != " ")
-        line_number = 1
+        line_number = 1  # The line on which the current row starts. A quoted cell may span several lines.
         for row in rows:
             cells = [*map(str.strip, row)]
             if '"' in raw_lines[0]:
@@ -117,7 +120,8 @@ class CsvRows:
                 self.empty_lines.update(trailing_empty)
                 trailing_empty.clear()
             elif not any(cells) and raw_lines[0].strip(" \r\n"):
-                # The row has only empty cells, but is not a blank line. With quotation marks, it always counts.
+                # The row has only empty cells, but is not a blank line. With quotation marks, it goes into
+                # `empty_lines` at once. Otherwise it waits, because spreadsheets leave rows such as ",,," at the end.
                 (self.empty_lines.add if '"' in raw_lines[0] else trailing_empty.append)(line_number)
 
             line_number = rows.line_num + 1
@@ -130,10 +134,13 @@ class CsvRows:
         surrounding spaces. Also updates `quoted_lines`. Raises InvalidArgument if a quotation mark is not closed.
         """
         raw = "".join(raw_lines)
+
+        # Only the rows near the top are needed, to recognize a file from R. SAMPLE_CHARS serves as a generous limit.
         if number < SAMPLE_CHARS and raw[0] == '"':
             self.quoted_lines.add(number)
 
         if not self._well_formed.fullmatch(raw):
+            # A malformed row that spans several lines means that an open quotation mark has swallowed a line break.
             if len(raw_lines) > 1:
                 raise InvalidArgument(
                     f"{self._name}, line {number}: a quotation mark is not closed",
@@ -146,7 +153,8 @@ class CsvRows:
             # Unquote the cells whose inner quotation marks are escaped with backslashes, as R writes them.
             return [cell[1:-1].replace('\\"', '"') if ESCAPED.fullmatch(cell) else cell for cell in literal_cells]
 
-        # If a cell has lost spaces that were inside its quotation marks, remember them in a `Padded`.
+        # If stripping has changed any cell, look for cells that have lost spaces inside their quotation marks. Such a
+        # cell appears in `raw` in quoted form. Remember its spaces in a `Padded`.
         for index, cell in enumerate(row if cells != row else ()):
             if cell != cells[index] and '"{}"'.format(cell.replace('"', '""')) in raw:
                 cells[index] = padded = Padded(cells[index])
@@ -173,12 +181,14 @@ def _guess_delimiter(text: str) -> str:
             widths += map(len, csv.reader(sample, delimiter=delimiter))
 
         # Count the rows that have the most common width, apart from rows with a single cell.
-        count = max((count for width, count in Counter(widths).items() if width > 1), default=0)
-        splits_all = count == len(widths)
+        split_count = max((split_count for width, split_count in Counter(widths).items() if width > 1), default=0)
+        splits_all = split_count == len(widths)
         # "|" must split all rows alike. For the others, it is enough to split half of the rows, or the first row.
-        if count > best_count and (splits_all or (delimiter != "|" and (2 * count >= len(widths) or widths[0] > 1))):
+        if split_count > best_count and (
+            splits_all or (delimiter != "|" and (2 * split_count >= len(widths) or widths[0] > 1))
+        ):
             best_delimiter = delimiter
-            best_count = count
+            best_count = split_count
 
     # Commas do not separate columns if the file has one column with decimal commas, as in "EUR", "1,08", "1,09".
     # The last line of the sample may be cut off, so it is checked only if it is the only line below the header.

@@ -93,10 +93,15 @@ class Spreadsheet:
         self._rows = TemporaryFile(buffering=1 << 20)  # noqa: SIM115  # closed by __exit__
 
     def add(self, row: Mapping[str, Any], appended: Mapping[str, Any] | None = None) -> None:
-        """Add a row, given as a mapping from column names to values. Columns of `appended` follow those of `row`."""
+        """Add a row, given as a mapping from column names to values.
+
+        The columns form three parts, in this order: the ordinary ones from `row`, those from `appended`, and the late
+        ones, whose names are a `LateName`. Within each part, they are in the order of their first appearance.
+        """
         cells = {**row, **appended} if appended else row
         if not cells.keys() <= self._names:
             # Add each new column to its part: 0 for the ordinary columns, 1 for the appended and 2 for the late.
+            # `appended` comes first, so that a name that is in both mappings counts as appended.
             for part, names in (1, appended or ()), (0, row):
                 for name in (name for name in names if name not in self._names):
                     self._parts[2 if type(name) is LateName else part].append(name)

@@ -76,9 +76,8 @@ class TableFile(NamedTuple):
         certain = dict[str, Cell]()
         uncertain = dict[str, Cell]()
         for cell in cells:
-            if guess := guess_decimal_mark(cell[2]):
-                # The guess is a pair of the separator and whether it is certain.
-                (certain if guess[1] else uncertain).setdefault(guess[0], cell)
+            if mark_and_certainty := guess_decimal_mark(cell[2]):  # The last item of a cell is its string.
+                (certain if mark_and_certainty[1] else uncertain).setdefault(mark_and_certainty[0], cell)
 
         if len(certain) == 1:
             return next(iter(certain))
@@ -87,6 +86,7 @@ class TableFile(NamedTuple):
         if not certain and COMMA not in uncertain and not (uncertain and self.delimiter in (";", "\t")):
             return POINT
 
+        # Report the two cells that contradict each other, or else the first ambiguous cell.
         ambiguous_cells = sorted(certain.values()) or [min(uncertain.values())]
         line_numbers = " and ".join(dict.fromkeys(str(cell[0]) for cell in ambiguous_cells))
         raise InvalidArgument(
@@ -135,13 +135,14 @@ def table_of(
     sheet: str | None = None,
     hint: str = "",
 ) -> TableFile:
-    """Read a table, and guess each setting that is None. Raises InvalidArgument, with the line number.
+    """Read a table from a CSV file or a workbook. Raises InvalidArgument, with the line number.
 
-    `hint` is appended to the hints of errors that the right delimiter or header would fix.
+    `name` is the file's name, for error messages. The delimiter, the header's line and the sheet are guessed if they
+    are None. `hint` is appended to the hints of errors that the right delimiter or header would fix.
     """
     data = file.read(BYTES_MAX + 1)
-    bom_lines = set[int]()
-    hidden = list[int]()
+    bom_lines = set[int]()  # The lines of a text file that start with a byte order mark.
+    hidden = list[int]()  # The rows that a workbook hides.
     if len(data) > BYTES_MAX:
         raise InvalidArgument(f"{name} is larger than {BYTES_MAX >> 20} MiB", "split it into several files")
     if data.startswith(OLD_EXCEL):
@@ -176,6 +177,7 @@ def table_of(
     width = len(used_columns)
 
     def read_lines() -> Iterator[Line]:
+        """Yield the data rows, with only the columns that are in use."""
         for line in _rows_below(header, rows):
             if line.number not in skipped:
                 yield (
@@ -184,9 +186,12 @@ def table_of(
                     else Line(line.number, [line.cells[index] for index in used_columns])
                 )
 
+    # Replace each run of whitespace in the names with one space.
     clean_header = Line(header.number, [" ".join(names[index].split()) for index in used_columns])
 
+    # Only a text file has a delimiter, and keeps track of its empty lines.
     empty = sorted(number for number in csv_rows.empty_lines if number > header.number) if delimiter else []
+    # The file starts with a byte order mark if line 1 has one.
     return TableFile(
         name, clean_header, Lines(read_lines), delimiter, titles, repeats, comments, hidden, 1 in bom_lines, empty
     )
@@ -215,8 +220,8 @@ def _align_columns(header: Line, csv_rows: CsvRows) -> tuple[Line, Iterable[Line
     """
     rows: Iterable[Line] = csv_rows
     if csv_rows.delimiter == " ":
-        # A run of spaces produces empty cells, which are dropped. A row that is as wide as a header without such runs
-        # keeps them, because there they are missing values.
+        # A run of spaces produces empty cells, which are dropped. But if the header has no such runs, a row of the same
+        # width keeps its empty cells, because there they are missing values. A width of 0 matches no row.
         width = len(header.cells) if all(header.cells) else 0
         header = Line(header.number, [*filter(None, header.cells)])
         rows = Lines(
@@ -224,6 +229,7 @@ def _align_columns(header: Line, csv_rows: CsvRows) -> tuple[Line, Iterable[Line
         )
 
     # R separates cells with whitespace or quotes them, and its row names make each row one cell longer than the header.
+    # The extra cell must not come from a trailing delimiter, and the row must not be a comment.
     first_row = next(_rows_below(header, rows), header)
     is_from_r = csv_rows.delimiter in " \t" or {header.number, first_row.number} <= csv_rows.quoted_lines
     if (
@@ -239,47 +245,53 @@ def _align_columns(header: Line, csv_rows: CsvRows) -> tuple[Line, Iterable[Line
 def _check_rows(
     name: str, header: Line, rows: Iterable[Line], bom_lines: set[int], hint: str
 ) -> tuple[list[int], list[int], list[int]]:
-    """Check the width of each row. Return the columns in use, and the line numbers of repeated headers and comments.
+    """Check the width of each row, and find the rows and columns to leave out.
 
-    In a single column of words, a row that equals the header is kept, because the name can be one of the words.
+    Returns the indexes of the columns in use, the line numbers of repeated headers, and those of comments. A row that
+    equals the header is normally a repeat. In a single column of words it is kept, because the name can be one of the
+    words. `name` and `hint` are for the error about a row that is too long or too short.
     """
-    names = header.cells
-    name_set = {*names}
-    width = len(names)
+    column_names = header.cells
+    name_set = {*column_names}
+    width = len(column_names)
     repeats = list[int]()
     comments = list[int]()
 
-    unused = {index for index in range(width) if not names[index]}  # The columns with no name, and no value so far.
+    # The columns with no name, and no value so far.
+    unused_columns = {index for index in range(width) if not column_names[index]}
     worst_row = header  # The first row that is too long, or else the shortest row.
-    has_numbers = False
-    has_words = width - len(unused) > 1  # The cells matter only in a single column.
+    # These two tell a single column of words from one of numbers. With several named columns, they do not matter, so
+    # `has_words` starts as true, which skips the test.
+    has_rows = False  # Whether there is any data row.
+    has_words = width - len(unused_columns) > 1  # Whether any data row has a cell that is not a number.
 
     for line in rows:
         cells = line.cells
-        if cells[0] in name_set and cells[-1] in name_set and _repeats_header(name, line, names):
+        # Testing the first and the last cell rules out most rows quickly.
+        if cells[0] in name_set and cells[-1] in name_set and _repeats_header(name, line, column_names):
             repeats.append(line.number)
         # "#q2:" starts a directive in a metadata file of QIIME 2. It can be as wide as the header.
         elif cells[0][:1] == "#" and (len(cells) != width or cells[0].startswith("#q2:")) and _is_comment(cells, width):
             comments.append(line.number)
-        elif any(cells[width:]):
+        elif any(cells[width:]):  # The row is too long. `_check_used_columns` reports that.
             worst_row = line
             break
         else:
             # This is a data row.
             if len(cells) < len(worst_row.cells):
                 worst_row = line
-            if unused:
-                unused = {index for index in unused if index >= len(cells) or not cells[index]}
+            if unused_columns:
+                unused_columns = {index for index in unused_columns if index >= len(cells) or not cells[index]}
             if not has_words:
-                has_numbers = True
+                has_rows = True
                 has_words = not all(map(is_number, filter(None, cells)))
 
-    used = _check_used_columns(name, header, unused, worst_row, hint)
-    is_column_of_words = len(used) == 1 and (has_words or not has_numbers)
+    used_columns = _check_used_columns(name, header, unused_columns, worst_row, hint)
+    is_column_of_words = len(used_columns) == 1 and (has_words or not has_rows)
     if is_column_of_words:
         # Skip a repeated header only if it has a byte order mark, which shows that it was the first line of a file.
         repeats = [number for number in repeats if number in bom_lines]
-    return used, repeats, comments
+    return used_columns, repeats, comments
 
 
 def _repeats_header(name: str, line: Line, names: list[str]) -> bool:
@@ -318,29 +330,36 @@ def _find_header(name: str, lines: list[Line]) -> int:
     Return the index of the last line if no earlier line qualifies. Raises InvalidArgument if a line could be either a
     comment or the header.
     """
+    # The table's width is the largest number of filled cells in a line that does not start with #.
     filled_counts = [sum(map(bool, line.cells)) for line in lines]
-    uncommented = [index for index, line in enumerate(lines) if line.cells[0][:1] != "#"]
-    width = max((filled_counts[index] for index in uncommented), default=0)
+    uncommented = [line_index for line_index, line in enumerate(lines) if line.cells[0][:1] != "#"]
+    width = max((filled_counts[line_index] for line_index in uncommented), default=0)
+
     # If all lines start with # and fill the same number of cells (two or more), the # is part of the data.
     if not uncommented and len(lines) > 1 and len({*filled_counts}) == 1 and filled_counts[0] > 1:
         return 0
 
-    for index, (line, below) in enumerate(pairwise(lines)):
+    # Go down the lines, and skip comments and titles. Numbers in the next line suggest that this line is the header.
+    for line_index, (line, below) in enumerate(pairwise(lines)):
         has_numbers_below = any(map(is_number, below.cells)) and not below.cells[0].startswith("#")
         if line.cells[0].startswith("#") and line.cells[0] != "#":
             # The line is a comment, unless it is as wide as the table and looks like the header of the rows below.
-            rows = [lines[row_index] for row_index in uncommented if row_index > index]
-            if filled_counts[index] != width or not (
+            rows = [lines[row_index] for row_index in uncommented if row_index > line_index]
+            if filled_counts[line_index] != width or not (
                 has_numbers_below or _is_commented_header(name, line, below, rows)
             ):
                 continue
         elif (
-            filled_counts[index] == 1 and width > 1 and not has_numbers_below and (line.cells[0] or width > 2 or index)
+            filled_counts[line_index] == 1
+            and width > 1
+            and not has_numbers_below
+            and (line.cells[0] or width > 2 or line_index)
         ):
-            # The line is a title: it fills only one cell of a wider table, and no numbers follow. A first line that has
-            # only the second of two names is a header with an unnamed index column.
+            # The line is a title: it fills only one cell of a wider table, and no numbers follow. The test in
+            # parentheses makes one exception: if the very first line of a table with two columns fills only its
+            # second cell, it is a header with an unnamed index column.
             continue
-        return index
+        return line_index
     return max(0, len(filled_counts) - 1)
 
 
@@ -350,7 +369,7 @@ def _is_commented_header(name: str, line: Line, below: Line, rows: list[Line]) -
     `below` is the next line, and `rows` has the later lines that do not start with #. Raises InvalidArgument if the
     line could equally be a comment.
     """
-    cells = [line.cells[0][1:].strip(), *line.cells[1:]]
+    cells = [line.cells[0][1:].strip(), *line.cells[1:]]  # The line's cells, without the #.
     # A header has several cells, and all of them look like names.
     if len(cells) < 2 or not rows or not NAME.match(cells[0]) or not all(map(NAME.fullmatch, cells[1:])):
         return False
@@ -360,6 +379,7 @@ def _is_commented_header(name: str, line: Line, below: Line, rows: list[Line]) -
     # "#name" is a header, whereas "# name" may be a comment.
     if line.cells[0][1] != " ":
         return True
+    # With a single word after "# " and data directly below, both readings are plausible.
     if NAME.fullmatch(cells[0]) and below is rows[0]:
         raise InvalidArgument(
             f"{name}, line {line.number} could be a comment or the header",

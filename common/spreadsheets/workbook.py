@@ -49,15 +49,16 @@ class Sheet(NamedTuple):
         Raises InvalidArgument if a merged cell with a value spans all columns.
         """
         for area in self.merged:
-            # Translate the sheet's row and column numbers to indexes into `lines` and into the cells of a line.
+            # Translate the sheet's row and column numbers to indexes into `lines` and into the cells of a line. A line
+            # is a tuple that starts with its number, so `(number,)` sorts just before it.
             first, end = (bisect_left(self.lines, (number,)) for number in (area.min_row, area.max_row + 1))
             indexes = range(bisect_left(self.columns, area.min_col), bisect_left(self.columns, area.max_col + 1))
             if area.min_row <= header.number or first == end or not indexes:
-                continue
+                continue  # The cell is not below the header, or it covers only empty rows or columns.
 
             # Fill only the first column, and the columns that have a name in the header.
             named_indexes = [index for index in indexes if header.cells[index] or index == indexes[0]]
-            value = self.lines[first].cells[indexes[0]]
+            value = self.lines[first].cells[indexes[0]]  # The file has the value only in the top left cell.
             if value and len(named_indexes) > 1 and len(named_indexes) >= sum(map(bool, header.cells)):
                 raise InvalidArgument(
                     f"{self.name}: the merged cell {area.coord} spans all columns, as a heading or a footnote does",
@@ -133,12 +134,14 @@ def _read_rows(parser: _Parser, name: str, is_calculated: bool) -> Sheet:
                     "open the file in a spreadsheet, recalculate it, and save it again",
                 )
 
+        # Keep the cells that are not empty. The parser has stored the row's attributes under its number.
         is_hidden = parser.row_dimensions.pop(str(number), {}).get("hidden") in ("1", "true")
         row = {cell.column: text for cell, _ in cells if (text := _format_cell(cell))}
         if row:
             rows.append((number, row))
             hidden += [number] * is_hidden  # Adds the number only if the row is hidden.
 
+    # Give each row a cell for every column that has contents anywhere.
     columns = sorted({column for _, row in rows for column in row})
     lines = [Line(number, [row.get(column, "") for column in columns]) for number, row in rows]
     return Sheet(name, lines, columns, [*parser.merged_cells.mergeCell] if parser.merged_cells else [], hidden)

@@ -77,5 +77,6 @@ def is_same_disk(path: str, other_disk: Sequence[Any]) -> bool:
     if kernel == our_kernel and device == our_device:
         return True
 
-    # A file server sees a local disk where its clients see a shared one. With an equal name, the host has rebooted.
+    # If either side sees a shared disk, it may be the same, because a file server sees a local disk where its clients
+    # see a shared one. Another kernel under the same host name means that this host has rebooted.
     return bool(is_shared or is_ours_shared or (kernel != our_kernel and host == our_host))

@@ -33,6 +33,7 @@ def jsonable(value: Any, warnings: set[str] | None = None) -> Any:
     if isinstance(value, (str, int)):  # A subclass, such as an enum.
         return value
 
+    # Turn any other value into a dictionary, a list or a string, and then convert its items.
     contents = contents_of(value)
     if isinstance(contents, dict):
         return {key: jsonable(item, warnings) for key, item in contents.items()}
@@ -111,10 +112,12 @@ def to_python_values(value: Any, warnings: set[str] | None) -> Any:
     if warnings is not None and hasattr(value, "iloc") and _list_cells(value.index) != [*range(len(value))]:
         warnings.add(LABELS_DROPPED)
     if hasattr(type(value), "iloc"):
+        # `_list_cells` turns missing values into None. In a Series of floats, they stay NaN.
         return value.tolist() if value.dtype.name.startswith("float") else _list_cells(value)
 
     converted = (_convert_dates(value) if type(value).__module__.startswith("numpy") else value).tolist()
-    return str(converted) if type(converted) is type(value) else converted  # Python has no type for a long double.
+    # Python has no type for a long double, so `tolist` returns it unchanged. Use its string instead.
+    return str(converted) if type(converted) is type(value) else converted
 
 
 def _convert_dates(array: Any) -> Any:
@@ -139,6 +142,7 @@ def _convert_dates(array: Any) -> Any:
         # Missing dates (NaT) and masked dates need not survive the rounding.
         if numpy.all((rounded == array) | is_missing | numpy.ma.getmaskarray(array)):
             return rounded
+        # Rounding would lose something, so use strings, with None for the missing dates.
         array = array.astype(str).astype(object)
         array[is_missing] = None
     return array

@@ -109,11 +109,13 @@ def _parse_moment(written: str, now: datetime, name: str, is_past: bool, by_prog
         else:
             raise ValueError(_explain_bad_time(text))
 
-        # `fold` changes the timestamp only for a local time that is repeated or skipped when the clocks change.
+        # Refuse a local time that is repeated or skipped when the clocks change. Only for such a time does `fold`
+        # change the timestamp. The formats that have returned above do not depend on the local clock.
         if not by_program and moment.replace(fold=0).timestamp() != moment.replace(fold=1).timestamp():
             raise ValueError("clocks are changed then; add the time zone, such as +01:00")
         return moment
     except (ValueError, OverflowError, OSError) as error:
+        # Python's own message about a bad ISO format only repeats the string, so leave it out.
         reason = "" if str(error).startswith("Invalid isoformat") else str(error)
         raise make_invalid_value_error(written, name, "time", reason, _PAST_HINT if is_past else _FUTURE_HINT) from None
 
@@ -140,14 +142,16 @@ def _parse_unix_time(text: str, is_past: bool) -> datetime:
             moment = datetime.strptime(text, typed_format)
         except ValueError:
             continue
-        # `strptime` also accepts fields with too few digits, so require an exact round trip.
+        # `strptime` also accepts fields with too few digits, so require an exact round trip. A year before 1970 is
+        # not plausible.
         if moment.strftime(typed_format) == text and ("%Y" not in typed_format or moment.year >= 1970):
             if suggestion:
                 suggestion = f"{suggestion} or {moment.strftime(suggested_format)}"
             else:
                 suggestion = f"write {moment.strftime(suggested_format)}"
 
-    # 0 means the earliest time. A number that also reads as a date counts as seconds only up to the year 2036.
+    # 0 means the earliest time. A number that also reads as a date (it has a suggestion) counts as seconds only up to
+    # the year 2036.
     if (number == 0 and is_past) or (
         MOMENT_SECONDS.start <= number < MOMENT_SECONDS.stop and (number < _COMMON_SECONDS or not suggestion)
     ):
@@ -167,14 +171,14 @@ def _parse_time_of_day(match: re.Match[str], now: datetime, is_past: bool) -> da
     hour, minute, second = _parse_clock(match)
     moment = zoned_now.replace(hour=hour, minute=minute, second=second, microsecond=0, fold=0)
 
-    if match["day"]:
+    if match["day"]:  # The string says yesterday, today or tomorrow.
         moment += timedelta(days=DAYS[match["day"].lower()])
         if moment < zoned_now and not is_past:
             raise ValueError("it is in the past")
     elif is_past and moment > zoned_now:
         raise ValueError(f"that is later today; write yesterday {moment:%H:%M}, or today {moment:%H:%M}")
     elif not is_past and moment <= zoned_now:
-        moment += timedelta(days=1)
+        moment += timedelta(days=1)  # That time has passed today, so it means tomorrow.
     return moment
 
 

@@ -97,7 +97,7 @@ def read_ssh(text: str, name: str = "endpoint") -> SshAddress:
 
     # A directory below "~" becomes relative to the home directory. Any other directory is absolute.
     if directory == HOME or directory.startswith(f"{HOME}/"):
-        directory = directory[2:] or "."
+        directory = directory[2:] or "."  # Remove "~/". The home directory itself becomes ".".
     elif directory:
         directory = slash + directory
     return SshAddress(host, user, port, directory, **query_options)

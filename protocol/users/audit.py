@@ -141,6 +141,8 @@ class Verifier:
             last_number = 0
         else:
             last_number = number - 1
+
+        # Index the line by its hash for `end`, and note the number of the very first line.
         self._hashes[line_hash] = last_number + 1 if number is None else number
         self._first_number = self._first_number or last_number + 1
 
@@ -150,9 +152,9 @@ class Verifier:
             self._add_fault(last_number + 1, "was changed")
             self._last_number = last_number + 1
             self._last_hash = ""  # The next record cannot be checked against a changed line.
-        elif number <= last_number:
+        elif number <= last_number:  # The record is a duplicate, or comes too late.
             self._report_misplaced(number, last_number)
-        else:
+        else:  # The record comes after the previous one, directly or after a gap.
             if number == last_number + 1:
                 self._check_previous_hash(last_number, previous_hash)
             else:
