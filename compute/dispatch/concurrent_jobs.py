@@ -133,7 +133,20 @@ class ConcurrentJobs(DispatchStrategy):
         # For each rank, the time at which it last started new jobs.
         last_start_s = {chunk.rank: chunk.since_s for chunk in chunks}
 
-        # Kill each process with a job beyond its time limit. Remember which jobs it had, for `handle_death`.
+        self._kill_overdue(chunks, now_s)
+        self._report_newly_long(chunks, now_s, long_s)
+
+        # A rank counts as full if it has started no job for `long_s` although jobs are waiting.
+        full_ranks = [
+            rank for rank, since_s in last_start_s.items() if now_s - since_s >= long_s and self._jobs.scheduler.waiting
+        ]
+        if full_ranks:
+            # The ranks cannot keep up, so raise the estimated run time to stop the pool from leasing jobs in advance.
+            self._jobs.ahead.raise_estimate(self._jobs.scheduler.ranks)
+        return len(full_ranks)
+
+    def _kill_overdue(self, chunks: Sequence[_Chunk], now_s: float) -> None:
+        """Kill each process with a job beyond its time limit, and remember which jobs it had, for `handle_death`."""
         overdue = {}
         for chunk in chunks:
             limit_s = self._jobs.in_flight.group(chunk.assignment.batch).time_limit_s
@@ -148,7 +161,8 @@ class ConcurrentJobs(DispatchStrategy):
                 self._jobs_at_kill[rank] = process, unfinished
             self._jobs.workers.kill(rank, process, "Timeout", format_timeout(limit_s))
 
-        # Report the jobs of the chunks that have just become long as running.
+    def _report_newly_long(self, chunks: Sequence[_Chunk], now_s: float, long_s: float) -> None:
+        """Tell the broker that the jobs of a chunk are running, once the chunk has run for `long_s`."""
         already_long = self._long_chunks
         self._long_chunks = {chunk.assignment.chunk for chunk in chunks if now_s - chunk.since_s >= long_s}
         jobs_by_rank: Counter[int] = Counter()
@@ -157,15 +171,6 @@ class ConcurrentJobs(DispatchStrategy):
         for chunk in chunks:
             if chunk.assignment.chunk in self._long_chunks and chunk.assignment.chunk not in already_long:
                 self._jobs.report_running(self._iter_calls(chunk.assignment, chunk.since_s), jobs_by_rank[chunk.rank])
-
-        # A rank counts as full if it has started no job for `long_s` although jobs are waiting.
-        full_ranks = [
-            rank for rank, since_s in last_start_s.items() if now_s - since_s >= long_s and self._jobs.scheduler.waiting
-        ]
-        if full_ranks:
-            # The ranks cannot keep up, so raise the estimated run time to stop the pool from leasing jobs in advance.
-            self._jobs.ahead.raise_estimate(self._jobs.scheduler.ranks)
-        return len(full_ranks)
 
     def stop(self, batch: int, index: int) -> None:
         for chunk in self._iter_started_chunks():

@@ -261,6 +261,10 @@ class KeepingSender(AckSender):
         if not delivery.unsettled_count and not delivery.lost_reason:
             delivery.consumer.drop(delivery)
 
+        self._resume_settlements(delivery, reclaimed, request.error)
+
+    def _resume_settlements(self, delivery: Delivery, reclaimed: set[int], error: PenstockError | None) -> None:
+        """Send the waiting settlements of the jobs at the offsets `reclaimed`, and end the others as failed."""
         # Split a settlement until either all or none of its jobs have been reclaimed.
         settlements = self._reclaiming.pop(delivery, [])
         while settlements:
@@ -269,7 +273,7 @@ class KeepingSender(AckSender):
             if reclaimed.issuperset(offsets):
                 self._send(settlement)
             elif reclaimed.isdisjoint(offsets):
-                self._end(settlement, request.error or LeaseLost(TAKEN_AWAY))
+                self._end(settlement, error or LeaseLost(TAKEN_AWAY))
             else:
                 settlements += self._replace_with_halves(settlement)
 

@@ -160,21 +160,34 @@ class MpiWorlds:
         if self._is_check_due:
             return
 
-        # Forget the dismissed worlds whose processes have exited. `processes.world` is None if no `mpiexec` is running.
+        self._check_leaving()
+        self._add_full_world_if_needed()
+        self._check_active()
+
+        # Check again soon if a world has yet to be started, unless the pool is waiting for hosts.
+        self._is_check_due |= not self.missing_hosts and any(entry.processes.world is None for entry in self._worlds)
+        self._checked_s, self.state = time.monotonic(), self._describe()
+
+    def _check_leaving(self) -> None:
+        """Check the dismissed worlds, and forget those whose `mpiexec` has exited."""
         for world in [*self._leaving]:
             world.processes.check()
             if world.processes.world is None:
                 self._leaving.remove(world)
                 world.processes.close()
 
-        # Start a world with all ranks if one is needed. It waits for the leaving worlds to exit if worlds are shared,
-        # or if a custom launcher has not yet started a smaller world.
+    def _add_full_world_if_needed(self) -> None:
+        """Add a world with all ranks if the pool needs one and has no world."""
+        # It waits for the leaving worlds to exit if worlds are shared, or if a custom launcher has not yet started a
+        # smaller world.
         may_overlap = not self._settings.why_shared and (self._sizes or not self._plan.config.launcher)
         is_needed = self._plan.needs_mpi or self._settings.why_shared or not self._locations
         if not self._worlds and is_needed and (may_overlap or not self._leaving):
             self._add_world(tuple(range(self._plan.config.ranks)), self._bundle)
 
-        # Check each world. While hosts are being probed, a world that has died is not started again.
+    def _check_active(self) -> None:
+        """Check the hosts and the worlds in use, and switch to a shared world if a smaller one cannot start."""
+        # While hosts are being probed, a world that has died (`processes.world` is None) is not started again.
         if self.outage is not None:
             self.outage.check()
         for world in [*self._worlds]:
@@ -189,10 +202,6 @@ class MpiWorlds:
                     f"the launcher cannot start a world of {len(world.ranks)} beside others ({reason})"
                 )
                 break
-
-        # Check again soon if a world has yet to be started, unless the pool is waiting for hosts.
-        self._is_check_due |= not self.missing_hosts and any(entry.processes.world is None for entry in self._worlds)
-        self._checked_s, self.state = time.monotonic(), self._describe()
 
     def wait_s(self) -> float:
         """Return the number of seconds until `check` should be called again."""

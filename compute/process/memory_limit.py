@@ -55,20 +55,9 @@ class MemoryLimit:
         warning = ""
         # Ask Slurm how it enforces the limit only once half of the memory is used, since that starts a process.
         if used_bytes > self._limit_bytes / 2 and "overmemorykill" in self._enforcement:
-            # Slurm kills the whole pool at the limit. Measure as Slurm does, and kill the largest tree before that.
-            # With the settings UsePSS and NoShare, Slurm does not count shared memory in full.
-            measure = (
-                system.proportional_bytes if re.search("usepss|noshare", self._enforcement) else system.resident_bytes
-            )
-            # Resident sizes are an upper bound, so measure again only if they exceed the limit.
-            trees = (
-                {root: [*system.with_descendants([root])] for root in roots} if used_bytes > self._limit_bytes else {}
-            )
-            if trees and sum(map(measure, pids)) > self._limit_bytes:
-                self._has_killed = True
-                for pid in max(trees.values(), key=lambda tree: sum(map(measure, tree))):
-                    with suppress(ProcessLookupError):
-                        os.kill(pid, signal.SIGKILL)
+            # Slurm would kill the whole pool. It never measures more than the resident sizes, so check those first.
+            if used_bytes > self._limit_bytes:
+                self._kill_largest_if_over(roots, pids)
         elif used_bytes > WARN_SHARE * self._limit_bytes and started_s >= self._next_warning_s:
             self._next_warning_s = started_s + WARN_INTERVAL_S
             # Resident sizes count shared memory in every process, so confirm with proportional sizes.
@@ -80,6 +69,18 @@ class MemoryLimit:
             1.0, max(POLL_INTERVAL_S, PAUSE_FACTOR * (time.monotonic() - started_s))
         )
         return warning
+
+    def _kill_largest_if_over(self, roots: Collection[int], pids: list[int]) -> None:
+        """Kill the largest process tree among `roots` if the pool's `pids` exceed the limit as Slurm measures them."""
+        # With the settings UsePSS and NoShare, Slurm does not count shared memory in full.
+        measure = system.proportional_bytes if re.search("usepss|noshare", self._enforcement) else system.resident_bytes
+        trees = {root: [*system.with_descendants([root])] for root in roots}
+        if trees and sum(map(measure, pids)) > self._limit_bytes:
+            self._has_killed = True
+            largest_tree = max(trees.values(), key=lambda tree: sum(map(measure, tree)))
+            for pid in largest_tree:
+                with suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGKILL)
 
     def why_killed(self) -> str:
         """Return the end of a sentence about a process that has just died, or "" if the limit has not killed it."""
