@@ -136,6 +136,7 @@ class BaseOverview:
 
     def _apply_rows(self, changed: list[Any], is_whole: bool, at_ms: int) -> None:
         """Update the statistics from the broker's rows: a complete set if `is_whole`, otherwise only the changes."""
+        # Build new dictionaries, because other threads may be reading `queues`, and the rates need the previous rows.
         previous_rows = self._rows
         self._rows = {} if is_whole else {**self._rows}
         rows = self._rows
@@ -159,7 +160,7 @@ class BaseOverview:
                     [self._origin_of(related) for related in (_parent(name), name + DEAD_SUFFIX) if related in rows]
                 )
 
-        # An unchanged queue has no activity, but its oldest message gets older.
+        # Update the unchanged queues that depend on time: their rates drop to 0, and their oldest message gets older.
         time_dependent = self._time_dependent
         self._time_dependent = set()
         for name in time_dependent - origins:
@@ -187,8 +188,13 @@ class BaseOverview:
     def _recount(
         self, name: str, previous_rows: Mapping[str, _Row], at_ms: int, elapsed_s: float, queues: dict[str, QueueCounts]
     ) -> None:
-        """Recompute the statistics of the queue or topic `name` in `queues`, including its dead letters."""
-        # Follow the chain `name`, `name.dead`, `name.dead.dead`, and so on.
+        """Recompute the statistics of the queue or topic `name` in `queues`, including its dead letters.
+
+        The rates come from the difference to `previous_rows`, which are `elapsed_s` seconds old. `row.next` is the next
+        offset, and so the number of messages ever published.
+        """
+        # Follow the chain `name`, `name.dead`, `name.dead.dead`, and so on. The first row, and any later row that is a
+        # topic, gets statistics of its own.
         counts: QueueCounts | None = None
         while (row := self._rows.get(name)) is not None:
             unfinished = row.ready, row.delayed, row.waiting, row.leased
@@ -200,7 +206,8 @@ class BaseOverview:
                 published_rate = 0.0
                 settled_rate = 0.0
                 previous = previous_rows.get(name, row)
-                if previous is not row and elapsed_s > 0:  # counters fall if the queue was deleted and created again
+                if previous is not row and elapsed_s > 0:  # A new or unchanged row keeps the rates of 0.
+                    # The counters fall if the queue was deleted and created again.
                     published_rate = max(0, row.next - previous.next) / elapsed_s
                     settled_rate = max(0, settled - previous.done - previous.dead) / elapsed_s
                 age_s = _age_s(row, at_ms)

@@ -67,6 +67,7 @@ class Defaults:
         self._clients_by_loop: dict[asyncio.AbstractEventLoop, tuple[object, asyncio.Future[AsyncClient], object]] = {}
 
     def _settings_key(self) -> object:
+        """Return a value that changes whenever the settings or the environment variables for `connect` change."""
         return self.settings, *map(os.environ.get, _VARIABLES)
 
     def client(self) -> Client:
@@ -84,7 +85,7 @@ class Defaults:
             old = self._client  # (the settings, a future for the client), or None
             # Connect again if the settings have changed, or if the client has failed or was closed.
             is_new = old is None or old[0] != key or _is_broken(old[1])
-            if old is None or is_new:
+            if old is None or is_new:  # This is the same as `is_new`.
                 self._client = key, Future()
             assert self._client is not None
             connecting = self._client[1]
@@ -97,7 +98,7 @@ class Defaults:
                 connecting.set_result(client)
             except BaseException as error:
                 connecting.set_exception(error)
-            if old is not None:
+            if old is not None:  # Close the replaced client, once its own attempt to connect has ended.
                 old[1].add_done_callback(_close)
         return connecting.result()
 
@@ -114,6 +115,8 @@ class Defaults:
             for other_loop in [*self._clients_by_loop]:
                 if other_loop.is_closed():
                     self._clients_by_loop.pop(other_loop, None)
+            # The generator yields the client, and closes it when the event loop shuts down. The entry keeps the
+            # generator alive.
             generator = _keep_client_open(self.settings)
             entry = self._clients_by_loop[loop] = key, asyncio.ensure_future(anext(generator)), generator
         # Other tasks wait for the same future, so cancelling this task must not cancel it.
@@ -224,6 +227,7 @@ def set_default_client(
         refuse_option(min(unknown), "set_default_client", parameters)
     if isinstance(endpoint, BaseClient) and (options or not isinstance(endpoint, Client)):
         raise InvalidArgument("the default client needs the arguments of connect(), or a Client without options")
+    # `change` applies the settings now, and returns the function that restores the previous ones.
     stack = ExitStack()
     stack.callback(defaults.change(endpoint if isinstance(endpoint, Client) else {"endpoint": endpoint, **options}))
     return stack

@@ -135,7 +135,7 @@ class SendSpan(OpenSpan):
         count = len(bodies) - first
         if count > 1:
             self.span.set_attribute("messaging.batch.message_count", count)
-        if self._header:
+        if self._header:  # It is empty if no OpenTelemetry SDK is set up.
             old_headers = [None] * len(bodies) if headers is None else headers
             payload = wire.pack_payload(
                 bodies, [*old_headers[:first], *map(self._add_trace_headers, old_headers[first:])]
@@ -227,6 +227,7 @@ class Tracing:
             # distributions, not for applications.
             from opentelemetry.sdk._configuration import _OTelSDKConfigurator
 
+            # Instantiate an empty subclass of that class, and let it set up the SDK.
             configurator: Any = type("Configurator", (_OTelSDKConfigurator,), {})
             configurator().configure()
         except Exception as error:  # a package is missing, or a variable is wrong
@@ -260,11 +261,11 @@ class Tracing:
         queue = jobs[0].queue
         rank = self.rank if rank is None else rank
         # A sender is the trace context in which a job was submitted, or None if the job has none.
-        senders = dict.fromkeys(sender_of(job.headers) for job in jobs)
-        valid_senders = [sender for sender in senders if sender is not None]
+        sender_contexts = dict.fromkeys(sender_of(job.headers) for job in jobs)
+        traced_contexts = [sender for sender in sender_contexts if sender is not None]
         # A span has only one parent. If the jobs come from several traces, the span starts a new trace with links to
         # them.
-        is_child = len(senders) == len(valid_senders) == 1
+        is_child = len(sender_contexts) == len(traced_contexts) == 1
 
         attributes = _attributes(queue, "process", "process")
         if len(jobs) == 1:
@@ -273,14 +274,15 @@ class Tracing:
             attributes["messaging.batch.message_count"] = len(jobs)
         if rank is not None:
             attributes |= {"penstock.rank": rank, "host.name": self._host}
+        # The arguments are the span's name, parent context, kind, attributes, links and start time.
         span = self._tracer.start_span(
             f"process {_task_in(jobs[0].headers) or queue}",
-            _context_of(valid_senders[0]) if is_child else Context(),
+            _context_of(traced_contexts[0]) if is_child else Context(),
             SpanKind.CONSUMER,
             attributes,
             []
             if is_child
-            else [Link(trace.get_current_span(_context_of(linked)).get_span_context()) for linked in valid_senders],
+            else [Link(trace.get_current_span(_context_of(linked)).get_span_context()) for linked in traced_contexts],
             began_ns,
         )
 

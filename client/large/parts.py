@@ -66,7 +66,8 @@ def _split_into_parts(buffers: Sequence[Buffer], start: int, size: int) -> Itera
             view = view[free_bytes:]
             free_bytes = free_bytes - len(pending[-1])
             if not free_bytes:
-                yield start, pending[0] if len(pending) == 1 else b"".join(pending)
+                part = pending[0] if len(pending) == 1 else b"".join(pending)  # A single piece needs no copy.
+                yield start, part
                 pending = []
                 free_bytes = size
                 start = start + size
@@ -87,9 +88,11 @@ def release(connection: BaseConnection, ids: Iterable[str]) -> None:
     has just been sent still finds its values.
     """
     with connection.lock:
+        # `claims` counts, for each value, the parts of this program that need it.
         connection.claims.subtract(ids := [*ids])
         # Select the values whose count has dropped to zero. `pop` also removes them from the counter.
         unneeded = iter([id for id in {*ids} if connection.claims[id] <= 0 and connection.claims.pop(id) <= 0])
+        # Release them in requests of at most ITEMS_MAX ids. `dead` is set once the connection has ended for good.
         while connection.dead is None and (chunk := [*islice(unneeded, ITEMS_MAX)]):
             connection.ask(Request("value_release", {"ids": chunk}))
 

@@ -50,7 +50,10 @@ def stub_threshold(connection: BaseConnection) -> int:
 def with_stubs(
     connection: BaseConnection, queue: str, bodies: list[bytes], steps: Callable[[list[bytes]], Steps[T]]
 ) -> Steps[T]:
-    """Store the large arguments in these bodies, and then run `steps` with the bodies to send. Raises TooLarge."""
+    """Store the large arguments in these bodies, and then run `steps` with the bodies to send. Raises TooLarge.
+
+    Each large body is replaced by a stub. Its values stay claimed until `steps` has finished.
+    """
     threshold = stub_threshold(connection)
     session = connection.session
     # The bodies are sent unchanged if the broker cannot store values, is an executor's private broker, or all are
@@ -61,10 +64,11 @@ def with_stubs(
         raise make_too_large_error("a job", longest, session.max_body)
 
     user = yield from parts.user_of(connection)
-    claimed = dict[str, None]()
+    claimed = dict[str, None]()  # the ids of the values that have been sent, as an ordered set
     bodies_to_send = list[bytes]()
     try:
         for body in bodies:
+            # The pieces of the stub are a `Ref` for each large item, and the bytes between the items.
             pieces: list[Piece] = []
             if len(body) >= threshold and not is_stub(body):
                 for item, is_large in split_body(body, threshold):
@@ -113,15 +117,17 @@ def _find_large_spans(view: memoryview, start: int, end: int, threshold: int, de
         file = io.BytesIO(view.obj)  # BytesIO shares the memory of a `bytes` object.
         file.seek(start)
         reader = msgpack.Unpacker(file, max_buffer_size=end - start + LARGE_VALUE_BYTES)
+        # Each entry of a map is two items, its key and its value. A container with too many items is not searched.
         count = 2 * reader.read_map_header() if is_map else reader.read_array_header()
         for _ in range(count if count <= ITEMS_MAX else 0):
-            first = start + reader.tell()
+            # Skip over the next item to learn where it starts and ends.
+            item_start = start + reader.tell()
             reader.skip()
-            if (last := start + reader.tell()) - first >= threshold:
-                spans += _find_large_spans(view, first, last, threshold, depth - 1)
+            if (item_end := start + reader.tell()) - item_start >= threshold:
+                spans += _find_large_spans(view, item_start, item_end, threshold, depth - 1)
 
     # If what remains without the large items is still large, the whole item becomes one value.
-    if end - start - sum([last - first for first, last in spans]) < threshold:
+    if end - start - sum([item_end - item_start for item_start, item_end in spans]) < threshold:
         return spans
     return [(start, end)]
 
@@ -168,8 +174,10 @@ def open_pickle(
     """Return a file from which the pickled result of a call can be loaded without a copy. Raises NotFound.
 
     `stub` refers to the pickle, which is either in the broker or in one of the executor's `files`. `run` calls a
-    function and runs the steps that it returns. If `is_old`, a file is compared with its checksum first.
+    function and runs the steps that it returns, here to download the pickle. If `is_old`, a file is compared with its
+    checksum first.
     """
+    # The stub of a result refers to a single value, which is the pickle.
     ref = refs_in(pieces_of(stub))[0]
     if files is None or not ref.id.startswith(f"{FILES}/"):
         return io.BufferedReader(_ValueReader(run, queue, offset, ref))

@@ -21,6 +21,7 @@ def fetch_address_over_ssh(endpoint: str) -> Address:
     """Run `penstock address` through SSH, and return the result. Raises an error that explains any failure."""
     ssh_target = read_ssh(endpoint)
     with TemporaryFile() as stderr:  # use a file, because a shared SSH connection would keep a pipe open
+        # With `may_ask`, SSH may prompt the user, for example for a password.
         argv = build_ssh_command(ssh_target, may_ask=True, verb="address")
         process = subprocess.run(argv, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=stderr, check=False)
         if process.returncode:

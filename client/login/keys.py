@@ -144,11 +144,13 @@ def resolve(
 ) -> tuple[list[str], Credentials | None]:
     """Return the endpoints to connect to, and the credentials, or None if the broker needs none.
 
-    Raises InvalidArgument, and the errors of `log_in`.
+    The arguments are those of `connect`. `endpoint` gives either plain endpoints or an address, which lists a broker's
+    nodes with their public keys. Raises InvalidArgument, and the errors of `log_in`.
     """
     if (key_file := _find_key_file(endpoint)) is not None:
         return _read_key_file(key_file)
 
+    # At most one of `endpoints` and `address` is set.
     endpoints, address = _parse_endpoints(endpoint, "endpoint")
     if endpoint is None and (text := os.environ.get("PENSTOCK_ENDPOINT", "").strip()):
         endpoints, address = _parse_endpoints(text, "PENSTOCK_ENDPOINT")
@@ -246,7 +248,8 @@ def default_endpoints(user: str | None = None) -> list[str]:
 def _parse_endpoints(endpoint: str | Sequence[str] | None, name: str) -> tuple[list[str], Address | None]:
     """Parse the `endpoint` argument of `connect`.
 
-    Returns (endpoints, None) for one or more endpoints, and ([], address) for a broker's address or its URL.
+    Returns (endpoints, None) for one or more endpoints, ([], address) for a broker's address or its URL, and ([], None)
+    for None. `name` is what error messages call the argument.
     """
     if endpoint is None:
         return [], None
@@ -255,7 +258,8 @@ def _parse_endpoints(endpoint: str | Sequence[str] | None, name: str) -> tuple[l
         return [], address
     if not texts:
         raise InvalidArgument(f"{name} is {endpoint!r}", f'give one or more such as "{EXAMPLE}"')
-    return [*dict.fromkeys(read_all(texts, name, to_reach))], None
+    endpoints = read_all(texts, name, to_reach)  # This validates and normalizes each endpoint.
+    return [*dict.fromkeys(endpoints)], None  # without duplicates
 
 
 def _find_node_keys(endpoints: list[str], credentials: Credentials) -> dict[str, str]:
@@ -265,9 +269,11 @@ def _find_node_keys(endpoints: list[str], credentials: Credentials) -> dict[str,
     If the token has a single node, an endpoint given in its place gets its key, since the endpoint may be a tunnel.
     """
     nodes = credentials.token.address.nodes
+    # The key for a tunnel is known only if the token has exactly one node.
     only_key = next(iter(nodes.values())) if len(nodes) == 1 else None
     # An endpoint may be a tunnel if it uses SSH, or if the token lists none of the endpoints.
     tunnels = {endpoint: only_key for endpoint in endpoints if is_ssh(endpoint) or nodes.keys().isdisjoint(endpoints)}
+    # Prefer the key that the token lists for the endpoint, and leave out the endpoints that have no key yet.
     keys = {endpoint: key for endpoint in endpoints if (key := nodes.get(endpoint, tunnels.get(endpoint))) is not None}
 
     # Check whether the remaining endpoints are the token's nodes under other names.
@@ -299,6 +305,7 @@ def _find_address(endpoints: list[str]) -> Address:
 
     Raises an error if the address cannot be found.
     """
+    # Use the first stored login that lists one of the endpoints. Without endpoints, any login will do.
     for token in contexts.load().tokens.values():
         if not endpoints or token.address.nodes.keys() & {*endpoints}:
             return token.address
@@ -413,7 +420,11 @@ def _credentials_of_context(stored: contexts.Contexts, name: str) -> Credentials
 
 
 def remember(connection: BaseConnection) -> None:
-    """After connecting, save newly learned nodes to contexts.toml, and schedule the renewal of a login."""
+    """After connecting, save newly learned nodes to contexts.toml, and schedule the renewal of a login.
+
+    A login is a key that expires after some hours unless it is renewed. `members_index` is the version of a list of
+    nodes, and grows when nodes join or leave.
+    """
     credentials = connection.credentials
     session = connection.session
     if credentials is None:
@@ -433,7 +444,7 @@ def remember(connection: BaseConnection) -> None:
     if credentials.token.is_login and not session.read_only:
         connection.timers.append(Renewal(connection, credentials))
         with connection.lock:
-            connection.hurry(connection.timers[-1].due_ms)
+            connection.hurry(connection.timers[-1].due_ms)  # Make the connection wake up in time for the new timer.
 
 
 class Renewal:

@@ -73,8 +73,8 @@ class Settlement:
         if bodies is not None and self.bodies is not None:
             self.bodies += bodies
             self.size += sum(map(len, bodies))
-            # A pool completes a job with a large result by itself. The body is then a short reference to the result, so
-            # count the full size of the result instead.
+            # A pool completes a job with a large result in a call of its own. The body is then a short reference to the
+            # result, so count the full size of the result (`inline_size`) in place of the reference's size.
             if len(bodies) == 1:
                 self.size += inline_size(bodies[0]) - len(bodies[0])
 
@@ -95,28 +95,30 @@ class Settlement:
     def split_in_halves(self) -> tuple[Settlement, Settlement]:
         """Split this settlement into two, each with half of the messages."""
         middle = self.count // 2
-        first, second = (Settlement(self.op, self.lease, self.args, None) for _ in range(2))
+        first_half, second_half = (Settlement(self.op, self.lease, self.args, None) for _ in range(2))
         if self.bodies is not None:
-            first.bodies = self.bodies[:middle]
-            second.bodies = self.bodies[middle:]
+            first_half.bodies = self.bodies[:middle]
+            second_half.bodies = self.bodies[middle:]
 
         # Fill the first half up to `middle` messages, and put the rest into the second half.
         for start, count in self.ranges:
-            first_count = min(count, middle - first.count)
-            if first_count > 0:
-                first.add([(start, first_count)], None)
-            if count > first_count:
-                second.add([(start + max(first_count, 0), count - max(first_count, 0))], None)
+            # This many messages of the range still fit into the first half.
+            fitting_count = min(count, middle - first_half.count)
+            if fitting_count > 0:
+                first_half.add([(start, fitting_count)], None)
+            if count > fitting_count:
+                second_half.add([(start + max(fitting_count, 0), count - max(fitting_count, 0))], None)
 
         runs = sorted(self.runs, key=lambda run: run[0])  # `add_runs` needs the run records sorted by offset.
         if runs:
-            for half in (first, second):
+            for half in (first_half, second_half):
                 half.add_runs(runs, half.ranges)
 
-        first.parent = second.parent = self
+        # From now on, this settlement only waits for its halves, which have taken over the results.
+        first_half.parent = second_half.parent = self
         self.open_halves = 2
         self.bodies = None
-        return first, second
+        return first_half, second_half
 
     @property
     def root(self) -> Settlement:

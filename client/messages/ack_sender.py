@@ -161,8 +161,10 @@ class AckSender:
         If the broker refuses the request, the application can settle the message again.
         """
         bodies = [body for queue_bodies in outputs.values() for body in queue_bodies]
+        # The broker uses these counts to divide the output bodies among the queues.
         counts = [[queue, len(queue_bodies)] for queue, queue_bodies in outputs.items() if queue_bodies]
         settlement = Settlement("complete", delivery.lease, {"outputs": counts}, [])
+        # Mark the message as settled. That fails if it is already settled, or if its lease has ended.
         if not delivery.settle(index, index + 1):
             settlement.end(delivery.make_lost_error(index))
             return settlement
@@ -171,7 +173,7 @@ class AckSender:
             # If the request was refused but the lease still holds, the message becomes unsettled again.
             if request.error is not None and not isinstance(request.error, (LeaseLost, SessionExpired)):
                 delivery.unsettle(index)
-                delivery.consumer.keep(delivery)
+                delivery.consumer.keep(delivery)  # The consumer must go on renewing the lease.
                 if self.on_refused is not None:
                     self.on_refused((delivery, index), settlement)
             self._on_reply(settlement, request.error)
@@ -218,6 +220,7 @@ class AckSender:
             return settlement
 
         def on_extended(request: Request) -> None:
+            # The reply also lists the ranges of jobs that have been cancelled, and the leases that have ended ("lost").
             for lease, first, count in request.body.get("cancelled", ()):
                 if lease == delivery.lease:
                     delivery.consumer.cancel(delivery, first, count)
@@ -323,7 +326,11 @@ class AckSender:
             self._end(settlement, error)
 
     def _probe(self, settlement: Settlement, error: LeaseLost) -> None:
-        """Ask the broker whether the whole lease has ended. If it has not, split the refused request and retry."""
+        """Ask the broker whether the whole lease has ended. If it has not, split the refused request and retry.
+
+        The question is a request to extend the lease. The settlement fails with `error` if the lease has ended, if the
+        question fails, or if the settlement has only one message and so cannot be split.
+        """
 
         def on_probed(request: Request) -> None:
             if request.error is None and request.body["lost"]:
@@ -362,6 +369,7 @@ class AckSender:
         elif error is None and settlement.op == "complete":
             self.completed += settlement.count
 
+        # The exit handler no longer has to wait for this sender once everything is answered.
         settlement.end(error)
         self.push_if_due()
         if self.is_answered:

@@ -59,7 +59,11 @@ class AsyncAckReceipt(BaseAckReceipt):
 def _with_backpressure(
     method: Callable[Concatenate[Any, P], Receipt],
 ) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, AsyncReceipt]]:
-    """Turn a sending method of `Producer` into a coroutine that waits while too many batches are unanswered."""
+    """Turn a sending method of `Producer` into a coroutine that waits while too many batches are unanswered.
+
+    Even if it need not wait, the coroutine sometimes yields to the event loop, so that a loop of sends cannot starve
+    the connection.
+    """
 
     async def call(self: Any, *args: P.args, **kwargs: P.kwargs) -> Any:
         """Send, and then let the event loop run if the producer has to wait or the loop is overdue."""
@@ -68,6 +72,7 @@ def _with_backpressure(
             self._connection.check()
             self._connection.check_loop()
 
+        # `SENDER` is a context variable, which a new task inherits from its parent task.
         # Give each asyncio task its own `Sender`, which collects the refusals of the task's messages.
         if SENDER.get().ident != id(task):
             find_sender(id(task))

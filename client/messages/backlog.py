@@ -13,7 +13,8 @@ BATCH_OVERHEAD: Final = 1_000
 class Backlog:
     def __init__(self) -> None:
         self.weights: dict[TrackedBatch, int] = {}  # The approximate bytes of each batch.
-        # The weight of all batches, of the batches in `_with_receipt`, and at which that set is next reviewed.
+        # The weight of all batches, the weight of the batches in `_with_receipt`, and the value of `_receipt_bytes` at
+        # which that set is next reviewed.
         self._bytes = self._receipt_bytes = self._review_bytes = 0
         self._with_receipt: set[TrackedBatch] = set()  # The batches that had a receipt at the latest review.
 
@@ -22,7 +23,11 @@ class Backlog:
         return self._bytes - self._receipt_bytes >= BYTES_MAX
 
     def add(self, tracked: TrackedBatch, now_ms: int) -> None:
-        """Add a batch to the backlog, where it no longer counts towards its producer's limit of batches in flight."""
+        """Add a batch to the backlog, where it no longer counts towards its producer's limit of batches in flight.
+
+        Batches whose receipt the application keeps do not count towards BYTES_MAX either. Since receipts are dropped
+        without notice, this method occasionally *reviews* which batches still have one.
+        """
         tracked.parked_ms = now_ms
         tracked.owner._park(tracked.batch)
 

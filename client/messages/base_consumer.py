@@ -89,6 +89,7 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
         self._prefetcher = self._PREFETCHER(
             self, connection, self._ack_sender, self._source_args, lease_ms, prefetch, renew
         )
+        # These two parts have the acks that wait for sends, and the messages that the application has not settled.
         self._held_acks = HeldAcks(self, self._prefetcher, self._ack_sender)
         self._unsettled = UnsettledMessages(self._held_acks, lease_ms)
         self._outer_error: BaseException | None = None  # the exception that was being handled when the consumer started
@@ -224,6 +225,7 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
         """Wait for messages, and return up to `limit` of them. Return [] at the timeout or after `stop`."""
         deadline = Deadline(timeout)
         while True:
+            # The wait for room returns False if the time is up first, or if the consumer is stopped or closed.
             # While too many acks wait for unconfirmed sends, hand over no further messages.
             if self._held_acks.count >= self._held_acks.limit and not (
                 yield from self._held_acks.wait_for_room(deadline.remaining_s)
@@ -294,6 +296,7 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
             prefetcher.lost_error = None
             held_error = self._held_acks.error
             self._held_acks.error = None
+            # Only an open consumer reports the error of a held ack.
             error = self._ack_sender.take_refusal() or lost_error or (None if self._closed else held_error)
 
         if error is not None:
@@ -323,11 +326,12 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
         if self._connection.dead is None:
             yield Wait(lambda: not self._prefetcher.pulling)
 
-        # Give the sends that held acks wait for a last try.
+        # Send the messages that held acks wait for once more, and treat another refusal as final.
         if self._connection.dead is None and self._held_acks.count:
             yield from self._held_acks.finish(error)
 
-        # Deal with the messages that the application has left unsettled. They may have caused `error`.
+        # Deal with the messages that the application has left unsettled. They may have caused `error`. Consumers
+        # without a tracker, such as those of pools, have their own rules for this.
         if self._connection.dead is None and self._prefetcher.tracker is not None:
             yield from self._settle_until(lambda: self._held_acks.is_answered, None)
             with self._lock:
@@ -415,7 +419,7 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
         messages = check_list(messages, "messages", "messages")
         settlements: list[Settlement | Hold] = []
         ack_sender = self._ack_sender
-        leases = self._prefetcher.open
+        open_deliveries = self._prefetcher.open
 
         with self._lock:
             body_index = 0
@@ -427,8 +431,8 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
                 results = None if bodies is None else bodies[body_index : body_index + count]
 
                 # An ack is held until the messages that were sent since the receive are durable.
-                if op in ("ack", "complete") and (outputs := self._find_outputs(delivery, first, end)):
-                    settlements += self._held_acks.add(run, outputs, results)
+                if op in ("ack", "complete") and (pending_sends := self._find_outputs(delivery, first, end)):
+                    settlements += self._held_acks.add(run, pending_sends, results)
                 else:
                     if op == "release":
                         self._record_release(delivery, first, end)
@@ -436,7 +440,7 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
 
                 # Stop renewing a lease that has nothing left to settle.
                 if delivery.unsettled_count == 0 and not delivery.lost_reason and not ack_sender.needs(delivery):
-                    leases.pop(delivery.lease, None)
+                    open_deliveries.pop(delivery.lease, None)
                 body_index += count
             ack_sender.push_if_due()
         return self.RECEIPT(self, settlements)

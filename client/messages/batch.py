@@ -161,12 +161,14 @@ class Batch:
 def join_batches(batches: Sequence[Batch]) -> Batch:
     """Return a new batch with the messages of batches that can share a request."""
     ids = [id for batch in batches for id in batch.ids]
-    # The batches have the same options, except for their deduplication ids.
+    # A `Shape` has the send options. The batches have the same options, except for their deduplication ids.
     joined = Batch(Shape({**batches[0].properties(), **({"ids": ids} if ids else {})}))
     joined.size = sum(batch.size for batch in batches)
+    # One outcome stands for all messages of the request.
     joined.is_one_send = True
     for batch in batches:
         joined.bodies += batch.bodies
+    # If any message has headers, each message needs an entry, which is None if it has none.
     if any(batch.headers for batch in batches):
         joined.headers = [header for batch in batches for header in batch.all_headers() or [None] * len(batch.bodies)]
     return joined

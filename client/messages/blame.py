@@ -27,21 +27,24 @@ def never_fits(error: errors.PenstockError) -> bool:
 def may_be_fault_of_message(error: BaseException, sources: Container[str], of_any: bool = False) -> bool:
     """Return whether an exception counts as a failure of the message that the application is handling.
 
-    Errors about the broker, the consumer's own queues (`sources`) or a closed output pipe do not count. With `of_any`,
-    return whether the exception may be the fault of any received message.
+    Errors about the broker, the consumer's own queues (`sources`) or a closed output pipe do not count, and neither do
+    exceptions such as KeyboardInterrupt. With `of_any`, return whether the exception may be the fault of any received
+    message, rather than of the current one.
     """
     match error:
         case BaseExceptionGroup():
             return any(may_be_fault_of_message(inner, sources, of_any) for inner in error.exceptions)
-        # The error carries its own verdict. A verdict of False clears only the current message, so `of_any` ignores it.
+        # `_blames_input` is set if it is already known whether the current message is at fault. If that message is
+        # not, another message still may be, so with `of_any`, the cases below decide.
         case errors.PenstockError() if error._blames_input is not None and (error._blames_input or not of_any):
             return error._blames_input
         case errors.NotFound() | errors.PermissionDenied():
-            # The message is not at fault if the consumer cannot read its own queue.
+            # The message is not at fault if the queue that the error names is one of the consumer's own queues.
             return parse_unreadable(error.message) not in sources
         case errors.PenstockError():
             return never_fits(error) or not (error.retryable or isinstance(error, BROKER_ERRORS))
         case BrokenPipeError():
+            # The message is not at fault if the broken pipe is the program's own output, as with `program | head`.
             return not any(map(_has_lost_reader, (sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__)))
     return isinstance(error, Exception)
 

@@ -184,7 +184,7 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
         if limit < 1:
             raise InvalidArgument(f"limit is {limit!r}", "receive at least one message")
         if timeout is not None:
-            duration_ms(timeout, "timeout")
+            duration_ms(timeout, "timeout")  # This only validates the timeout.
         self._check_open()
         with self._lock:
             # The fast path takes prefetched messages at once. It is not possible if bodies have to be downloaded, or if
@@ -228,7 +228,7 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
             try:
                 value = handler(message)
             except BaseException as error:
-                if not handling.on_error(message, error):
+                if not handling.on_error(message, error):  # The error must end the loop.
                     raise
             else:
                 handling.on_return(message, value)

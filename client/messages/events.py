@@ -62,6 +62,11 @@ class EventStream(Stream[Event]):
     """Requests the broker's events for a `Watch`, and keeps the cursor up to which they have been read."""
 
     def __init__(self, patterns: str | Iterable[str], after: str | None, about: str | None) -> None:
+        """Check the arguments of `Client.watch`. Raises InvalidArgument.
+
+        `patterns` selects the types of events, and `about` selects a queue or job. `after` is a cursor, "now", or
+        "earliest" or None for the oldest event that the broker still has.
+        """
         super().__init__()
         is_single = isinstance(patterns, str) or not isinstance(patterns, Iterable)
         self.patterns = [patterns] if is_single else list(patterns)

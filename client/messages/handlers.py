@@ -72,8 +72,8 @@ class Handling:
         only if the error is transient.
         """
         with self._consumer._lock:
-            # Decide about the acks whose sends were refused. The program has not dealt with a refusal that ended
-            # its handler.
+            # Acks of earlier messages may be waiting for sends that the broker has refused. Decide about them now,
+            # since `error` may be that refusal, which the program then has not dealt with.
             self._consumer._held_acks.settle_refused(error)
 
         delay_ms = _find_delay_ms(error)  # This is None unless the handler has raised `RetryLater`.
@@ -81,11 +81,13 @@ class Handling:
         self._was_postponed = delay_ms is not None
 
         if isinstance(error, Exception) and may_be_fault_of_message(error, self._consumer._sources):
-            # The pause grows with the number of different messages that have failed in a row.
+            # The pause grows with the number of different messages that have failed in a row. It is shorter if this
+            # message has already failed.
             pause_factor = RETRY_SHARE if message.id in self._failed_ids else 1
             if len(self._failed_ids) < FAILED_MAX:
                 self._failed_ids.add(message.id)
             self.pause_s = pause_factor * PAUSES_S[min(len(self._failed_ids), len(PAUSES_S)) - 1]
+
             pause_text = f"; several messages have failed in a row, so the consumer pauses for {self.pause_s:.2g} s"
             name = f"{message.id} (attempt {message.attempt})"
             log.error(
@@ -94,10 +96,11 @@ class Handling:
             self._settle("nack", message, error)
             return True
 
+        # The message is not at fault, so give it back.
         self._settle("release", message, delay_s=delay_ms / 1000 if delay_ms else None)
         is_transient = _is_transient(error)
-        # Double the pause, except after a single `RetryLater`. Several in a row suggest a rate limit, against which
-        # the loop must not try all its messages.
+        # Double the pause, within the range of PAUSES_S. A single `RetryLater` causes no pause. Several in a row
+        # suggest a rate limit, so the loop slows down instead of trying every message.
         if is_transient and (was_postponed or delay_ms is None):
             log.warning("the handler of message %s was stopped, which counts as no failure: %s", message.id, error)
             self.pause_s = min(max(2 * self.pause_s, PAUSES_S[1]), PAUSES_S[-1])

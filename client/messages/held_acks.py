@@ -110,14 +110,15 @@ class HeldAcks:
                 self.connection.log_outages()
                 self.prefetcher.start_renewing()
 
-            hold = Hold(delivery, start, stop, outputs, results and results[start - first : stop - first])
+            run_results = results and results[start - first : stop - first]  # None for an ack, which has no results
+            hold = Hold(delivery, start, stop, outputs, run_results)
             hold.atomic_outputs = atomic_outputs
             self._holds[hold] = None
             self.count += stop - start
             failed_count -= stop - start
             delivery.held_count += 1
             settlements.append(hold)
-            if self._check_hold(hold):
+            if self._check_hold(hold):  # The outputs are already durable.
                 self.send_holds([hold])
 
         if failed_count:
@@ -138,6 +139,8 @@ class HeldAcks:
             self._pending[pending].append(hold)
             return False
 
+        # All outputs are answered, so look for a refusal. A share is the part of a batch that one thread or task has
+        # sent, and `tracked` is that batch.
         for share in outputs.shares:
             if share.tracked.parts:  # Only a batch that was not accepted as a whole has parts.
                 refusal = next(outputs.find_refusals(), None)
@@ -156,7 +159,7 @@ class HeldAcks:
                 previous
                 and previous.delivery is hold.delivery
                 and previous.end == hold.first
-                and previous.results is hold.results is None
+                and previous.results is hold.results is None  # Neither is a completion.
             ):
                 runs[-1].append(hold)
             else:
@@ -168,12 +171,16 @@ class HeldAcks:
         self.sender.push_if_due()
 
     def send_holds(self, run: list[Hold]) -> None:
-        """Pass one completion, or the acks of consecutive messages, to the sender, and remove their holds."""
+        """Pass one completion, or the acks of consecutive messages, to the sender, and remove their holds.
+
+        `run` has several holds only if they are plain acks, so its first hold describes the whole request.
+        """
         # An ack does not wait for outputs to the consumer's own full queue. Record that it has gone ahead of them.
         for member in run:
             member.outputs.mark_bypassed()
 
         hold = run[0]
+        # A completion that also appends messages to other queues needs a request of its own.
         if hold.atomic_outputs is not None and hold.results:
             hold.delivery.unsettle(hold.first)  # `complete_with` marks the message as settled again.
             settlements = [self.sender.complete_with(hold.delivery, hold.first, hold.results[0], hold.atomic_outputs)]
@@ -197,7 +204,7 @@ class HeldAcks:
 
         self.count -= run[-1].end - run[0].first
         if not self.count:
-            self.limit = HELD_MAX
+            self.limit = HELD_MAX  # `wait_for_room` may have raised the limit.
             at_exit.unfinished.discard(self)
 
     # -- waiting ---------------------------------------------------------------------------------------------------
@@ -244,40 +251,44 @@ class HeldAcks:
         """Decide what happens to each held message that has a refused output, and log the decisions.
 
         `crash` is the exception that the program has raised, if any. The ack is sent if the program has seen the
-        refusal and has not crashed. Otherwise the message is released if it is not to blame, is nacked if it is
-        certainly to blame, and becomes a suspect if another message may be to blame.
+        refusal and has not crashed. Otherwise the message is released if it is not to blame, and is nacked if it is
+        certainly to blame. If another message may be to blame, it becomes a *suspect*, whose lease is ended early.
         """
-        refused = self._refused
+        refused_holds = self._refused
         self._refused = []
 
         def is_blamed(refusal: Refusal) -> bool:
             """Return whether the refusal counts as the fault of the input for which the output was sent."""
-            # Closing a producer at the end of many inputs merely cuts their wait short.
+            # A refusal that has crashed the program is blamed too, if it was reported or only one hold was refused.
+            # Otherwise, closing a producer at the end of many inputs has merely cut their wait short.
             return refusal.blames_input or (
-                (refusal.is_reported or len(refused) == 1) and self._has_caused(refusal, crash)
+                (refusal.is_reported or len(refused_holds) == 1) and self._has_caused(refusal, crash)
             )
 
-        candidate_counts = Counter[Refusal]()  # How many messages each refused output may belong to.
-        if refused:
+        # For each blamed refusal, count the holds that wait for its output. Each of them may be its input.
+        candidate_counts = Counter[Refusal]()
+        if refused_holds:
             for hold in self._holds:
                 candidate_counts.update(filter(is_blamed, hold.outputs.find_refusals()))
 
         holds_by_reason = dict[str, list[Hold]]()
-        for hold in refused:
-            unreported = [
+        for hold in refused_holds:
+            # A refusal is handled if it was reported to the program, and the program has not crashed.
+            unhandled = [
                 refusal for refusal in hold.outputs.find_refusals() if crash is not None or not refusal.is_reported
             ]
-            if not unreported:
+            if not unhandled:
                 self.send_holds([hold])
                 continue
 
             # Prefer a refusal that is blamed on an input, and among those, the one with the fewest possible inputs.
-            cause = min(unreported, key=lambda refusal: (refusal not in candidate_counts, candidate_counts[refusal]))
+            cause = min(unhandled, key=lambda refusal: (refusal not in candidate_counts, candidate_counts[refusal]))
             delivery = hold.delivery
             self.error = cause.error
             if cause not in candidate_counts:
                 fate = RELEASED
-                if self.connection.stands and not delivery.lost_reason:  # Otherwise the end of the lease returns them.
+                # Without a working connection and lease, the end of the lease returns the messages anyway.
+                if self.connection.stands and not delivery.lost_reason:
                     self.sender._gather("release", delivery, hold.first, hold.end, {}, None)
             elif candidate_counts[cause] == 1 and self._is_only_input(hold, cause):
                 fate = FAILED

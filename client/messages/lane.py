@@ -65,6 +65,7 @@ class _Rejection:
     """What the broker's `error` says about a request with `count` messages."""
 
     def __init__(self, error: PenstockError, count: int) -> None:
+        """Work out from the error whether a smaller request may succeed, and how many messages it should have."""
         self.error = error
         self.count = count
         self.never_fits = never_fits(error)  # It is useless to repeat the same request. This includes a taken id.
@@ -77,7 +78,7 @@ class _Rejection:
         if fullness is not None and fullness.unit == MESSAGES:
             self.free_messages = fullness.limit - fullness.used
 
-        # The number of messages to try next. It is 0 or less if none would fit.
+        # The number of messages to try next: as many as are free, or else half as many. It is 0 or less if none fit.
         self.next_size = count // 2 if self.free_messages is None else self.free_messages
 
 
@@ -133,8 +134,9 @@ class Lane:
     def let_leave(self, deadline: Deadline) -> Steps[None]:
         """Wait until the batches that are waiting now have been sent. Call this without the lock.
 
-        If an outage has failed the last of them, raise its error. A refusal ends the wait, because the caller may be
-        the only one who can make room. An expired session does not end it, because the next session takes the batches.
+        If an outage has failed the last of these batches, raise its error. A refusal (`_may_be_stuck`) ends the wait,
+        because the caller may be the only one who can make room. An expired session does not end the wait, because the
+        next session sends the batches.
         """
         with self._connection.lock:
             if self._may_be_stuck or not self._waiting:
@@ -157,17 +159,18 @@ class Lane:
         """Send waiting batches until none is left, the lane pauses, or a request has to be answered first."""
         while self._waiting and not (self._is_blocked or self._alarm.is_set):
             first_batch = self._waiting[0]
-            # Requests may overlap only if no refusal is expected: the queue has no limits, the connection works, and
-            # the batch has at most one deduplication id.
-            # During an outage, the session may expire, which refuses only the requests that have already left.
+            # Requests may overlap only if no refusal is expected: the queue has no limits, the batch has at most one
+            # deduplication id, and the connection works (`stands`). The last matters because the session may expire
+            # during an outage, which refuses only the requests that have already left.
             may_pipeline = self._is_unlimited and self._connection.stands and len(first_batch.batch.ids) < 2
             self._is_blocked = self.is_repeating or not may_pipeline
             if self._is_blocked and self._in_flight:
                 return
 
             # Send the first batch, or a part of it. If nothing can follow this request, let further batches join it.
-            group = [self._waiting.popleft()]
+            request_batches = [self._waiting.popleft()]
             batch = first_batch.batch
+            # While the lane repeats, it sends a batch in smaller parts, unless the batch is atomic.
             count = (
                 self._measure_part(first_batch)
                 if self.is_repeating and not first_batch.is_atomic
@@ -175,12 +178,12 @@ class Lane:
             )
             is_whole = count == len(batch.bodies)
             if self._is_blocked and self._waiting and is_whole and (followers := self._take_followers(batch)):
-                group += followers
-                batch = join_batches([member.batch for member in group])
+                request_batches += followers
+                batch = join_batches([member.batch for member in request_batches])
                 count = len(batch.bodies)
 
             self._in_flight += 1
-            self._append(batch, first_batch.cursor, count, partial(self._handle_reply, group, count))
+            self._append(batch, first_batch.cursor, count, partial(self._handle_reply, request_batches, count))
 
     def _measure_part(self, tracked: TrackedBatch) -> int:
         """Return the size of a batch's next part. A large message goes alone, since the limit may have been raised."""
@@ -219,7 +222,8 @@ class Lane:
             self._accept(group, count, request)
         else:
             self._refuse(group, count, request.error)
-        # `_in_flight` still counts this request, so 1 means that no other reply is outstanding.
+        # Once no other reply is outstanding, it is known whether a later batch has overtaken a batch with an oversized
+        # message. `_in_flight` still counts this request, so it is 1 then.
         if self._oversizes and self._in_flight == 1:
             self._give_up_overtaken()
 
@@ -238,6 +242,7 @@ class Lane:
 
     def _accept(self, group: list[TrackedBatch], count: int, request: Request) -> None:
         """Record the offsets of `count` messages that the broker has stored, and allow larger requests again."""
+        # The first acceptance after a refusal usually only sets `_may_grow`. Further ones double the request size.
         self._request_size = max(self._request_size, 2 * count if self._may_grow else count)
         self._may_grow = True
         self._pause_ms = PAUSE_MIN_MS
@@ -277,25 +282,29 @@ class Lane:
     # -- refusals --------------------------------------------------------------------------------------------------
 
     def _refuse(self, group: list[TrackedBatch], count: int, error: PenstockError) -> None:
-        """Split, repeat or give up the batches of a request with `count` messages that the broker has refused."""
+        """Split, repeat or give up the batches of a request with `count` messages that the broker has refused.
+
+        The first case that applies decides. `_request_size` is the most messages that the next request may have.
+        """
         head = group[0]
         rejection = _Rejection(error, count)
         oversize = find_oversize(self.queue, head.batch, error)  # None unless a message is too large for the queue.
         self._learn_from(rejection, oversize)
 
         if len(group) > 1 and rejection.smaller_may_pass:
-            # Batches must not fail merely because the lane has joined them.
+            # The lane has joined these batches, and they must not fail merely for that. Try fewer of them together.
             self._request_size = max(1, rejection.next_size)
             self._put_back(group)
         elif count > 1 and oversize and not self._may_be_owed(head):
-            # The neighbours of a large message go again, unless a request in flight overtakes them.
+            # One message is too large for the queue. Send the other messages of its batch again. If a later batch that
+            # is in flight gets stored first, `_give_up_overtaken` fails them instead.
             self._oversizes[head] = oversize
             self._request_size = rejection.next_size
             self.is_full = False
             self._repeat(group)
-        elif self._is_refusal_final(group, error):
+        elif self._is_refusal_final(group, error):  # No ack can depend on the batches.
             self._give_up_group(group, rejection)
-        elif rejection.is_id_taken and head.is_atomic and count > 1:
+        elif rejection.is_id_taken and head.is_atomic and count > 1:  # One of several deduplication ids is taken.
             self._handle_taken_id(head, error)
         elif rejection.never_fits and (count == 1 or head.is_atomic):
             # The part cannot be split further, so it fails, and the rest of its batch goes on.
@@ -389,8 +398,10 @@ class Lane:
         """
         # `parked_ms` is when the batch entered the backlog.
         waited_ms = self._connection.now_ms() - tracked.parked_ms if self.is_repeating else 0
+        # The error cannot wait if the batch has waited long enough for an ack, or a caller waits for an outcome.
         is_urgent = waited_ms >= REFUSAL_GRACE_MS or any(batch.is_asked for batch in (tracked, *self._waiting))
-        is_watched = waited_ms >= PAUSE_MIN_MS and tracked.has_receipt()  # At first, `send_many` may have the receipt.
+        # The application may be watching a receipt. At first, the receipt may merely be in the hands of `send_many`.
+        is_watched = waited_ms >= PAUSE_MIN_MS and tracked.has_receipt()
 
         if tracked.is_owed and not tracked.has_receipt():
             # No receipt can report the error, so send the batch in halves.
@@ -404,7 +415,7 @@ class Lane:
             tracked.spare = join_batches([tracked.batch])
             self._give_up(tracked, error)
         else:
-            # Try again after a pause, since the ack may come by then.
+            # Try again after a pause that grows with the time waited, since the ack may come by then.
             self._repeat([tracked])
             self._alarm.set(max(PAUSE_MIN_MS, waited_ms // 2))
 
@@ -438,17 +449,22 @@ class Lane:
         )
 
     def _pause(self, error: PenstockError) -> None:
-        """Give up the batches for which this refusal is final, and try the others again later."""
+        """Give up the batches for which this refusal is final, and set the alarm to try the others again.
+
+        The pause doubles each time, up to PAUSE_MAX_MS. A warning about the waiting batches is logged occasionally.
+        """
         now_ms = self._connection.now_ms()
+        # Make each producer send its open batch, so that those messages share the backlog's outcome and deadline.
         for owner in dict.fromkeys(tracked_batch.owner for tracked_batch in self._waiting):
-            owner.send_open()  # Its messages now have the same outcome and deadline as the backlog.
+            owner.send_open()
         self._give_up_final(error, now_ms)
         if not self._waiting:
             return
 
         self._alarm.set(self._pause_ms)
         self._pause_ms = min(2 * self._pause_ms, PAUSE_MAX_MS)
-        # This client consumes the full queue, so its acks may have to go ahead of these batches to make room.
+        # If this client consumes the full queue, its acks may have to go ahead of these batches to make room. The
+        # listeners are the acks that wait for a batch.
         if self.is_full and self._inputs.reads(self.queue):
             for tracked in [*self._waiting]:
                 tracked.notify_listeners()
@@ -479,6 +495,7 @@ class Lane:
         oldest = self._inputs.find_oldest()
         to_give_up = dict[TrackedBatch, bool]()  # The value says whether the batch has waited for `MISSING_MS`.
         for tracked in self._waiting:
+            # The wait counts from the first such error, or from when the batch entered the backlog, whichever is later.
             is_late = (
                 self._missing_since_ms is not None
                 and now_ms - max(self._missing_since_ms, tracked.parked_ms) >= MISSING_MS

@@ -31,6 +31,7 @@ def with_whole_bodies(messages: M) -> Steps[M]:
                 message.body = yield from read_inline(message.queue, message.offset, message.body)
             except (NotFound, InvalidArgument, PermissionDenied) as error:  # The other messages must still arrive.
                 log.warning("message %s has only a reference to its body, which cannot be read: %s", message.id, error)
+        # The header FROM_PARENTS marks a job whose arguments refer to the results of other jobs.
         if message._delivery.has_stubs and message.lease and FROM_PARENTS in message.all_headers:
             log.warning("job %s has references to the results of other jobs, which only a pool loads", message.id)
     return messages

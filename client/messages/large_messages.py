@@ -130,19 +130,20 @@ class Resender:
         """Send a new batch as a whole, or send the small messages of a refused batch again."""
         oversize = self._oversizes.pop(batch, None)
         if oversize is None:
-            may_be_split = batch.tracked is None and not batch.is_one_send
+            may_be_split = batch.tracked is None and not batch.is_one_send  # A lane splits tracked batches itself.
             # A batch with both small and large messages will probably be refused, and must not be overtaken.
             if may_be_split and min(map(len, batch.bodies)) <= self._limit < max(map(len, batch.bodies)):
                 self._suspect = batch
             self._owner._send(batch)
             return
 
-        indexes = [index for index, body in enumerate(batch.bodies) if len(body) <= oversize.limit]
+        # The batch was refused before, so only its small messages are left to send.
+        small_indexes = [index for index, body in enumerate(batch.bodies) if len(body) <= oversize.limit]
         if batch.number < self._batcher.last_stored:  # A later batch may be stored, so resending would break the order.
-            self._finish(batch, oversize, dict.fromkeys(indexes, oversize.explain_neighbours()), NOT_STORED)
+            self._finish(batch, oversize, dict.fromkeys(small_indexes, oversize.explain_neighbours()), NOT_STORED)
         else:
-            handle_reply = partial(self._handle_reply, batch, oversize, indexes)
-            self._append(_select_messages(batch, indexes), 0, len(indexes), handle_reply)
+            handle_reply = partial(self._handle_reply, batch, oversize, small_indexes)
+            self._append(_select_messages(batch, small_indexes), 0, len(small_indexes), handle_reply)
 
     def _handle_reply(self, batch: Batch, oversize: Oversize, indexes: list[int], request: Request) -> None:
         if request.error is None:
@@ -156,7 +157,11 @@ class Resender:
     def _finish(
         self, batch: Batch, oversize: Oversize, neighbours: Mapping[int, int | PenstockError], reply: Mapping[str, Any]
     ) -> None:
-        """End a batch. `neighbours` has the offset or the error of each small message, by its index."""
+        """End a batch that had a large message, and record the outcome of each message.
+
+        `neighbours` has the offset or the error of each small message, by its index. Each large message gets a TooLarge
+        error. `reply` is the broker's reply for the small messages, or NOT_STORED.
+        """
         batch.outcomes = [
             neighbours[index] if index in neighbours else oversize.explain(body)
             for index, body in enumerate(batch.bodies)
@@ -164,9 +169,10 @@ class Resender:
         errors = {index: outcome for index, outcome in enumerate(batch.outcomes) if not isinstance(outcome, int)}
         batch.unseen = set(errors)
 
-        # `flush` raises one error for the batch, and the loss of small messages is the greater surprise.
-        reported = min(errors, key=lambda index: index not in neighbours)
-        self._owner._end(batch, reply, errors[reported], len(errors))
+        # `flush` raises one error for the batch. Choose a small message's error if there is one (False sorts first),
+        # because the loss of small messages is the greater surprise.
+        reported_index = min(errors, key=lambda index: index not in neighbours)
+        self._owner._end(batch, reply, errors[reported_index], len(errors))
 
 
 def _select_messages(batch: Batch, indexes: list[int]) -> Batch:

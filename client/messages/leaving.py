@@ -24,6 +24,7 @@ def unless_abandoned(connection: BaseConnection, closing: Steps[None]) -> Steps[
     is_interrupted = not isinstance(sys.exception(), Exception | None)
 
     def is_over(ready: Callable[[], object]) -> object:
+        """Return whether a wait should end, because its own condition `ready()` holds or it is time to give up."""
         is_leaving = is_interrupted or ((tracker := find_tracker(connection)) is not None and tracker.is_stopped)
         return ready() or (is_leaving and connection.has_long_outage)
 
@@ -35,7 +36,7 @@ def unless_abandoned(connection: BaseConnection, closing: Steps[None]) -> Steps[
                 step = closing.send((yield step))
                 continue
             is_ready = yield Wait(partial(is_over, step.ready), step.timeout_s)
-            if is_ready and not step.ready():
+            if is_ready and not step.ready():  # The wait has ended only because it is time to give up.
                 raise Timeout(
                     f"the program is stopping, and there is {connection.session.missing}",
                     "its last messages may not be stored, and its unacknowledged messages will be delivered again",

@@ -130,7 +130,8 @@ class BaseMessage(metaclass=HidingGuesses):
             return header
         from ...protocol.scheduled import parse_header  # Imported late to keep startup fast.
 
-        # A client has submitted a job that fills a gap of a schedule, so it could not set the reserved headers.
+        # A job that a client submits to fill a gap of a schedule cannot have the schedule's reserved headers. It has
+        # the header SCHEDULED instead, so derive the reserved headers from that.
         scheduled = parse_header(header[SCHEDULED])
         if scheduled is None or scheduled.due_ms is None:
             return header
@@ -183,11 +184,13 @@ def runs_of(messages: Sequence[BaseMessage]) -> list[tuple[Delivery, int, int]]:
         first = message._index
         # Guess the longest possible run. If the guess is wrong, extend the run message by message.
         length = max(1, min(len(delivery.messages) - first, total - position))
-        # Looking at the last message first keeps many short runs from taking quadratic time.
-        is_likely = _is_at(message_list[position + length - 1], delivery, first + length - 1)
-        if length > 1 and not (
-            is_likely and delivery.messages[first : first + length] == message_list[position : position + length]
-        ):
+        # The guess is right if both slices are equal. Checking the last message first keeps many short runs from taking
+        # quadratic time.
+        last_matches = _is_at(message_list[position + length - 1], delivery, first + length - 1)
+        is_guess_wrong = length > 1 and not (
+            last_matches and delivery.messages[first : first + length] == message_list[position : position + length]
+        )
+        if is_guess_wrong:
             length = 1
             while position + length < total and _is_at(message_list[position + length], delivery, first + length):
                 length += 1

@@ -41,6 +41,8 @@ class Pace:
         if handled > self._handled_count:
             self._recent_handled += handled - self._handled_count
             self._handled_count = handled
+            # Before the estimate is warmed up, `ahead` may only double. The minimum of 0.1 ms avoids a division by
+            # zero.
             limit = AHEAD_MAX if is_warmed_up else min(AHEAD_MAX, 2 * self.ahead + 1)
             self.ahead = int(min(limit, AHEAD_MS * self._recent_handled / max(self._work_ms, 0.1)))
 

@@ -113,6 +113,7 @@ class Prefetcher:
         """Wait until there are messages, or `stopped()`, or the deadline. Raises the error of the last pull."""
         if self.error is not None and self.error.retryable:
             self.error = None  # the error is from an earlier wait, and a new pull may succeed
+        # Tell the tracker that the application is asking for messages, and remember its clock.
         if self.tracker is not None:
             with self._connection.lock:
                 self.asked_at = self.tracker.record_receive().asked_at
@@ -174,7 +175,8 @@ class Prefetcher:
                 with connection.lock:
                     if not self._requested:
                         self._pull(limit, wait_ms)
-                # Wait for messages, for an empty reply, or until the wait is cut short.
+                # Wait for messages, for an empty reply, or until `is_cut` says to end the wait as if its time were
+                # over.
                 is_ready = yield Wait(lambda: ready() or not self._requested or self.is_cut, wait_ms / 1000)
                 if self.is_cut:
                     self.is_cut = False
@@ -184,6 +186,7 @@ class Prefetcher:
                     yield Wait(ready, min(deadline.wait_ms(PARK_MS), PAUSE_MS) / 1000)
                 if deadline.over:
                     break
+            # The last `receive` to time out ends the open pull, and waits briefly for its reply.
             if self._receivers == 1 and not ready():
                 yield from self._await_last_reply(ready)
         finally:
@@ -214,10 +217,11 @@ class Prefetcher:
             first = delivery.taken_count
             chunk = delivery.messages[first : first + limit]
             if trail is not None:
+                # Record (first index, the tracker's clock, who has received them, the size of the whole receive).
                 delivery.takes.append((first, trail.asked_at, trail, total))
             delivery.taken_count += len(chunk)
             limit -= len(chunk)
-            messages = messages + chunk if messages else chunk
+            messages = messages + chunk if messages else chunk  # The first chunk needs no copy.
             if delivery.taken_count == len(delivery.messages):
                 buffer.popleft()
 
@@ -236,13 +240,14 @@ class Prefetcher:
             if self._pulls:
                 return
             pace.update(self._connection.now_ms(), self._taken_count, self._in_hand)
+            # The update may have lowered the target.
             if not self._is_low():
                 return
 
-        credit = self._target_count - self.buffered - self._requested
-        if credit:
+        missing_count = self._target_count - self.buffered - self._requested
+        if missing_count:
             # If adaptive prefetching asks for messages in advance, the broker holds the pull only briefly.
-            self._pull(credit, PARK_MS if pace is None or not pace.ahead else AHEAD_MS)
+            self._pull(missing_count, PARK_MS if pace is None or not pace.ahead else AHEAD_MS)
 
     def _is_low(self) -> bool:
         return self.buffered + self._requested <= self._target_count // 2
@@ -276,7 +281,7 @@ class Prefetcher:
         for delivery in self.open.values():
             index = -1
             while delivery.takes and (index := delivery.settled.find(0, index + 1, delivery.taken_count)) >= 0:
-                _, clock, receiver, _ = delivery.take_of(index)
+                _, clock, receiver, _ = delivery.take_of(index)  # when and by whom the message was received
                 if trail in (None, receiver):
                     clocks.append(clock)
                     break
@@ -349,10 +354,12 @@ class Prefetcher:
         self._requested -= credit
         if request.error is not None:
             self.error = request.error
+            # Announced messages were too large to arrive. Release them, since another consumer's link may be faster.
             if isinstance(request.error, TooLarge) and isinstance(request, Pull) and request.lease is not None:
-                self._connection.ask(Request("release", {"lease": request.lease}))  # Another link may be fast enough.
+                self._connection.ask(Request("release", {"lease": request.lease}))
         elif request.body["lease"] is None:
-            # The reply has no messages. Pull again, but pause first if the broker has answered at once.
+            # The reply has no messages, so pull again. If the broker has answered at once although it was asked to
+            # wait, pause first, to avoid a busy loop.
             now_ms = self._connection.now_ms()
             if self._pace is not None:
                 self._pace.reset()
@@ -427,13 +434,13 @@ class Prefetcher:
 
     def _release_if_stuck(self, now_ms: int) -> None:
         """Give the buffered messages back if the application will not get to them soon."""
-        # Never release messages while a `receive` is waiting for them. No pull is in progress, so it would wait
-        # forever.
+        # The messages are stuck if there are STUCK_FACTOR times more of them than were received since the last check.
+        # Never release them while a `receive` is waiting (`_demand`). No pull is in progress, so it would wait forever.
         is_stuck = not self._demand and self.buffered > STUCK_FACTOR * (self._taken_count - self._taken_at_check)
         if self._pace is not None and is_stuck:
             self._pace.reset()
             self._release_buffered()
-        elif self._prefetch == 0 and not self._receivers:
+        elif self._prefetch == 0 and not self._receivers:  # No `receive` has come for what `_keep_for_next` kept.
             self._release_buffered()
         self._taken_at_check = self._taken_count
         self._stuck_check_ms = now_ms + STUCK_CHECK_MS if self.buffered else NEVER_MS
@@ -443,7 +450,8 @@ class Prefetcher:
         if self.open.pop(delivery.lease, None) is None:
             return
         delivery.lost_reason = reason
-        lost_count = delivery.settled.count(0, 0, delivery.taken_count)  # the received messages that are unsettled
+        # Count the zeros in `settled` up to `taken_count`, which are the received messages that are unsettled.
+        lost_count = delivery.settled.count(0, 0, delivery.taken_count)
         if delivery in self._buffer:  # a late renewal reply can arrive after `close` has emptied the buffer
             self.buffered -= len(delivery.settled) - delivery.taken_count
             self._buffer.remove(delivery)
@@ -451,7 +459,8 @@ class Prefetcher:
         if lost_count:
             error = delivery.make_lost_error(0)
             self.lost += lost_count
-            # Remember the receives as (clock, trail), while their thread or task exists and has not asked for more.
+            # Remember the receives as (clock, trail), which is `take[1:3]`, so that their sends keep their order.
+            # Forget a receive once its thread or task (`trail.actor()`) is gone or has asked for more messages.
             takes = [*self._lost_takes, *(take[1:3] for take in delivery.takes)]
             self._lost_takes = [(clock, trail) for clock, trail in takes if trail.asked_at == clock and trail.actor()]
             self.lost_error = self.lost_error or error

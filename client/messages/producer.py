@@ -91,7 +91,7 @@ def _append(
         payload = batch.span.pack(bodies, headers, size_max=connection.session.max_message)
 
     request = Request("append", {"queue": queue, "count": count, **properties}, payload, then=on_reply)
-    if connection.is_impatient:
+    if connection.is_impatient:  # The default client's requests get a deadline, so that they fail soon in an outage.
         connection.limit(request)
     connection.ask(request)
 
@@ -243,12 +243,17 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
         timeout: Duration | None,
         options: Mapping[str, Any],
     ) -> Steps[Sent]:
+        """Send any number of messages in order, one batch at a time, and return what was stored.
+
+        `Producer.send_all` describes the arguments. An error from sending says which messages were stored before it.
+        """
         if isinstance(bodies, (str, bytes, bytearray, memoryview, Mapping)) or not isinstance(bodies, Iterable):
             raise InvalidArgument(f"bodies is {shown(bodies)}, which is not a list", "give an iterable of bytes")
         if options.get("id") is not None:
             raise InvalidArgument(
                 "id is given for several messages", "pass once= instead, or send each message with its own id"
             )
+        # All messages share the same request arguments and header, so build them once, as for a single message.
         args = pack_batch({name: value for name, value in options.items() if name != "id"}, 1, SEND_ALL_OPTIONS)
         header = with_parent_ids(build_header(headers, key), args)
 
@@ -338,6 +343,8 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
             receipt = make_receipt(self, batch, index)
 
             # Record which thread or task has added to the batch, so that its `flush` can raise the batch's refusal.
+            # Skip that if it has added to this batch before. A new task inherits its parent's `Sender` with the
+            # context, so the identity has to be checked.
             if (sender := _get_sender()).batch is not batch:
                 if sender.ident != self._identify():
                     sender = find_sender(self._identify())
@@ -348,6 +355,7 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
             tracker: SendTracker | None = self._connection.tracker
             if tracker is not None and not self._waits_later:
                 tracker.record_send(batch.tracked or TrackedBatch(batch, self, self._lane), index, receipt)
+            # Send the batch if it is due. Only a full batch, a first message or a `linger` can make it so.
             if batch.full or index == 0 or self._linger_ms:
                 self._on_message_added(index)
             return receipt
@@ -370,12 +378,13 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
     def _find_batch(self, shape: Shape | None, size: int) -> Batch:
         """Return the open batch if a message of `size` bytes may join it, and otherwise send it and open a new batch.
 
-        Raises TooLarge if the broker would refuse the message. The lock must be held.
+        A large message always starts a new batch. Raises TooLarge if the broker would refuse the message. The lock must
+        be held.
         """
         batcher = self._batcher
         is_large = size > BATCH_BYTES
         if is_large:
-            self._check_size(size, 1)
+            self._check_size(size, 1)  # for one message
         while (batch := batcher.open) is not None:  # another thread may open a new batch while this thread waits
             # With tracing, only messages from the same trace context may share a batch.
             is_same_trace = batch.span is None or batch.span.has_caller
@@ -407,8 +416,11 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
         elif self._linger_ms:
             self._send_if_due()
         elif index == 0:
-            self._connection.listen()  # if the previous batch's reply has arrived, reading it lets this batch be sent
-        if index == 0 and batcher.parked:  # The backlog takes batches before they are full, too.
+            # The new batch waits for the reply to the previous batch, so make the connection look for that reply.
+            self._connection.listen()
+
+        # A backlog also takes batches that are not full, so check for room whenever a new batch starts.
+        if index == 0 and batcher.parked:
             self._wait_for_room()
 
     def _send_batch(self, batch: Batch) -> R:
@@ -419,6 +431,7 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
         batch.size = sum(map(len, batch.bodies)) + MESSAGE_OVERHEAD * len(batch.bodies)
         if self._dead is not None or self._connection.dead is not None:
             raise self._closed_error()
+        # The broker's limit applies to the bodies alone.
         self._check_size(batch.size - MESSAGE_OVERHEAD * len(batch.bodies), len(batch.bodies))
 
         with self._lock:
@@ -427,6 +440,7 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
             at_exit.unfinished.add(self)
             batch.span = None if self._tracing is None else self._tracing.send(self.queue)
             receipt = self.RECEIPT(self, batch, 0)
+            # `is_one_send` says that this one receipt stands for all messages of the batch.
             batch.is_one_send, tracker = True, find_tracker(self._connection)
 
             # A *checked* batch comes from Penstock itself, which looks at its receipt. For any other batch, record its
@@ -437,8 +451,9 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
                     batch.bodies = [*batch.bodies]  # The caller may reuse its list while the batch waits.
                     tracker.record_send(TrackedBatch(batch, self, self._lane), 0, receipt)
             elif tracker is not None and "jobs" not in batch.properties() and self._lane.is_busy:
-                # Creating a `TrackedBatch` sets `batch.tracked`, so that the batch goes through the lane.
-                TrackedBatch(batch, self, self._lane)  # `send_all` must not overtake earlier sends.
+                # `send_all` must not overtake earlier sends that wait in the lane. Creating a `TrackedBatch` sets
+                # `batch.tracked`, which sends the batch through the lane. Job submissions bypass the lane.
+                TrackedBatch(batch, self, self._lane)
 
             self._send(batch)
             if self._batcher.is_crowded or self._batcher.parked:
@@ -539,10 +554,12 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
 
         `body` is the broker's reply. If there is an `error`, `refused_count` messages were not stored.
         """
-        # "deleted" means that the key `once` was used for another queue, or before this queue was deleted.
-        if "deleted" in body and "jobs" not in batch.properties():  # A submission has a warning of its own.
+        # The reply has "deleted" if the idempotency key `once` was used for another queue, or before this queue was
+        # deleted. A submission of jobs has a warning of its own.
+        if "deleted" in body and "jobs" not in batch.properties():
             warn_of_stale_key(batch.properties()["once"], self.queue)
-        batch.terms = self._connection.session.terms.count  # This helps to notice a later restore from a backup.
+        # Note how often the broker's Raft term has changed so far, which helps to notice a later restore from a backup.
+        batch.terms = self._connection.session.terms.count
         self._batcher.mark_answered(batch, body["offset"], body["index"], error)
         batch.answer = body
         if batch.span is not None:
@@ -554,10 +571,11 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
             self._log_alarm.set(max(REFUSAL_GRACE_MS, self._next_warning_ms - self._connection.now_ms()))
         else:  # Break the cycles of references, so that the memory is freed at once.
             batch.senders = []
-            if (tracked := batch.tracked) is not None and not tracked.parts:
+            if (tracked := batch.tracked) is not None and not tracked.parts:  # Receipts read their offsets from parts.
                 batch.tracked = None
                 tracked.shares = []
 
+        # Send what has waited for this batch. If nothing is left, the exit handler no longer needs this producer.
         if self._resender is not None:
             self._resender.advance()
         if self._batcher.open is not None:
@@ -648,12 +666,14 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
             once = options.pop("once", None)  # `once` is not a named parameter, because that would slow down every call
             properties = pack_properties(options)
             if once is not None and properties is None:
-                properties = Properties(Shape({}), 0, None)  # no options, no delay and no id
+                # `_send_alone` needs properties, so make some with no options, no delay and no id.
+                properties = Properties(Shape({}), 0, None)
 
         if self._dead is not None or self._connection.dead is not None:
             raise self._closed_error()
         shape = None
         if properties is not None:
+            # If the message waits for parent jobs, a header lists their ids.
             header = with_parent_ids(header, properties.shape.args)
             if properties.id is not None or once is not None:
                 return self._send_alone(body, header, properties, once)
@@ -685,6 +705,7 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
                 f"the value cannot be sent as JSON: {error}",
                 "use dataclasses, models, dictionaries, lists, strings, finite numbers, booleans and None",
             ) from None
+        # Options need the general path. It names the class, because `AsyncProducer` borrows this method.
         if options:
             return Producer.send(self, body, _JSON_HEADER | (build_header(headers, None) or {}), key, **options)
 
@@ -726,6 +747,7 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
             batch.headers = build_headers(headers, len(batch.bodies), key)
         if options and (args := pack_batch(options, len(batch.bodies))):
             batch.shape = Shape(args)
+            # If the messages wait for parent jobs, a header of each message lists their ids.
             batch.headers = with_parent_ids_each(batch.headers, args, len(batch.bodies))
         return self._send_batch(batch)
 

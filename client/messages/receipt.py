@@ -73,7 +73,9 @@ class BaseReceipt:
                 raise make_timeout("the receipt of a message", timeout_s)
 
         batch = self._batch
-        return batch.offset + self._index if batch.error is None and batch.tracked is None else self._offset_or_raise()
+        if batch.error is None and batch.tracked is None:  # The whole batch is stored, at consecutive offsets.
+            return batch.offset + self._index
+        return self._offset_or_raise()
 
     def _offset_or_raise(self) -> int:
         batch = self._batch

@@ -30,8 +30,10 @@ def find_sender(ident: int) -> Sender:
 def mark_error_seen(batch: Batch, index: int) -> None:
     """Note that the receipt of the message at `index` has raised the refusal of a batch."""
     batch.error_seen = True
-    # The thread or task that has seen the error must not get it from `flush` again.
-    (batch.senders[0] if len(batch.senders) == 1 else SENDER.get()).refused.pop(batch, None)
+    # The thread or task that has seen the error must not get it from `flush` again. That is the batch's only
+    # sender, or if there are several, the caller.
+    informed_sender = batch.senders[0] if len(batch.senders) == 1 else SENDER.get()
+    informed_sender.refused.pop(batch, None)
 
     # `unseen` exists if only some messages were refused. It has their indexes, until their receipts raise.
     if batch.unseen is not None:
@@ -64,12 +66,14 @@ class Refusals:
         batch.size = count  # From now on, `size` is the number of refused messages instead of their bytes.
         self._record_for_senders(batch)
 
+        # Keep the batch for `flush`. Dropping the batches whose errors were seen makes room for it.
         self.batches = [earlier for earlier in self.batches if not earlier.error_seen]
         if len(self.batches) < REFUSED_MAX:
             self.batches.append(batch)
         else:
             self._overflow_count += count
 
+        # Keep it for the next warning too. That list has the latest batches, so the oldest is dropped and only counted.
         if is_logged:
             self._unlogged = [*(earlier for earlier in self._unlogged if not earlier.error_seen), batch]
             if len(self._unlogged) > REFUSED_MAX:
@@ -99,35 +103,36 @@ class Refusals:
     def take_error(self, is_closing: bool) -> tuple[PenstockError | None, list[Batch]]:
         """Return the error for `flush` or `close` with the batches that it stands for, and forget them.
 
-        That is the first error that the application has not seen. For `flush`, it may also be a refusal of the caller's
-        own messages that another caller has been given.
+        The error is the first that the application has not seen, or None. Each thread or task must learn of the
+        refusals of its own messages. So `flush` also reports those that were already raised in another thread or task,
+        whereas `close` (`is_closing`) discards them.
         """
-        refused = {unseen: unseen.error for unseen in self.batches if not unseen.error_seen}
+        errors_by_batch = {unseen: unseen.error for unseen in self.batches if not unseen.error_seen}
         self.batches = []
 
         # Add the refusals that this producer has recorded for the calling thread or task.
         caller_refusals = SENDER.get().refused
-        for batch, (source, error) in [*caller_refusals.items()]:
-            if source is self:
+        for batch, (recorded_by, error) in [*caller_refusals.items()]:
+            if recorded_by is self:
                 del caller_refusals[batch]
                 if not is_closing:
-                    refused.setdefault(batch, error)
+                    errors_by_batch.setdefault(batch, error)
 
         # The `size` of a refused batch is its number of refused messages.
-        count = self._overflow_count + sum(batch.size for batch in refused)
+        count = self._overflow_count + sum(batch.size for batch in errors_by_batch)
         self._overflow_count = 0
         self._unlogged = []
         self._unlogged_overflow_count = 0
-        for batch in refused:
+        for batch in errors_by_batch:
             batch.error_seen = True
 
         # Return a copy of the first error, with a hint that sums up all refusals.
-        if (first_error := next(iter(refused.values()), None)) is None:
+        if (first_error := next(iter(errors_by_batch.values()), None)) is None:
             return None, []
         hints = [first_error.hint] if first_error.hint else []
         if count > 1:
             hints.append(f"{count} messages were refused since the last flush")
-        hints += _list_hints(refused)
+        hints += _list_hints(errors_by_batch)
         summary = type(first_error)(first_error.message, "; ".join(hints))
         summary.retryable = first_error.retryable
-        return summary, [*refused]
+        return summary, [*errors_by_batch]

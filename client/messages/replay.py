@@ -45,7 +45,11 @@ def pack_start(start: Start) -> dict[str, Any]:
 
 
 def _parse_position(value: Stop, name: str) -> tuple[int | None, int]:
-    """Return (offset, 0) for an offset, or (None, ms since 1970) for a time."""
+    """Return (offset, 0) for an offset, or (None, ms since 1970) for a time.
+
+    An int is an offset, a float or datetime is a time, and a string may be either. Raises InvalidArgument, whose
+    message calls the value `name`.
+    """
     if isinstance(value, str):
         try:
             value = parse_position(value, name)
@@ -118,13 +122,15 @@ class Replay:
 
     def _read_page(self) -> Steps[list[Any]]:
         """Request the next page, and return its messages. Set `is_over` if the replay has reached its end."""
-        # A node refuses an offset beyond the end of its copy. So first check once how far the node has got.
+        # A local node may not have reached the offset of "latest" yet, and would refuse it. So the first call only asks
+        # where the node's copy ends. If it has nothing after that offset, the replay is over.
         if self._may_lag:
             reply = yield Request("read", {"topic": self._topic.name, "messages": 1, "start": "latest"})
             self._may_lag = False
             self.is_over = reply.body["end"] <= self._position_args["at"]
             return []
 
+        # Do not read beyond the offset at which to stop.
         count = PAGE_SIZE
         if self._stop is not None and self._position_args["start"] == "offset":
             count = min(PAGE_SIZE, self._stop - self._position_args["at"])
@@ -142,6 +148,7 @@ class Replay:
             self._stops_at_end = False
             self._stop = body["end"]
 
+        # An empty page uses up waiting time, and a page with messages restores it.
         if not body["ranges"]:
             self._remaining_wait_ms -= wait_ms
             self.is_over = self._remaining_wait_ms <= 0
@@ -151,14 +158,18 @@ class Replay:
         return self._before_stop(Delivery(self._reader, body, reply.data or b""))
 
     def _before_stop(self, delivery: Delivery) -> list[Any]:
-        """Return the messages of a delivery that come before `stop`, and set `is_over` if any are left out."""
+        """Return the messages of a delivery that come before `stop`, and set `is_over` if any are left out.
+
+        A stop time cuts between two ranges, because the messages of a range were published together. A stop offset may
+        cut inside a range. `delivery.starts` has the index of each range's first message.
+        """
         messages = delivery.messages
         for range_index, offset_range in enumerate(delivery.ranges):
             # A range is (first offset, count, attempt, time of publication in ms, failures).
-            if self._stop_ms and offset_range[3] >= self._stop_ms:
+            if self._stop_ms and offset_range[3] >= self._stop_ms:  # It was published at or after the stop time.
                 self.is_over = True
                 return messages[: delivery.starts[range_index]]
-            if self._stop is not None and offset_range[0] + offset_range[1] > self._stop:
+            if self._stop is not None and offset_range[0] + offset_range[1] > self._stop:  # It ends after the stop.
                 self.is_over = True
                 return messages[: delivery.starts[range_index] + max(0, self._stop - offset_range[0])]
         return messages

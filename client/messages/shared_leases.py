@@ -79,7 +79,10 @@ def parse_token(token: str) -> LeasedOffset:
 def lease_messages(
     queue: str, limit: int, group: str, tasks: Iterable[str | None] | None, wait: Duration, lease: Duration
 ) -> Steps[list[LeasedMessage]]:
-    """Lease messages that any process of the same user can settle. This implements `Client.lease_messages`."""
+    """Lease messages that any process of the same user can settle. This implements `Client.lease_messages`.
+
+    Pulls until up to `limit` messages arrive and returns them, or returns [] once `wait` is over.
+    """
     deadline = Deadline(wait, "wait")
     # `Delivery` needs these attributes of a consumer, but a shared lease has no consumer.
     owner = SimpleNamespace(MESSAGE=LeasedMessage, queue=queue, _keeps_stubs=False)
@@ -89,13 +92,15 @@ def lease_messages(
 
     while True:
         wait_ms = deadline.wait_ms(PARK_MS)
+        # If the caller is cancelled before the reply, `orphaned` gives the messages back.
         request = Request("pull", {**args, "wait_ms": wait_ms}, wait_ms=wait_ms, orphaned=_release_orphaned)
         yield request
         if request.body["lease"] is not None:
             return (yield from with_whole_bodies(Delivery(owner, request.body, request.data or b"").messages))
         if deadline.over:
             return []
-        # The broker answered early without messages, as it does when rights change. Pause, to avoid a busy loop.
+        # If much of the time is left, the broker has answered early without messages, as it does when rights change.
+        # Pause, to avoid a busy loop.
         if deadline.wait_ms(wait_ms) > wait_ms // 2:
             yield Wait(lambda: False, EARLY_REPLY_PAUSE_S)
 
@@ -143,7 +148,8 @@ class SettlementPlan:
         """Send the planned operations, and return the refused lease tokens with their errors.
 
         If some messages are no longer leased, the broker refuses the whole request and names them. The request is then
-        sent again without those messages.
+        sent again without those messages. If the outcome of a request is unknown, as after a timeout, its error is
+        raised once all other requests are finished.
         """
         refused: dict[str, PenstockError] = {}
         unknown_error: PenstockError | None = None
@@ -179,7 +185,8 @@ class SettlementPlan:
 
             token = self._tokens[LeasedOffset(settlement.lease, offset)]
             # The broker's error covers several messages, so write an error that names only this message.
-            message = f"lease {settlement.lease} does not hold {token.partition('@')[0]}"
+            job_id = token.partition("@")[0]
+            message = f"lease {settlement.lease} does not hold {job_id}"
             refused[token] = LeaseLost(message, error.hint) if lost_ranges else error
         return refused
 

@@ -91,7 +91,8 @@ class Outputs:
         bypassed = []
         for share in self.shares:
             tracked = share.tracked
-            # Skip a batch that is answered, or in which the last of these outputs already has its outcome.
+            # Skip a batch that is answered. Also skip a batch that is sent in `parts`, if the part with the last of
+            # these outputs is answered. `between` returns the indexes of the outputs in the batch.
             if tracked.batch.done or (tracked.parts and tracked.find_part(share.between(self.since, self.until)[-1])):
                 continue
             if not (tracked.lane.is_full and tracked.lane.queue in receiver.queues):
@@ -156,8 +157,10 @@ class SendTracker:
         if actor is None or actor.ident != self._identify():
             self._variable.set(actor := Actor(self._identify()))
         actor.receives = True
+        # `_trail` caches the trail of the latest actor, and `_switch` looks up or creates any other trail.
         trail = self._trail if actor is self._actor else self._switch(actor)
         trail.asked_at = self.clock = self.clock + 1
+        # Asyncio tasks that are started from now on inherit this receive as their origin.
         if self._has_tasks:
             _ORIGIN.set((id(trail), self.clock))
         return trail
@@ -191,18 +194,19 @@ class SendTracker:
         the caller count, if they are unanswered or have a refusal that their sender has not seen.
         """
         caller_trail = self.find_trail()
+        # Collect the shares, going through each trail from its newest send back to the receive.
         shares = []
         for trail in receivers if caller_trail in receivers else (caller_trail, *receivers):
             for share in reversed(trail.shares.values()):
                 if share.clocks[-1] < since:
                     break
                 batch = share.tracked.batch
-                if not batch.done or (batch.error is not None and share.is_open):
+                if not batch.done or (batch.error is not None and share.is_open):  # unanswered, or an unseen refusal
                     shares.append(share)
         if not shares:
             return None
 
-        # Record that an ack depends on these batches, starting with the oldest.
+        # Record that an ack depends on these batches (they are *owed*), starting with the oldest.
         for share in shares if len(shares) == 1 else reversed(shares):
             if not share.tracked.is_owed:
                 _make_owed(share)
@@ -218,7 +222,8 @@ class SendTracker:
     def record_release(self, since: int, receivers: set[Trail]) -> None:
         """Link the unanswered outputs of a released message, so that a refusal leaves no gap among them.
 
-        `receivers` got the message at the clock `since`. Each batch gets the next batch of its lane as a *sequel*.
+        `receivers` got the message at the clock `since`. Each batch gets the next batch of its lane as a *sequel*. If
+        the lane gives up a batch, it gives up its sequels too.
         """
         for trail in {self.find_trail(), *receivers}:
             # Go through the sends since the receive, from the newest to the oldest.
@@ -235,12 +240,13 @@ class SendTracker:
     ) -> None:
         """Record that `flush` or `close` of the producer `owner` raises `error` for these refused batches.
 
-        An ack is sent despite a refusal if the program has seen that refusal. A receiver learns of the refusals of all
-        its tasks, and a task only of its own. The error of `close` comes too late for the acks before it. But a later
-        ack shows that the program carried on.
+        This matters because an ack is sent despite a refusal if the program has seen that refusal. `flush` marks the
+        refusals as seen. `close` removes the refused sends from the caller's trail instead: its error comes too late
+        for the acks before it, but a later ack shows that the program carried on.
         """
         trail = self.find_trail()
         sender = SENDER.get().number
+        # A task that a receiver has started shares the receiver's trail, and does not own it.
         is_own_trail = self._actor.ident == self._identify()
         # The error must not count as a failure of the current message if the sends were for other messages.
         if not any(self._may_be_for_message_in_hand(batch, trail) for batch in batches):
@@ -253,8 +259,9 @@ class SendTracker:
             if is_closing:
                 del trail.shares[batch]
                 continue
+            # The trail's owner learns of the refusals of all its tasks, and any other task only of its own.
             senders = {refusal.sender for refusal in share.find_refusals()} if is_own_trail else {sender}
-            # Only the first `flush` after a refusal reports it to a sender.
+            # Only a sender's first `flush` after a refusal reports it. `flushed` has the senders that have had theirs.
             share.reported |= {(sender_number, error.code) for sender_number in senders - share.flushed}
             share.flushed |= senders
 
@@ -287,7 +294,7 @@ class SendTracker:
         # Whenever the trail has doubled, remove the shares that no ack can need. A share stays if its batch is
         # unanswered, or has an unseen refusal and was sent after the oldest unsettled message was received.
         if len(trail.shares) >= trail.sweep_at:
-            oldest = self.find_oldest() if any(batch.error for batch in trail.shares) else 0
+            oldest = self.find_oldest() if any(batch.error for batch in trail.shares) else 0  # Only refusals need it.
             trail.shares = {
                 batch: share
                 for batch, share in trail.shares.items()

@@ -60,7 +60,8 @@ class TransactedMessages:
 
     def _wait_for(self, outputs: Outputs, consumer: Receiver) -> Steps[None]:
         """Wait until the broker has answered the sends in `outputs`, and raise a refusal that is not reported yet."""
-        # Refused sends are repeated for the client's `retry_for`. After that, their next refusal is final.
+        # Wait in two rounds. In the first, refused sends are repeated for the client's `retry_for`. In the second,
+        # which has no timeout, their next refusal is final.
         for timeout_s in (self._connection.retry_for_ms / 1000, None):
             with self._connection.lock:
                 for share in outputs.shares:

@@ -61,7 +61,8 @@ class UnsettledMessages:
     def settle_refused(self, is_closing: bool = False) -> None:
         """Give back or fail the messages whose outputs were refused, unless a receipt has reported that.
 
-        A program that keeps the receipt, or has got the refusal from `flush`, has a whole lease to react.
+        The application first gets a grace period in which it may settle the message itself. That is a whole lease if it
+        keeps the receipt or has got the refusal from `flush`. With `is_closing`, there is no grace period.
         """
         now_ms = self._connection.now_ms()
         for message_ref, (completion, refused_ms) in [*self._refused.items()]:
@@ -84,7 +85,7 @@ class UnsettledMessages:
             else:
                 self._release(message_ref, completion, is_closing)
             if not delivery.unsettled_count:
-                self._prefetcher.drop(delivery)
+                self._prefetcher.drop(delivery)  # The lease need not be renewed any more.
             del self._refused[message_ref]
 
         self._sender.push_if_due()
@@ -133,12 +134,14 @@ class UnsettledMessages:
                 if error is not None and may_be_fault_of_message(error, sources, of_any=True)
                 else []
             )
-            # Fail the message if it is the only candidate, and no other delivery is already under suspicion.
+            # If there is only one candidate, and no held ack is already a suspect, its lease need not be ended. Fail
+            # the message, unless the error is known not to be the current message's fault.
             if error is not None and len(candidates) == 1 and not self._held_acks.suspects:
                 delivery, index = candidates.pop()
                 if may_be_fault_of_message(error, sources):
                     sender.settle("nack", (delivery, index, index + 1), nack_args(None, error), None)
             sender.send_gathered()
+            # The remaining candidates and the suspects get their leases ended.
             leases = sorted(
                 {delivery.lease for delivery, _ in candidates} | {suspect.lease for suspect in self._held_acks.suspects}
             )
@@ -154,7 +157,8 @@ class UnsettledMessages:
         # End the leases by shortening them to 1 ms, and poll until the broker reports all of them as lost.
         if leases and connection.stands:
             for _ in range(EXPIRY_CHECKS):  # Closing the client before the leases have ended would just release them.
-                if len((yield Request("extend", {"leases": leases, "lease_ms": 1})).body["lost"]) == len(leases):
+                reply = yield Request("extend", {"leases": leases, "lease_ms": 1})
+                if len(reply.body["lost"]) == len(leases):
                     break
                 yield Wait(lambda: False, EXPIRY_S)
 
@@ -183,6 +187,7 @@ class UnsettledMessages:
 
         A message is *passed over* if the application has asked for further messages without settling it.
         """
+        # Find the messages that are passed over now. Each keeps the time at which that was first noticed.
         previous_ms = self._passed_ms
         self._passed_ms = {
             message_ref: previous_ms.get(message_ref, now_ms)
@@ -194,6 +199,7 @@ class UnsettledMessages:
             if delivery.settled[index]:  # This program really works that long on a message, as a thread pool may.
                 self._warn_after_ms = max(self._warn_after_ms, 2 * (now_ms - previous_ms[delivery, index]))
 
+        # Warn once about each message that has been passed over for `_warn_after_ms`.
         overdue = [
             message_ref
             for message_ref, since_ms in self._passed_ms.items()

@@ -23,6 +23,7 @@ def find_earlier(stored: StoredResults, calls: Sequence[ReusableCall], reuse: Re
     call gets another id.
     """
     calls = [call for call in calls if call.earlier and (reuse.is_forced or call.state == Stored.NOTHING)]
+    # Look the calls up under their old ids. A forced search would find nothing, so turn that off.
     old_calls = [ReusableCall(call.earlier, call.batch, call.index) for call in calls]
     yield from stored.find(old_calls, reuse._replace(is_forced=False))
     if reuse.is_forced:

@@ -48,7 +48,8 @@ class Tally:
 
     def __init__(self, name: str) -> None:
         self.changed: list[str] = []
-        self.unwatched: set[str] = set()  # the UNWATCHED and APPENDED inputs of reused results and checkpoints
+        # The inputs of reused results and checkpoints that cannot be checked. Each name has a prefix for its kind.
+        self.unwatched: set[str] = set()
         self.continued = 0  # how many of the calls that run get saved values, such as a checkpoint
         self.dropped: set[str] = set()  # the changed inputs because of which checkpoints were dropped
         self.ended: Counter[str] = Counter()  # the final statuses of the calls that had to run
@@ -65,6 +66,8 @@ class Tally:
             return
         for state in states:
             if state not in (Stored.DONE, Stored.UNFINISHED):
+                # If nothing is stored for a call, also say what has changed. The count of calls so far is this call's
+                # number.
                 changes_text = f"; changed since the last run: {', '.join(self.changed)}" if self.changed else ""
                 reason = _REASONS.get(state, state) + (changes_text if state == Stored.NOTHING else "")
                 log_or_print(f"{self.name}: call {self._states.total()} is not reused: {reason}")
@@ -96,6 +99,7 @@ class Tally:
             text = f"{reused:,} reused, {done:,} run" + "".join(
                 f", {count:,} {label}" for label, count in other_counts.items() if count > 0
             )
+        # Add the remarks that apply to both forms.
         if self.continued:
             text += f", {self.continued:,} of them with values saved earlier"
         if joined:
@@ -115,7 +119,8 @@ class Tally:
             suffix = " and more" if len(self.changed) > NAMED_MAX else ""
             reasons.append(f"changed since the last run: {', '.join(self.changed[:NAMED_MAX])}{suffix}")
 
-        # Name the files that calls have appended to, and the code whose inputs Penstock cannot observe.
+        # Name the files that calls have appended to (APPENDED), the code with inputs that Penstock cannot observe
+        # (UNWATCHED), and the code that reads files where Penstock cannot see it (HIDING).
         if self.reused and (files := self._format_unwatched(APPENDED)):
             reasons.append(f"reused calls do not append to {files} again")
         if code := self._format_unwatched(UNWATCHED):
@@ -133,6 +138,7 @@ class Tally:
                 print_if_hidden(log, logging.INFO, text)
 
     def _format_unwatched(self, prefix: str) -> str:
+        """Return the names in `unwatched` that have this prefix, as a phrase such as "a and b", or else ""."""
         marks = (name for name in self.unwatched if name.startswith(HIDING) == (prefix == HIDING))
         names = sorted(name.removeprefix(prefix) for name in marks if name.startswith(prefix))
         return " and ".join(names if len(names) <= NAMED_MAX else [names[0], "others"])

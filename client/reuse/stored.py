@@ -93,6 +93,7 @@ def find_missing(calls: Sequence[ReusableCall]) -> list[int]:
     """
     first_call_by_id: dict[str, ReusableCall] = {}
     for call in calls:
+        # Look for an earlier call with the same id, among the calls that have no job yet.
         if call.offset is None and (first := first_call_by_id.setdefault(call.id, call)) is not call:
             if call.state != FORCED and call.may_join(first.terms()):
                 call.state = Stored.UNFINISHED
@@ -145,15 +146,16 @@ class StoredResults:
             yield from self._compare_options(reuse_ms)
             self._checked_ages.add(reuse_ms)
 
+        # Compare each version of a function with the last run only once, and cache the result.
         digest = digest_of_parts(parts)
         if (changed := self._changes.get((name, digest))) is None:
             if len(self._changes) >= CACHED_MAX:
                 self._changes.clear()
             changed = yield from self._compare_with_last_run(name, parts)
-            if any(
-                earlier_name == name for earlier_name, _ in self._changes
-            ):  # This run has used other options before.
-                # So changes of the options, or of the arguments of a `functools.partial`, are not worth reporting.
+            is_known_function = any(earlier_name == name for earlier_name, _ in self._changes)
+            if is_known_function:
+                # This run has already used the function with other parts, so the stored parts are its own. Changes of
+                # the options, or of the arguments of a `functools.partial`, are then not worth reporting.
                 changed = [part for part in changed if part != OPTIONS and not part.endswith("of the partial")]
             self._changes[name, digest] = changed
         return self._user.encode() + digest, changed
@@ -193,17 +195,18 @@ class StoredResults:
         `earlier_jobs` pairs each call with the offset of its earlier job. The findings are stored in the calls.
         """
         records = yield from self._fetch_saved_values(INPUTS, [offset for _, offset in earlier_jobs])
-        # The broker reports OTHER_CODE for any job that has saved a value under that name. Only True forbids reuse.
-        # False merely makes the broker keep the job's record.
-        marked = [offset for call, offset in earlier_jobs if call.state == Stored.OTHER_CODE]
-        marks = yield from self._fetch_saved_values(OTHER_CODE, marked)
-        check = InputCheck(self.viewpoint, self._warn_once, {})
+        # The broker reports the state OTHER_CODE for any job that has saved a value under that name. If the value is
+        # True, other code has computed the result, which must not be reused. False only serves to make the broker keep
+        # the job's record, so such a job counts as done.
+        flagged_offsets = [offset for call, offset in earlier_jobs if call.state == Stored.OTHER_CODE]
+        other_code_flags = yield from self._fetch_saved_values(OTHER_CODE, flagged_offsets)
+        check = InputCheck(self.viewpoint, self._warn_once, {})  # {} says that no call is expected to write files.
 
-        done = list[ReusableCall]()
+        finished_calls = list[ReusableCall]()
         for call, offset in earlier_jobs:
             call.has_record = offset in records
             call.has_all_ranks = self.viewpoint.is_mpi_batch and call.has_record and _has_all_ranks(records[offset])
-            if marks.get(offset) is False:
+            if other_code_flags.get(offset) is False:
                 call.state = Stored.DONE
                 call.offset = offset
             # A checkpoint is checked at once, and the finished results are checked together at the end.
@@ -211,8 +214,8 @@ class StoredResults:
                 call.dropped = check.check_checkpoint(records[offset])
                 call.has_saved = not call.dropped
             elif offset in records and call.state == Stored.DONE:
-                done.append(call)
-        self.check_inputs(done, [records[call.offset] for call in done])
+                finished_calls.append(call)
+        self.check_inputs(finished_calls, [records[call.offset] for call in finished_calls])
 
     def _fetch_saved_values(self, name: str, offsets: Sequence[int]) -> Steps[dict[int, Any]]:
         """Return the value that each of these jobs has saved under `name`, by offset. Jobs without one are left out."""
@@ -247,22 +250,24 @@ class StoredResults:
             yield from self._look_up(chunk, reuse.age_ms)
             self._accept_results(chunk)
 
+            # Look up the spare ids recursively, since a spare id may be blocked too.
             blocked = [call for call in chunk if call.state in (UNFIT, Stored.FAILED)]
             spares = [ReusableCall(job_id(b"", call.id.encode()), call.batch, call.index) for call in blocked]
             yield from self.find(spares, reuse)
             for call, spare in zip(blocked, spares, strict=True):
-                # After a failed job, keep the original id unless the spare id has a reusable job.
+                # An UNFIT call always takes the spare id. After a failed job, do so only if it has a reusable job.
                 if call.state == UNFIT or spare.offset is not None:
                     call.id = spare.id
                     call.offset = spare.offset
-                    call.state = spare.state or UNFIT
+                    call.state = spare.state or UNFIT  # If the spare id has nothing stored, UNFIT stays the reason.
 
     def _look_up(self, calls: Sequence[ReusableCall], age_ms: int) -> Steps[None]:
         """Ask the broker in one request what it has stored under the calls' ids, and check the recorded inputs."""
         args = {"queue": self.queue, "ids": [call.id for call in calls], "reuse_ms": age_ms}
         body = (yield Request("job_find", args)).body
 
-        # The reply lists the offsets of the jobs with saved values, and rows with a job's offset and its `Terms`.
+        # For each call, the reply has the offset of its job or None, and a `Stored` state. It also lists the offsets of
+        # the jobs with saved values, and rows with a job's offset followed by its `Terms`.
         saved = {*body.get("saved", ())}
         terms = {row[0]: row[1:] for row in body.get("terms", ())}
         replies = zip(calls, body["offsets"], body["stored"], strict=True)
@@ -294,8 +299,9 @@ class StoredResults:
     ) -> Steps[None]:
         """Submit the jobs of calls with distinct ids, and set the calls' offsets.
 
-        One unfinished job with the same id makes the broker refuse the whole batch, which is then halved. A job whose
-        id belongs to another user, or that is forced to run, is submitted without an id in the end.
+        The broker refuses the whole batch if an unfinished job already has one of the ids. The calls are then looked up
+        again, and those without a job are submitted in halves. If a single call still has no job, because its id
+        belongs to another user or it is forced to run, it is submitted without an id.
         """
         try:
             args = {**batch.args, "ids": [call.id for call in calls], JOIN: True}
@@ -323,6 +329,7 @@ class StoredResults:
             return
 
         # Find the shorter of the two retention times, and the name of its option.
+        # A queue without one of the options counts as keeping results long enough.
         retention_ms, name = min((options.get(f"{name}_ms", reuse_ms), name) for name in ("result_ttl", "unique"))
         if retention_ms < reuse_ms < ANY_AGE_MS:
             reuse_text = duration_text(reuse_ms)
@@ -353,7 +360,7 @@ class StoredResults:
         if (VERSION in current) != (VERSION in previous):
             return [VERSION]
         changed = {part for part in current.keys() | previous.keys() if current.get(part) != previous.get(part)}
-        # A changed module already explains the changes of its functions and constants.
+        # A part such as "f in m" is left out if "the module m" has changed too, since that already explains it.
         return sorted(part for part in changed if f"the module {part.rpartition(' in ')[2]}" not in changed)
 
 

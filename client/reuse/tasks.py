@@ -65,7 +65,7 @@ def identify(
     # Compute the digests of the code and of each call's arguments. `Doubt` means that reuse would be unsafe.
     try:
         for option in _EXCLUDING_OPTIONS:
-            # Parents are allowed if their results are the job's arguments.
+            # `after` and `afters` name parent jobs, which are allowed if their results are the job's arguments.
             if options.get(option) is not None and not ("after" in option and spec.headers.get(FROM_PARENTS)):
                 raise Doubt(f"its job has the option {option}")
         if any(needs and needs.get("ranks") for needs in options.get("needs") or ()):
@@ -81,12 +81,13 @@ def identify(
     name = spec.source._job_name or name  # This tells different tasks with one name and `version` apart.
     parts = with_options(fingerprint.parts, spec) | {"the name": name.encode()}
     prefix, tally.changed = yield from stored.prepare(name, parts, spec.reuse.age_ms)
-    earlier_prefix = b"" if spec.inputs else stored.earlier_prefix(parts)
+    earlier_prefix = b"" if spec.inputs else stored.earlier_prefix(parts)  # for the ids of Penstock 0.4.0
 
     # Tell the worker which code to expect and to record its inputs, and set the context for checking stored inputs.
     headers = {REUSE: reuse_header_of(fingerprint), RECORDED: record_key(prefix, spec.source._version)}
     is_mpi_batch = bool(spec.source.batch and spec.source.collective)
     stored.viewpoint = Viewpoint(name, os.getcwd(), unwatched=tally.unwatched.add, is_mpi_batch=is_mpi_batch)
+    # If the arguments come from parent jobs (`spec.inputs`), the ids also depend on these parents.
     prefix += yield from identify_parents(spec.queue, spec.inputs)
     return spec.with_headers(headers), [ids_of(prefix, earlier_prefix, digest) for digest in digests], ""
 
@@ -97,7 +98,8 @@ def submit_reusing(
 ) -> Steps[tuple[QueueRef, list[Span], int]]:  # fmt: skip
     """Submit jobs like `submit_many`, but return the existing job for each call that has one.
 
-    `on_reused` is called with the number of finished jobs that are reused.
+    Returns the queue, the jobs as (first offset, count) spans, and a log position before their outcomes. `on_reused` is
+    called with the number of finished jobs that are reused. The counts are reported to the user.
     """
     tally = Tally(str(spec))
     spec, ids, doubt = yield from identify(stored, spec, packed, tally)
@@ -109,6 +111,7 @@ def submit_reusing(
         ref = QueueRef(producer.queue)
         offsets = list[Any]()
         for batch in batches_of(producer, spec, packed):
+            # Pass the ids of this batch's jobs. `offsets` has an item for each job of the earlier batches.
             calls = _make_calls(batch, ids[len(offsets) : len(offsets) + len(batch.bodies)])
             yield from _find_or_submit(stored, producer, ref, batch, calls, spec.reuse)
             tally.add([call.state for call in calls])
@@ -117,7 +120,7 @@ def submit_reusing(
 
         spans = spans_of(offsets)
         yield from keep_together(producer._connection, producer.queue, spans)
-        submitted = ref, spans, 0
+        submitted = ref, spans, 0  # Reused jobs may have finished at any time, so the log position is 0.
 
     on_reused(tally.reused)
     # Report what was reused. For a single job, do so only the first time that the task has inputs that cannot be
@@ -145,8 +148,8 @@ def _find_or_submit(
     reuse: Reuse,
 ) -> Steps[None]:  # fmt: skip
     """Set the `offset` of each call in a batch to its existing job, or else to a newly submitted job."""
-    # `ref` learns the queue's incarnation, which tells it from a later queue with the same name. A forced run looks
-    # nothing up, so the incarnation may still be unknown afterwards.
+    # `tie` runs the lookup and lets `ref` learn the queue's incarnation, an id that distinguishes the queue from a
+    # later one with the same name. A forced run looks nothing up, so it has to ask for the incarnation separately.
     yield from ref.tie(stored.find(calls, reuse))
     if ref.incarnation is None:
         yield from ref.ask()

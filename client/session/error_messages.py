@@ -24,12 +24,14 @@ def with_python_names(error: PenstockError, args: Mapping[str, Any]) -> Penstock
         return error
     message = error.message
     hint = error.hint
+    # Go through the names of the arguments, and of the options nested in them.
     for name in (*args, *(args.get("options") or ())):
         if name.endswith(MS_SUFFIX):
             # If the error is about the value of this argument, its numbers are milliseconds.
             if re.search(rf"\b{name} is ", message):
                 message = _format_durations(message)
                 hint = _format_durations(hint)
+            # Drop the suffix from the name, in both strings.
             message, hint = (re.sub(rf"\b{name}\b", name.removesuffix(MS_SUFFIX), text) for text in (message, hint))
     return InvalidArgument(message, re.sub(r"\bnil\b", "None", hint))  # MessagePack's nil is Python's None.
 

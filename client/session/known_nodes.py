@@ -60,6 +60,7 @@ class KnownNodes:
         if not self.keys:
             return None if self.is_elsewhere(error) else error.endpoint
 
+        # Find this client's endpoint for the node with the primary's key.
         primary_endpoint = next((endpoint for endpoint, key in self.keys.items() if key == error.key), None)
         if primary_endpoint is None and error.key:
             primary_endpoint = error.endpoint

@@ -57,8 +57,8 @@ class Merged(Request):
         """Add a job if it fits the other jobs and the broker's limits, and return whether it does."""
         size = self._bytes + len(job.payload or b"")
         count = len(self.members)
-        # The job must have the same arguments apart from its id, be of the same sort, stay within the limits, and have
-        # about the same deadline.
+        # Refuse the job unless it has the same arguments (its "ids" are replaced for the comparison), has the same
+        # task and size class (`sort`), stays within the limits, and has about the same deadline.
         if (
             self.args != ({**job.args, "ids": self.args.get("ids")} if "ids" in job.args else job.args)
             or job.sort != self.members[0].sort

@@ -157,6 +157,8 @@ class Session:
             self._finish(request, error)
             return
 
+        # The connection is busy if messages or jobs are waiting to leave, or a merged request or several writes are in
+        # flight. A `Submission` is the request for a single job.
         is_busy = self.sends or self.held or self._window.merged or self._window.writes >= WRITES_AHEAD
         if is_busy and type(request) is Submission and self.state is READY:
             queue = request.args["queue"]
@@ -206,6 +208,7 @@ class Session:
             return
         # if the request is repeated after a reconnect, it must not wait again
         request.args = {**request.args, "wait_ms": 0}
+        # Prepare the frames for such a repetition. An older node gets them now, and a newer node gets `end_wait`.
         if request.sequence:  # The request has been sent.
             request.frames = frames = wire.request(request.op, request.sequence, request.args, request.payload)
             if self.state is State.READY:
@@ -240,6 +243,8 @@ class Session:
         """
         if self.state in (State.DISCONNECTED, State.CLOSED):
             return
+        # LimitReached is about a lack of resources, such as file descriptors, and does not count as a refusal of the
+        # key.
         if isinstance(error, LimitReached):
             self._service_error = error
             if not self.epoch and not error.retryable:  # Only a client that has never had a session gives up.
@@ -248,7 +253,7 @@ class Session:
             return
 
         self._rejections[self.endpoint or ""] = error
-        self._answering[self.endpoint] = None
+        self._answering[self.endpoint] = None  # The node has answered, but has named no primary.
         self._failure_reason = str(error)
         if self._rejections.keys() >= {*self._node_selection.endpoints}:  # All nodes have refused.
             self._fail_all(error)
@@ -271,11 +276,13 @@ class Session:
                 self._update_nodes(body, now_ms)
             return  # the message answers no outstanding request: it is a reply to `hello` or a ping, or a duplicate
 
+        # Record the reply's time for the timeouts of large transfers, and then finish the request or handle its
+        # refusal.
         self._transfers.answered_ms = now_ms
         self._transfers.answered_requested_ms = request.asked_ms
         if status == "ok":
             self._failure_detector.on_answered(now_ms)
-            if self._node_selection.outage_start_ms is not None:
+            if self._node_selection.outage_start_ms is not None:  # This reply ends an outage.
                 self._node_selection.on_served()
             self._window.settle(request)
             if not request.done:  # Otherwise the request has timed out, and the reply comes too late.
@@ -288,6 +295,7 @@ class Session:
             self._failure_detector.on_received(now_ms)
             self._on_refused(request, with_python_names(from_body(status, body), request.args), now_ms)
 
+        # The reply may have made room for requests that wait.
         if self._window.waiting or self._window.waiting_to_park:
             self._send_waiting(now_ms)
 
@@ -302,6 +310,7 @@ class Session:
             self._tick_ready(now_ms)
             return
 
+        # Without a working connection, connect once the pause is over, or give up an attempt that takes too long.
         self._fail_unserved(now_ms)
         if self.state is State.DISCONNECTED:
             if now_ms >= self._retry_ms:
@@ -322,6 +331,7 @@ class Session:
 
     def next_ms(self, now_ms: int) -> int:
         """Return the latest time at which `tick` must run."""
+        # `timed` has the requests with a deadline. The earliest deadline limits the time in every open state.
         deadline_ms = min((request.deadline_ms or 0 for request in self._window.timed), default=now_ms + IDLE_CHECK_MS)
         match self.state:
             case State.READY:
@@ -388,11 +398,13 @@ class Session:
             self._asks_progress = False
             self._send_hello(now_ms)
         elif status == "ok":
-            self._forgotten = None
+            self._forgotten = None  # The session goes on, so an earlier refusal no longer matters.
             self._enter_ready(body, now_ms)
         else:
             error = from_body(status, body)
             self._failure_reason = str(error)
+            # After a temporary refusal, requests keep waiting, and the client tries another node. Any other refusal
+            # fails them.
             if status in TEMPORARY:
                 if isinstance(error, NoQuorum | LimitReached):
                     self._service_error = error
@@ -414,6 +426,7 @@ class Session:
             self.timeout_ms = int(limits["session_timeout_ms"])
             self.max_message, self.max_batch = int(limits["max_message"]), int(limits["max_batch"])
             self.max_value, self.max_body = int(limits.get("max_value", 0)), int(limits.get("max_body", 0))
+            # The directory of a private broker's large values is of no use through SSH.
             self.files = body.get("files") if (self.endpoint or "").startswith(("ipc://", "tcp://")) else None
             self.revision = int(body.get("revision", 1))
             self.nodes = {*filter(None, (body.get("primary"), *body.get("nodes", ())))}
@@ -436,12 +449,14 @@ class Session:
         self._sent_ms = now_ms
         self._service_error = None
 
-        # Fail the large requests that keep failing to cross the link, unless the broker has already carried them out.
+        # Fail the large requests that keep failing to cross the network, unless the broker has already carried them
+        # out. Counted requests have positive sequence numbers.
         for request, size_error in self._transfers.take_hopeless(self.endpoint):
             if self.outstanding.get(request.sequence) is request and not 0 < request.sequence <= last_sequence:
                 self._give_up(request, size_error)
 
-        # A long poll for a table's changes must not wait at a log position from before a restore from a backup.
+        # A long poll for a table's changes must not wait at a log position from before a restore from a backup. A new
+        # term that starts at or before the poll's position reveals such a restore.
         for request in self._window.list_unanswered():
             if term is not None and request.op == "rows_changes" and request.args["after"] >= term.start:
                 request.args = {**request.args, "wait_ms": 0}  # A restore has taken this position back.
@@ -479,7 +494,7 @@ class Session:
         The request fails if it is invalid or too large.
         """
         if request.op in OPS_WITH_STUBS and self.revision >= VALUES_REVISION:  # Only now is the revision certain.
-            # Let the node reply with stubs, which are short references to large values.
+            # With a limit of 0 for inline values, the node replies with stubs, which refer to large values.
             request.args = {**request.args, "inline_max": 0}
         # An older node does not know the argument that tells a queue from an earlier queue with the same name.
         if self.revision < INCARNATIONS_REVISION and INCARNATIONS in request.args:
@@ -531,7 +546,8 @@ class Session:
     def _on_refused(self, request: Request, error: PenstockError, now_ms: int) -> None:
         """Handle a node's error reply: reconnect and repeat the request if that may help, and otherwise fail it."""
         if error.hint == wire.HELLO_FIRST and self.id is not None:
-            # A node that is elected again has forgotten its connections, but not their sessions. So try to resume.
+            # A node that is elected again has forgotten its connections, but not their sessions. So reconnect, and try
+            # to resume the session. If that fails, `_expire` needs to know which request was refused first.
             self._forgotten = request, self.link
             self._drop(now_ms)
         elif error.code == "SessionExpired" or error.hint == wire.HELLO_FIRST:
@@ -540,7 +556,7 @@ class Session:
             self._drop(now_ms)
         elif error.hint == SEQUENCE_GAP_HINT:
             # The broker was restored from a backup, which has an earlier state of this session.
-            self._expire(None)
+            self._expire(None)  # No request is known to have been refused for an expired session.
             self._drop(now_ms)
         elif error.code in RETRY_ELSEWHERE:  # nothing was done, and the sequence number is still unused
             self._retry_elsewhere(request, error, now_ms)
@@ -590,7 +606,7 @@ class Session:
         # If a node had forgotten the connection earlier, the request that it refused then is the first refused one.
         for request in self._window.expire(*(self._forgotten or (refused, self.link))):
             self._finish(request, error)
-        # These requests are about leases of the old session, so they must not be sent in the new one.
+        # A `KeptRequest` is about leases of the old session, so it must not be sent in the new one.
         for request in self._window.list_unanswered():
             if type(request) is KeptRequest:
                 self._give_up(request, error)
@@ -604,15 +620,18 @@ class Session:
         if now_ms - self._sent_ms >= self.timeout_ms // 3 or now_ms >= self._refresh_ms:
             self._probe(now_ms)
 
-        # Large messages in transit give the node more time.
+        # Check for a lost reply. Large messages in transit give the node more time. With `parked`, the reply to a long
+        # poll is due only when its wait is over.
         grace_ms = self._transfers.compute_grace(self.outstanding.values())
         oldest_due_ms = self._window.find_oldest_due_ms(now_ms, parked=True)
-        if now_ms > self._transfers.extend(oldest_due_ms, DROPPED_MS + grace_ms):
+        lost_after_ms = self._transfers.extend(oldest_due_ms, DROPPED_MS + grace_ms)
+        if now_ms > lost_after_ms:
             # Drop the connection, because reconnecting sends all outstanding requests again.
             self.disconnected(now_ms, f"{self.endpoint} left a request unanswered")
             return
 
-        # With several nodes, check the primary even during a long poll, so that a frozen primary is noticed early.
+        # Check for a silent node. Unless it is the only node (`lone`), a long poll counts as due at once, so that a
+        # frozen primary is noticed early.
         match self._failure_detector.judge(
             self._window.find_oldest_due_ms(now_ms, parked=self._node_selection.lone), now_ms, grace_ms
         ):
@@ -644,6 +663,8 @@ class Session:
         grace_ms = self._transfers.compute_grace(self.outstanding.values()) if overdue else 0
         for request in overdue:
             if request.patience_ms and self.state is READY:
+                # The reply is due after the request's own wait, and may be late by its patience and the grace for
+                # transfers.
                 later_ms = self._transfers.extend(request.asked_ms + request.wait_ms, request.patience_ms + grace_ms)
                 request.deadline_ms = min(later_ms, request.last_ms or NEVER_MS)
                 if request.deadline_ms > now_ms:
@@ -701,6 +722,8 @@ class Session:
         op = request.op
         waited_s = self._retry_ms_of(request) / 1000
         names = ", ".join(self._node_selection.endpoints)
+        # Replicas name a primary that does not answer. A refused login is reported instead, unless a node has also
+        # given a reason for not serving (`_service_error`).
         if (unreachable := self._describe_unreachable()) and (self._service_error or not self._rejections):
             error_class = Timeout if self._service_error is None else NoQuorum
             hint = "check that the primary runs, and that the network and firewalls let this machine reach it"

@@ -73,24 +73,24 @@ class Transfers:
         lasted CROSSING_MS. Attempts count only if the client has reconnected to the same `endpoint`, because otherwise
         the node may be to blame rather than the link.
         """
-        (previous_endpoint, stuck) = self._broken
+        (previous_endpoint, stuck) = self._broken  # `record_break` has noted how long each request had waited.
         self._broken = (None, {})
 
         hopeless = []
         if previous_endpoint == endpoint:
             for request, lasted_ms in stuck.items():
-                times = self._attempts.setdefault(request, [])
-                times.append(lasted_ms)
+                attempts_ms = self._attempts.setdefault(request, [])
+                attempts_ms.append(lasted_ms)
                 size = self._measure(request)
                 if (
                     size >= LARGE_BYTES
-                    and sum(attempt_ms >= CROSSING_MS for attempt_ms in times) >= ATTEMPTS_MAX
+                    and sum(attempt_ms >= CROSSING_MS for attempt_ms in attempts_ms) >= ATTEMPTS_MAX
                     and not request.done
                 ):
                     subject = "the reply to" if request in self._reply_bytes else "the request"
                     error = TooLarge(
                         f"{subject} {request.op!r} has {size / 2**20:.1f} MiB, and did not get through the link "
-                        f"to {endpoint} in {len(times)} attempts and {sum(times) // 1000} s",
+                        f"to {endpoint} in {len(attempts_ms)} attempts and {sum(attempts_ms) // 1000} s",
                         "one message must cross the link in 30 s: use smaller messages or a faster link, or pass the "
                         "data as a job's argument, which is sent in parts",
                     )

@@ -85,7 +85,7 @@ class Window:
             request = self.waiting.popleft()
             if not request.wait_ms or self._parked < self.parked_max:
                 return request
-            self.waiting_to_park.append(request)
+            self.waiting_to_park.append(request)  # This long poll has no room, and must not hold up the writes.
 
         # No write can be sent, so try the other waiting requests.
         if self.waiting_to_park and (not self.waiting_to_park[0].wait_ms or self._parked < self.parked_max):
@@ -148,6 +148,7 @@ class Window:
     def settle(self, request: Request) -> None:
         """Remove an answered request, so that it no longer counts against the limits on requests in flight."""
         del self.outstanding[request.sequence]
+        # A request counts either as a long poll or as a write (`counted`), as in `send`.
         if self._large:
             self._large_bytes -= self._large.pop(request.sequence, 0)
         if request.wait_ms:
@@ -188,8 +189,8 @@ class Window:
             was_refused = was_refused or request is refused
             if request.done:
                 continue
-            # It is safe to repeat a read. It is also safe to repeat a refused write, unless it was sent on an earlier
-            # connection too, or refers to a lease of the expired session.
+            # It is safe to repeat a read. It is also safe to repeat a refused write, unless it was first sent on an
+            # earlier connection, where it may have been carried out, or refers to a lease of the expired session.
             if not request.counted or (was_refused and request.link == link and request.op not in LEASE_OPS):
                 request.sequence = 0  # This marks the request as not sent.
                 to_repeat.append(request)

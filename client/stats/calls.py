@@ -32,7 +32,8 @@ def read_calls(
     listed_rows = dict[int, JobRow]()
     rows = dict[int, JobRow]()
     with suppress(PermissionDenied):  # The user may see statistics, but not the jobs.
-        # The last argument of `fetch_rows` says whether to fetch the arguments. Only an executor's jobs have `call`.
+        # The last argument of `fetch_rows` says whether to fetch the jobs' arguments, which only the listed jobs need.
+        # Only an executor's jobs have `call`.
         for offset in listed:
             listed_rows |= yield from fetch_rows(queue, offset, offset + 1, True)
         if any(row.call for row in listed_rows.values()) and sum(count for _, count in spans) <= NAMED_MAX:
@@ -43,8 +44,10 @@ def read_calls(
     groups: dict[str, list[JobRow]] = {}
     for row in rows.values():
         if not row.retried_as:
-            groups.setdefault((row.call or row.task or "").partition("(")[0], []).append(row)
+            function_name = (row.call or row.task or "").partition("(")[0]
+            groups.setdefault(function_name, []).append(row)
 
+    # If a job was read twice, the listed row wins, because it has the arguments.
     calls = {offset: text for offset, row in (rows | listed_rows).items() if (text := row.call or _call_of_task(row))}
     return (
         calls,
@@ -63,6 +66,7 @@ def _call_of_task(row: JobRow) -> str:
     if row.task == COMMAND and isinstance(argv := row.arguments.get("command"), list):
         return shorten(" ".join(map(str, argv)), CALL_SHOWN)
 
+    # Show only the values of simple types.
     argv = [
         f"{key}={shorten(repr(value)) if type(value) in SCALARS else '...'}" for key, value in row.arguments.items()
     ]

@@ -86,9 +86,9 @@ def read_jobs(queue: str, spans: Sequence[Span], on_part: Callable[[Part], None]
                     if part.status == JobStatus.UNKNOWN:
                         raise NotFound(f"job {queue}/{part.first} does not exist", f"see `penstock job list {queue}`")
                     on_part(part)
+                    # `again` is (queue, offset) of the first retry. Read later retries in the same queue in the next
+                    # pass, unless they belong to the study themselves.
                     if part.again is not None and part.again[0] == queue and part.again[1] > part.first:
-                        # The jobs were retried later in the same queue, from the offset `again[1]` on. Read these
-                        # retries in the next pass, unless they belong to the study themselves.
                         retries += _subtract_spans(study_spans, part.again[1], part.again[1] + part.count)
                 first = body["next"]
                 now_ms = body["now_ms"]

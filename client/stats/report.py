@@ -96,13 +96,14 @@ def headline(study: Summary) -> dict[str, str]:
     if (elapsed_s := study.elapsed_s) is not None:
         remaining_text = "" if (remaining_s := study.remaining_s) is None else f", about {age_text(remaining_s)} left"
         lines["elapsed"] = age_text(elapsed_s) + (f" so far{remaining_text}" if study.unfinished else "")
+    # `busy` is the fraction of the pools' rank time that went into these jobs. A period's `owner` is its pool.
     if (busy := study.busy) is not None:
         pools = _format_count(len({period.owner for period in study.periods}), "pool")
         lines["ranks"] = (
             f"{100 * busy:.0f} % busy with these jobs, of {age_text(study.capacity_s)} of rank time in {pools}"
         )
 
-    if study.seconds.total:
+    if study.seconds.total:  # `total` is the number of jobs that were measured.
         # Multiplying by a boolean adds the note only if some jobs are unfinished.
         lines["duration"] = _format_spread(study.seconds, age_text, "longest") + " (of the finished jobs)" * bool(
             study.unfinished
@@ -212,15 +213,16 @@ def _advise_on_memory(study: Summary) -> Iterator[str]:
         return
 
     # For each of the most common amounts that jobs asked for, suggest another if it was far too high or too low.
-    requests = sorted(study.memory_by_request.items(), key=lambda item: -item[1].total)[:REQUESTS_SHOWN]
-    for requested_bytes, used in requests:
+    # `used` is the distribution of these jobs' peak memory, and its `total` is their number.
+    common_requests = sorted(study.memory_by_request.items(), key=lambda item: -item[1].total)[:REQUESTS_SHOWN]
+    for requested_bytes, used in common_requests:
         enough_bytes = _round_up_memory(MEMORY_MARGIN * used.maximum)
         if enough_bytes <= 0.75 * requested_bytes or used.maximum > requested_bytes:
             yield (
                 f"Jobs asked for {size_text(requested_bytes)} of memory, and 95 % used at most "
                 f"{size_text(int(used.percentile(95)))}. {_suggest_memory_option(enough_bytes)}"
             )
-    if not requests and study.memory.maximum >= 1 << 30:  # 1 GiB
+    if not common_requests and study.memory.maximum >= 1 << 30:  # 1 GiB
         yield (
             f"The jobs asked for no memory, and used up to {size_text(int(study.memory.maximum))}. "
             f"{_suggest_memory_option(_round_up_memory(MEMORY_MARGIN * study.memory.maximum))}"

@@ -76,6 +76,7 @@ class TopTen:
         `saved_us` is the time that earlier attempts have saved, which counts toward each job's duration.
         """
         run = attempt.run
+        # All jobs of the run have the same value, so at most TOP of them can enter the list.
         for offset in range(run.first, run.first + min(run.count, TOP)):
             if len(self._heap) == TOP and value <= self._heap[0][0]:  # The list is full, and has no smaller value.
                 return
@@ -160,7 +161,8 @@ class Summary:
         # errors.
         listed = {job.offset for job in (*self.slowest.jobs(), *self.largest.jobs())}
         listed |= {self.examples[kind][0] for kind, _ in self.errors.most_common(TOP)}
-        all_spans = merge_spans([*spans, *((retry, count) for _, count, retry in self.retries)])
+        spans_with_retries = [*spans, *((retry, count) for _, count, retry in self.retries)]
+        all_spans = merge_spans(spans_with_retries)
         self.calls, self.functions, self.is_from_executor = yield from read_calls(self.queue, all_spans, listed)
         return self
 
@@ -174,7 +176,7 @@ class Summary:
         self.submitted_ms = min(self.submitted_ms, part.submitted_ms or inf)
         self.ended_ms = max(self.ended_ms, part.ended_ms)
         if part.status in UNFINISHED:
-            self.waiting = part.first if self.waiting is None else self.waiting
+            self.waiting = part.first if self.waiting is None else self.waiting  # Remember the first unfinished job.
             self.progress += part.progress or 0.0
         elif part.status == JobStatus.DEAD:
             self._add_error(part)
@@ -185,7 +187,7 @@ class Summary:
             start_ms, end_ms = self._generations.get(part.generation, (inf, 0.0))
             run_ms = attempt.run.began_us / 1000, (attempt.run.began_us + attempt.run.took_us) / 1000
             self._generations[part.generation] = min(start_ms, run_ms[0]), max(end_ms, run_ms[1])
-            if not part.generation:
+            if not part.generation:  # These are the study's own jobs, not retries.
                 self.last_began_us = max(self.last_began_us, attempt.run.began_us)
             # Only the last attempt of the last retry describes the job's duration and memory.
             if part.status != RETRIED and attempt.attempt == part.attempts[-1].attempt:
@@ -204,10 +206,11 @@ class Summary:
         self.began_us = min(self.began_us, run.began_us)
         self.last_us = max(self.last_us, end_us := run.began_us + run.took_us)
 
-        if run.ranks:  # Only a run in a pool has ranks.
+        if run.ranks:  # Only a run in a pool has ranks. They are numbered from 0.
             pool = self._pools.setdefault(attempt.owner, _Pool(run.began_us, end_us))
             pool.first_us, pool.last_us = min(pool.first_us, run.began_us), max(pool.last_us, end_us)
             pool.ranks = max(pool.ranks, max(run.ranks) + 1)
+            # `charged_us` is the time for which the run counts as keeping each of its ranks busy.
             self.busy_us[attempt.status] += run.charged_us * len(run.ranks)
             if attempt.saved_us and attempt.status in WASTED:
                 # The fraction of the run before its last save is not done again.
@@ -236,14 +239,15 @@ class Summary:
         saved_us = sum(earlier.saved_us for earlier in part.attempts if earlier.attempt != attempt.attempt)
         each_us = run.per_job_us + saved_us
         self.seconds.add(each_us / 1e6, run.count)
-        if run.sharing != ESTIMATED or run.count == 1:  # Otherwise the duration covers a whole lease.
+        # An ESTIMATED run of several jobs has only the duration of their whole lease, so it names no slow job.
+        if run.sharing != ESTIMATED or run.count == 1:
             self.slowest.add(each_us, attempt, part.status, saved_us)
 
         if run.memory_bytes is not None:
             self.memory.add(run.memory_bytes, run.count)
             self.is_memory_shared |= run.sharing == SHARED
             self.largest.add(run.memory_bytes, attempt, part.status, saved_us)
-            if 0 < run.asked_bytes < run.memory_bytes:
+            if 0 < run.asked_bytes < run.memory_bytes:  # The jobs have asked for memory, and have used more.
                 self.over_memory_count += run.count
                 self.over_memory.add(run.memory_bytes / run.asked_bytes, attempt, part.status)
 
@@ -252,7 +256,8 @@ class Summary:
         without_history = dict(self._pools)
         for period in history:
             if period.owner in self._pools:
-                # A pool may start its first job just before its first report arrives.
+                # A pool may start its first job just before its first report arrives, so let the pool's first period
+                # start no later than that job. `pop` finds the pool only for its first period.
                 pool = without_history.pop(period.owner, None)
                 start_ms = period.began_ms if pool is None else min(period.began_ms, pool.first_us // 1000)
                 self.periods.append(period._replace(began_ms=start_ms))
@@ -329,7 +334,7 @@ class Summary:
     @property
     def remaining_s(self) -> float | None:
         """The estimated seconds until the last job ends, or None if it has ended or that cannot be estimated."""
-        ranks = sum(period.ranks for period in self.periods if not period.how)  # Only in pools that still run.
+        ranks = sum(period.ranks for period in self.periods if not period.how)  # `how` is "" while a pool still runs.
         finished = self.seconds.total
         is_held_back = any(self.counts[status] for status in (JobStatus.DELAYED, JobStatus.WAITING, JobStatus.FAILED))
         # An estimate needs a running pool, enough finished jobs, and no job that waits for a delay, parent or retry.
@@ -338,9 +343,11 @@ class Summary:
             or is_held_back
         ):
             return None
-        if not any(self.counts[status] for status in IN_HAND):  # The queue may be paused, or other jobs come first.
+        # If no job is leased or running, the queue may be paused, or other jobs come first.
+        if not any(self.counts[status] for status in IN_HAND):
             return None
 
         # Assume that each remaining job needs as much rank time as the finished jobs did on average.
         by_rate_s = self.unfinished * self.capacity_s / max(1, finished) / ranks
-        return estimate_time_left(by_rate_s, self._running, not self.counts[JobStatus.QUEUED])
+        is_last = not self.counts[JobStatus.QUEUED]  # No job is waiting to start.
+        return estimate_time_left(by_rate_s, self._running, is_last)

@@ -63,10 +63,11 @@ class Timeline:
                 if (owner, rank) not in self._rows and len(self._rows) == ROWS_MAX:
                     self._is_cut = True
                     continue
-                # A run names only the host of its first rank.
+                # Create the row, and fill in its host if that is still unknown. A run names only its first rank's host.
                 self._rows[owner, rank] = self._rows.get((owner, rank)) or (
                     run.host if run.ranks[:1] == (rank,) else ""
                 )
+                # A bar's fields are its row, its style, three times, three numbers about its jobs, and its memory.
                 busy_us = run.took_us if run.sharing == SHARED else run.charged_us
                 times = run.began_us, run.began_us + run.took_us, busy_us
                 jobs = run.first, run.first + run.count - 1, run.count

@@ -120,7 +120,7 @@ class BaseFoldTransaction:
 
         # `cached` is the row as it was read together with its packed value, or None if the row did not exist.
         cached = self._read_rows[row_id]
-        if change is not None:
+        if change is not None:  # The row has a pending `put`, or a pending `delete`, whose `data` is None.
             # A row that only the pending `put` creates has no version yet.
             old = Row(key, None, 0, 0, None) if cached is None else cached[0]
             return None if change.data is None else old._replace(value=values.unpack(change.data))
@@ -219,6 +219,7 @@ class Folding:
         """
         message = self._done.pop()
         self.transaction._undo_message()
+        # `_EndBatch` means that the message depends on uncommitted changes, so it has to start the next batch.
         if isinstance(error, _EndBatch) and self._done:
             self._todo.appendleft(message)
             self._is_ended = True
@@ -243,10 +244,9 @@ class Folding:
                 self.transaction._fill(transaction, self._done)
                 yield from transaction._commit()
             except (*MESSAGE_ERRORS, LeaseLost) as error:
-                # A sum that is out of bounds also raises Conflict, but repeating the transaction would not help.
-                yield from self._handle_refusal(
-                    error, isinstance(error, Conflict) and not transaction._breaks_bound(error)
-                )
+                # A conflict may pass if the transaction is repeated, unless it comes from a sum that is out of bounds.
+                may_pass_later = isinstance(error, Conflict) and not transaction._breaks_bound(error)
+                yield from self._handle_refusal(error, may_pass_later)
             else:
                 self.count += len(self._done)
                 self._limit = min(BATCH, 2 * self._limit)  # let the batches grow again after a refusal
@@ -258,7 +258,8 @@ class Folding:
     def _handle_refusal(self, error: PenstockError, is_conflict: bool) -> Steps[None]:
         """Handle a refused transaction: retry with half as many messages, or nack the message if it was the only one.
 
-        `is_conflict` is true after a conflict, where repeating the same transaction may succeed.
+        `is_conflict` is true after a conflict, where repeating the same transaction may succeed. A single message is
+        then retried too, up to ATTEMPTS_MAX times, and each retry follows a pause.
         """
         messages = self._done
         self._limit = max(1, len(messages) // 2)

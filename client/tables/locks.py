@@ -61,13 +61,17 @@ class BaseLock(BaseHold):
 def acquire(
     connection: Any, table: str, key: str, lease: Duration, permits: int, timeout: Duration | None, cls: type[L]
 ) -> Steps[L]:
-    """Wait in line for a lock, and return the lock as an instance of `cls` once it is acquired. Raises Timeout."""
+    """Wait in line for a lock, and return the lock as an instance of `cls` once it is acquired. Raises Timeout.
+
+    Up to `permits` clients may have the lock at the same time.
+    """
     deadline = Deadline(timeout)
     # Validate the arguments. The key must leave room for the longest lease id, which is appended to it.
     PERMITS.pack(permits, "permits")
     KEY.pack(f"{key}/{OFFSET_MAX}" if key else key, "key")
 
     while True:
+        # The lock object is a *hold*: a lease that is renewed in the background, and to which rows can be bound.
         lock = yield from open_hold(connection, lease, cls)
         try:
             lock.table, lock.row = table, f"{key}/{lock.lease}"
@@ -75,7 +79,7 @@ def acquire(
             candidacy = BaseTransaction(connection)
             candidacy.put(table, lock.row, connection.name, 0, lease=lock)
             yield from candidacy._commit()
-            lock.token = candidacy.version or 0
+            lock.token = candidacy.version or 0  # The row's version is the place in the line.
             if (yield from _wait_for_turn(lock, key, permits, deadline)):
                 return lock
         except LeaseLost:

@@ -57,7 +57,7 @@ class BaseMirror(Mapping[str, Any]):
                 changes = []
 
             for change in changes:
-                if change.packed is not None:
+                if change.packed is not None:  # The row was written. Otherwise it was deleted.
                     self._rows[change.key] = change.packed
                 else:
                     self._rows.pop(change.key, None)

@@ -145,18 +145,20 @@ class BaseTransaction:
             LimitReached: The transaction already has 100 batches. Consecutive messages share a batch if they have the
                 same queue and options.
         """
-        # Validate the options, and pack the message. Bytes are sent as they are.
+        # Validate the options, and find the job's specification.
         check_job_names(options, TRANSACTION, BaseTransaction.send)
         spec, packed = job_for(TRANSACTION, queue, body, task, options)
         check_broker(self._connection, spec.inputs)
+
+        # Bytes are sent as a plain message. Anything else is a job, as the last argument of `pack` says.
         is_raw = isinstance(body, (bytes, bytearray, memoryview))
         spec = spec if is_raw else with_context(spec)
         packed, header, properties = spec.pack(bytes(body) if is_raw else packed, not is_raw)
 
         self._check_open()
-        # The request lists the queues of parent jobs once, instead of once per batch.
+        # Move the queues of parent jobs out of the properties, because the request lists them once for all batches.
         self._incarnations |= dict.fromkeys(properties.pop(INCARNATIONS, ()))
-        name = check_table(spec.queue)
+        name = check_table(spec.queue)  # Queues and tables have the same rules for names.
         last = self._batches[-1] if self._batches else None
         # Join the last batch if it has the same queue and options. A message with a deduplication id starts a new one.
         if last is None or last.queue != name or last.properties != properties or "ids" in properties:
@@ -170,7 +172,7 @@ class BaseTransaction:
 
         last.bodies.append(packed)
         last.headers.append(header)
-        if "create" in spec.options:
+        if "create" in spec.options:  # The commit creates this queue if it is missing.
             self._creating[name] = spec
 
     def ack(self, message: Any) -> None:

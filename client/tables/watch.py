@@ -86,6 +86,7 @@ class RowStream(Stream[RowChange]):
         # During a scan, requests for pages alternate with requests for changes, which then do not wait.
         if scan is not None and self._is_page_next:
             rows = yield from scan.read_packed_page()
+            # After a restore from a backup, `_rewind` starts a new scan, and this page is dropped.
             changes = [] if self._rewind() else self._report_page(rows, scan.log_index)
         else:
             changes = yield from self._fetch_changes(0 if scan is not None else wait_ms)
@@ -100,19 +101,19 @@ class RowStream(Stream[RowChange]):
         return changes
 
     def _rewind(self) -> bool:
-        """Start a new scan and return True if a restore from a backup has undone reported changes.
-
-        Else return False.
-        """
+        """Start a new scan if a restore from a backup has undone reported changes, and return whether it has."""
         terms = self._connection.session.terms
         previous_count = self._terms
         if previous_count == terms.count:  # Only a new term, that is a new primary, can reveal a restore.
             return False
         self._terms, last_seen = terms.count, max([self.position, *self._reported.values()])
-        if (last_valid := terms.rewind(previous_count, last_seen)) == last_seen:
+        # `rewind` returns the highest log index up to `last_seen` that no restore has taken back.
+        last_valid = terms.rewind(previous_count, last_seen)
+        if last_valid == last_seen:
             return False
 
-        # Later versions will be reused for other values. No row has version -1, so the scan reports these rows again.
+        # Later versions will be reused for other values. Replace them by -1, which no row has, so that the scan reports
+        # these rows again.
         self._reported = {key: version if version <= last_valid else -1 for key, version in self._reported.items()}
         self._scan = self._new_scan()
         self._missing = {*self._reported}
@@ -148,7 +149,8 @@ class RowStream(Stream[RowChange]):
         self.position = reply.body["next"]
         self.is_behind = reply.body["more"] or self._scan is not None
         self._is_page_next = self._scan is not None and not self._scan.is_over
-        if reply.body["reset"]:  # The node has forgotten some of the changes.
+        # If the node has forgotten some of the changes, scan again. Keys that stay in `_missing` count as deleted.
+        if reply.body["reset"]:
             self._scan = self._new_scan()
             self._is_page_next = True
             self._missing = {*self._reported}
@@ -158,8 +160,8 @@ class RowStream(Stream[RowChange]):
         items = reply.body["changes"]
         rows = rows_of([None if row is None else (key, *row) for key, _, row in items], reply.data)
         changes: list[RowChange] = []
-        for (key, entry, _), row in zip(items, rows, strict=True):
-            changes += self._report_delete(key, entry) if row is None else self._report_put(row)
+        for (key, log_index, _), row in zip(items, rows, strict=True):
+            changes += self._report_delete(key, log_index) if row is None else self._report_put(row)
         return changes
 
     def _report_put(self, row: PackedRow) -> list[RowChange]:

@@ -56,7 +56,8 @@ def fit_error(error: Mapping[str, Any]) -> dict[str, Any]:
     fields = dict(error)
     if isinstance(fields["message"], str):
         fields["message"] = cut_middle(fields["message"], MESSAGE_MAX)
-    # The traceback gets the space that the message, the packed arguments and the pickle leave.
+    # The traceback gets the space that the message, the packed arguments and the pickle leave. The latter two count
+    # for at most ARGUMENTS_MAX each, so that some space always remains.
     used_bytes = sum(len(data) for name in ("arguments", "pickle") if isinstance(data := fields.get(name), bytes))
     if isinstance(fields.get("traceback"), str):  # The error of a command has no traceback.
         fields["traceback"] = cut_middle(
@@ -136,8 +137,8 @@ def pickle_of(error: BaseException) -> bytes | None:
 def rebuild_exception(data: bytes | None, pickled: bool = False) -> Exception | None:
     """Rebuild the built-in exception that a job raised. Return None for other exceptions or an unknown error.
 
-    With `pickled`, rebuild any exception that came with a pickle. If unpickling fails, its own exception is returned.
-    Unpickling can run arbitrary code.
+    `data` is the packed error. With `pickled`, rebuild any exception that came with a pickle, which can run arbitrary
+    code. If unpickling fails, the exception that it raises is returned.
     """
     error = values.unpack(data) if data else None
     if pickled and isinstance(error, Mapping) and isinstance(error.get("pickle"), bytes):
@@ -147,6 +148,7 @@ def rebuild_exception(data: bytes | None, pickled: bool = False) -> Exception | 
             return exception
         return unpickled if isinstance(unpickled, Exception) else None
 
+    # Without a pickle, call the built-in exception class of that name with the packed arguments.
     if not isinstance(error, Mapping) or not isinstance(error.get("arguments"), bytes):
         return None
     error_type = getattr(builtins, str(error.get("type")), None)
@@ -204,7 +206,7 @@ def reason_of(error: BaseException | Mapping[str, Any] | str) -> str:
     error_type = str(error.get("type") or "")
     message = str(error.get("message") or "")
     reason = f"{error_type}: {message}" if error_type and message else error_type or message
-    # A pool appends the remark SHARED_CALL to some errors.
+    # A pool appends the remark SHARED_CALL to the error of a call whose jobs have all failed together.
     if reason.endswith(SHARED_CALL):  # The broker looks for this remark, so it must survive all shortening.
         start = cut_middle(reason.removesuffix(SHARED_CALL), MESSAGE_MAX)
         return start[: REASON_KEPT_MAX - len(SHARED_CALL)] + SHARED_CALL
@@ -220,11 +222,15 @@ def other_host_in(data: bytes | None) -> str:
 
 
 def make_job_error(job: str, data: bytes | None, reason: str | None) -> JobFailed:
-    """Return the JobFailed or CommandFailed exception for a dead job."""
+    """Return the JobFailed or CommandFailed exception for a dead job.
+
+    `job` is the job's id, `data` its packed error, and `reason` the broker's short explanation.
+    """
     error = values.unpack(data) if data else None
     if not isinstance(error, Mapping):
         return JobFailed(f"job {job} failed: {reason or 'no reason was given'}")
 
+    # Build a message such as "job q/1 failed on rank 2 of host: KeyError: 'x'".
     error_type = str(error.get("type") or "")
     message = str(error.get("message") or reason or "")
     rank = error.get("rank")
@@ -233,6 +239,7 @@ def make_job_error(job: str, data: bytes | None, reason: str | None) -> JobFaile
         location += f" of {host}" if location else f" on {host}"
     text = f"job {job} failed{location}: {error_type + ': ' if error_type else ''}{message}"
 
+    # The error of a command also has its exit code and its output.
     rank = rank if isinstance(rank, int) else None
     command = error.get("command")
     if isinstance(command, Mapping) and isinstance(code := command.get("exit_code"), int):

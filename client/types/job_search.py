@@ -129,13 +129,14 @@ class JobRow:
     parameters: dict[str, Any] | None = None
 
     def _times(self, now: float | None = None) -> tuple[float | None, float | None]:
-        """Return when the latest attempt began, and its duration in seconds. All displays of a job use these values.
+        """Return when the latest attempt began, and its duration in seconds. Either is None if it is unknown.
 
-        Without a run record, they are derived from the lease, and an unfinished attempt lasts until `now`.
+        All displays of a job use these values. Without a run record, they are derived from the lease, and an unfinished
+        attempt lasts until `now`.
         """
         if self.run is not None:
             # The duration of a run that has not ended is returned only if the caller gives `now`.
-            return self.run.started_at, self.run.seconds if self.run.ended_at or now else None
+            return self.run.started_at, (self.run.seconds if self.run.ended_at or now else None)
         if self.leased_at is None:
             return None, None
         # `began_ms` chooses between the time of the lease and the reported start. It works in milliseconds.
@@ -163,6 +164,7 @@ class JobRow:
             dead_offset=body.get("dead_offset"),
             run=JobRun.from_body(body["run"]) if "run" in body else None,
             labels=labels if isinstance(labels := value_of(body.get("labels")), dict) else None,
+            # This gives the fields `call` and `parameters`.
             **parse_called(body)._asdict(),
         )
 

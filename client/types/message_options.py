@@ -260,9 +260,12 @@ def pack_properties(options: Mapping[str, Any]) -> Properties | None:
 
 
 def pack_batch(options: Mapping[str, Any], count: int, accepted: Collection[str] = SEND_MANY_OPTIONS) -> dict[str, Any]:
-    """Pack the options of a batch of `count` messages into request arguments. Raises InvalidArgument."""
+    """Pack the options of a batch of `count` messages into request arguments. Raises InvalidArgument.
+
+    `accepted` has the names of the options that the calling method allows.
+    """
     args: dict[str, Any] = {}
-    options = read_due(options)
+    options = read_due(options)  # This parses due times that are strings.
     # Pack the options that have one value per message, such as `ids`, with the rules of their singular forms.
     for name, singular in SINGULAR_OPTIONS.items():
         if options.get(name) is not None:
@@ -286,9 +289,10 @@ def _pack(options: Mapping[str, Any], accepted: Collection[str]) -> dict[str, An
     for name, value in options.items():
         if name not in PROPERTIES or name not in accepted:
             refuse_option(name, "Producer.send", accepted)
+        # `option.name` is the name in the request, and `item_kind` validates and converts the value.
         option = PROPERTIES[name]
         if value is None and not option.item_kind.fits(None):
-            continue  # None is the same as omitting the option
+            continue  # None is the same as omitting the option, unless it is a valid value
         if name == "after":
             args |= after_args(value)
         elif (packed := option.item_kind.pack(value, name)) is None or packed != option.default:
@@ -307,6 +311,7 @@ def parents_of(value: After | None, name: str = "after") -> list[Parent]:
     `value` is None, one parent, or an iterable of parents. A parent is an id, or an object with `job_id` (such as a
     future) or `id`. `name` is the option's name in errors.
     """
+    # Look for `job_id` on the class, so that the test does not evaluate a property.
     is_single = isinstance(value, str) or hasattr(type(value), "job_id") or hasattr(value, "id")
     if is_single:
         parents: Any = [value]
@@ -317,7 +322,9 @@ def parents_of(value: After | None, name: str = "after") -> list[Parent]:
         raise InvalidArgument(f"{name} is {shown(value)}", "give jobs, or ids of jobs")
 
     for parent in parents:
-        if hasattr(type(parent), "_as_parent"):  # Such an object also knows which of the queues of that name it means.
+        # An object with `_as_parent` also knows its queue's incarnation, which tells the queue from an earlier queue
+        # with the same name.
+        if hasattr(type(parent), "_as_parent"):
             parent = parent._as_parent()
         elif not isinstance(parent, Parent):
             attribute = "job_id" if hasattr(type(parent), "job_id") else "id"
@@ -333,7 +340,8 @@ def parents_of(value: After | None, name: str = "after") -> list[Parent]:
 def after_args(value: After, what: str = "after") -> dict[str, Any]:
     """Return the request arguments that name these parents, or {} if there are none. Raises InvalidArgument.
 
-    An incarnation is a string that tells a queue from an earlier queue with the same name.
+    `what` is the option's name in errors. An incarnation is a string that tells a queue from an earlier queue with the
+    same name.
     """
     packed: list[list[Any]] = []  # [queue, first offset, count] for each range of parents
     incarnations: dict[tuple[str, str], None] = {}  # an ordered set of (queue, incarnation)

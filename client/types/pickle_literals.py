@@ -37,12 +37,14 @@ class _Instance(_Object):
 def fields_of(value: Any) -> dict[Any, Any] | None:
     """Return the fields of a dataclass that `literal_of` has found, or None for other values."""
     match value:
-        # Ignore the instances of a library's classes. The first part of an instance is its class: [module, name].
+        # The patterns have the form `_Instance(parts, state)`, and the first part is the class: [module, name].
+        # Ignore the instances of a library's classes.
         case _Instance([_Object([str(module), _]), _]) if module.partition(".")[0] in _LIBRARIES:
             return None
         case _Instance(_, list(items)):  # A frozen dataclass with slots does not record the names of its fields.
             return dict(enumerate(items))
-        # The state is a dictionary of fields, or a pair of the instance's dictionary (or None) and its slots.
+        # The state is a dictionary of fields, which may be nested under "__dict__". With slots, it is a pair of the
+        # instance's dictionary (or None) and a dictionary of its slots.
         case _Instance(_, {"__dict__": dict(fields)} | dict(fields) | (None, dict(fields))):
             return fields
         case _Instance(_, (dict(fields), dict(slots))):
@@ -53,7 +55,7 @@ def fields_of(value: Any) -> dict[Any, Any] | None:
 def literal_of(data: bytes, opcodes_max: int | None = OPCODES_MAX) -> Any:
     """Return the pickled value, with a placeholder for each object in it, or an ellipsis if that is not possible.
 
-    The time is proportional to the number of opcodes that are read. `None` means that there is no limit.
+    At most `opcodes_max` opcodes are read, which limits the time. `None` means that there is no limit.
     """
     # Imitate the pickle machine. `memo` has the values that may be referred to again, and `marks` has the stack
     # positions at which lists of operands start.
@@ -74,6 +76,7 @@ def literal_of(data: bytes, opcodes_max: int | None = OPCODES_MAX) -> Any:
             operands = stack[start:]
             stack[start:] = []
 
+            # Carry out the opcode. MEMOIZE leaves its operand on the stack, and BINGET pushes a memoized value.
             if name == "STOP":
                 return operands[0]
             if name == "MARK":
@@ -83,7 +86,7 @@ def literal_of(data: bytes, opcodes_max: int | None = OPCODES_MAX) -> Any:
                 stack += operands
             elif name in ("BINGET", "LONG_BINGET"):
                 stack.append(memo[argument or 0])
-            elif opcode.stack_after:
+            elif opcode.stack_after:  # The opcode produces a value.
                 stack.append(argument if name in _LITERALS else _apply_opcode(name, operands))
     except (ValueError, LookupError, TypeError, AttributeError, struct.error):
         return ...
@@ -112,7 +115,7 @@ def _apply_opcode(name: str, operands: list[Any]) -> Any:
                 if isinstance(key, str | int | float):
                     target[key] = value
                 else:
-                    target["(other keys)"] = ...
+                    target["(other keys)"] = ...  # One placeholder stands for all keys that are not simple.
             return target
         case "BUILD", [target, state]:
             target.state = state

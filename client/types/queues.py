@@ -401,6 +401,7 @@ def info_from_body(body: Mapping[str, Any]) -> QueueInfo | TopicInfo | Any:
     """
     if body["kind"] == TABLE:
         return TableInfo.from_body(body)
+    # Copy the fields that the reply has, and then convert those that are not plain values.
     fields = {name: body[name] for name in Info.__slots__ if name in body and name != "groups"}
     fields["options"] = dict(body["options"])
     fields |= {name: Histogram.from_body(body[name]) for name in ("wait_seconds", "run_seconds") if name in body}

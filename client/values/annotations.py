@@ -24,6 +24,7 @@ def hints_of(owner: Any, include_extras: bool = False) -> dict[str, Any]:
     hints: dict[str, Any] = {}
     sources = reversed(owner.__mro__) if isinstance(owner, type) else [inspect.unwrap(owner)]
     for source in sources:
+        # A function has its own globals, and a class uses those of its module. `types` is only a harmless fallback.
         namespace = getattr(source, "__globals__", None) or vars(sys.modules.get(source.__module__, types))
         for name, annotation in _read_annotations(source).items():
             holder = types.SimpleNamespace(__annotations__={name: annotation})
@@ -122,7 +123,11 @@ def replace_self(hint: Any, owner: Any) -> Any:
 
 
 def find_required_keys(typed_dict: Any) -> frozenset[str]:
-    """Return the keys that a TypedDict needs. Python does not see `NotRequired` in an annotation that is a string."""
+    """Return the keys that a TypedDict needs.
+
+    `__required_keys__` is wrong for annotations that are strings, because Python does not see `NotRequired` or
+    `Required` in them. So this function corrects it from the resolved annotations.
+    """
     required_keys = set(typed_dict.__required_keys__)
     for name, hint in hints_of(typed_dict, include_extras=True).items():
         # Look through `Annotated[...]` and `ReadOnly[...]`.

@@ -30,6 +30,8 @@ def warn_of_lost_attributes(sent: Any, arrived: Any) -> None:
         if name in checked_names or name.startswith("_") or not _differs(value, vars(arrived).get(name)):
             continue
         checked_names.add(name)
+        # Do not warn about an attribute that is computed on demand, or that differs in every instance, like a
+        # timestamp.
         is_cached = hasattr(getattr(cls, name, None), "__get__")  # It belongs to a `cached_property`, for example.
         if not is_cached and (name not in vars(arrived) or not _is_new_each_time(sent, arrived, name)):
             warn_once(f"{cls.__name__}.{name} is not a field, so it arrives changed or not at all: make it a field")
@@ -58,6 +60,7 @@ def _differs(first: Any, second: Any, depth: int = 3) -> bool:
         # For sets, and at the depth limit, compare only the lengths.
         if len(first) != len(second) or not depth or isinstance(first, set | frozenset):
             return len(first) != len(second)
+        # Compare the first items pairwise. The items of a dictionary are its (key, value) pairs.
         pairs = zip(
             *(container.items() if isinstance(container, dict) else container for container in (first, second)),
             strict=True,

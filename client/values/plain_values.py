@@ -87,8 +87,9 @@ def can_travel(value: Any) -> bool:
 def to_plain(value: Any, fields: Fields = "all") -> Any:
     """Convert dataclasses, models, enums and similar objects in `value` to types that msgpack can serialize.
 
-    `fields` selects the fields of pydantic models. "needed" omits the unset fields whose defaults the receiver can
-    supply. The name of each unset field that remains is a `MarkedKey`.
+    `fields` selects the fields of pydantic models: "all" of them, only those that were "set" explicitly, or the
+    "needed" ones, which omits the unset fields whose defaults the receiver can supply. The name of each unset field
+    that remains is a `MarkedKey`, so that the receiver knows that it was unset.
     """
     cls = type(value)
     if cls in SCALARS:
@@ -100,8 +101,10 @@ def to_plain(value: Any, fields: Fields = "all") -> Any:
 
     if is_model(cls):
         dumped = _dump_model(value, fields)
-        # Convert what pydantic has left in the dump, and then mark the unset fields of this model and of nested models.
-        return merge_parts(_with_json_leaves(to_plain(dumped)), value, partial(_mark_unset, fields == "needed"))
+        # Convert what pydantic has left in the dump, such as enums and its own URL type.
+        converted = _with_json_leaves(to_plain(dumped))
+        # Mark the unset fields of this model and of nested models.
+        return merge_parts(converted, value, partial(_mark_unset, fields == "needed"))
     if dataclasses.is_dataclass(cls):
         return {name: to_plain(item, fields) for name, item in fields_of(value).items()}
     if isinstance(value, dict):
@@ -127,12 +130,13 @@ def _dump_model(model: Any, fields: Fields) -> Any:
 def merge_parts(plain: Any, value: Any, choose: Callable[[Any, Any], Any]) -> Any:
     """Replace each part of `plain`, from the inside out, with `choose(part, the matching part of value)`.
 
-    `plain` is the plain form of the object `value`. The two are traversed in parallel.
+    `plain` is the plain form of the object `value`. The two are traversed in parallel, and the new plain form is
+    returned. Scalars, and parts that have no match in `value`, stay as they are.
     """
     cls = type(value)
     if cls in SCALARS:
         return plain
-    if getattr(cls, "__pydantic_root_model__", False):
+    if getattr(cls, "__pydantic_root_model__", False):  # Such a model is dumped as its only field, `root`.
         return merge_parts(plain, value.root, choose)
 
     if isinstance(plain, dict) and (is_model(cls) or dataclasses.is_dataclass(cls)):
@@ -140,9 +144,10 @@ def merge_parts(plain: Any, value: Any, choose: Callable[[Any, Any], Any]) -> An
         fields = fields_of(value)
         plain = {key: merge_parts(item, fields.get(_field_name(cls, key)), choose) for key, item in plain.items()}
     elif isinstance(plain, dict) and isinstance(value, dict):
-        # Match the (key, item) pairs by the plain form of their key.
+        # Match the (key, item) pairs by the plain form of their key, or by its string, since JSON has only strings as
+        # keys. If the two collide, the exact key wins.
         pairs = {to_plain(key): (key, item) for key, item in value.items()}
-        pairs = {str(key): pair for key, pair in pairs.items()} | pairs  # JSON has only strings as keys.
+        pairs = {str(key): pair for key, pair in pairs.items()} | pairs
         plain = dict(merge_parts(pair, pairs.get(pair[0]), choose) for pair in plain.items())
     elif isinstance(plain, list | tuple) and isinstance(value, list | tuple) and len(plain) <= len(value):
         # Match the items by position.
@@ -237,12 +242,12 @@ def difference(sent: Any, arrived: Any, label: str, is_same: Callable[[Any, Any]
     cls = type(sent)
     if isinstance(sent, PurePath) and isinstance(arrived, PurePath | str):
         return "" if str(sent) == str(arrived) else _describe_type_change(sent, arrived, label)
-    # An enum that is also a string or number may arrive as its plain value.
+    # A converted class must arrive as the same class. But an enum that is also a string or number may arrive plain.
     has_lost_class = is_converted(cls) and cls is not type(arrived) and not isinstance(sent, str | int | float)
     if has_lost_class:
         return _describe_type_change(sent, arrived, label)
 
-    # Each part is what was sent, what has arrived, and their label.
+    # Split the values into parts to compare. Each part is what was sent, what has arrived, and their label.
     if is_model(cls) or dataclasses.is_dataclass(cls):
         sent_fields = fields_of(sent)
         arrived_fields = fields_of(arrived)

@@ -41,13 +41,16 @@ def convert_checked(
     A `Reading` is a set of options with which the receiver converts the plain value back. With `only_set`, a pydantic
     model's unset fields are left out if possible. Raises InvalidArgument if no reading works.
     """
-    with suppress(RecursionError):  # The error below explains it.
+    # If the types alone prove that the value arrives unchanged, skip the trial. After a RecursionError, the trial
+    # below raises a proper error.
+    with suppress(RecursionError):
         if converter.arrives_unchanged(value):
             return to_plain(value), readings[0]
 
     errors = []
     for reading in readings:
-        # If a model does not accept the values of its own factories, it may still work without them.
+        # With `only_set`, first omit the unset fields that have constant defaults ("needed"). If the model does not
+        # accept the values of its own default factories, it may still work without any unset field ("set").
         if only_set:
             for fields in ("needed", "set"):
                 with suppress(InvalidArgument):

@@ -41,7 +41,8 @@ class SavedTypes:
         """
         try:
             try:
-                # Most values can be packed as they are.
+                # Most values can be packed as they are. `and` makes the entry None if there is no shape. The
+                # argument False says that `to_plain` is not used.
                 return pack(value), (shape := self._shape_of(False, value)) and [shape, True]
             except InvalidArgument:
                 # The value needs a conversion, so check below that its shape rebuilds it.
@@ -76,7 +77,11 @@ class SavedTypes:
             return unpack(data)
 
     def _shape_of(self, has_lists: bool, value: Any) -> Any:
-        """Return a value's shape. `has_lists` means that `to_plain` is used, which turns some sets into lists."""
+        """Return a value's shape: None for a plain value, and otherwise [class name, shapes of its parts].
+
+        `has_lists` means that the value is saved through `to_plain`, which turns some sets into lists. The parts of a
+        dataclass or dictionary are its (key, value) pairs. The classes are remembered for `_rebuild`.
+        """
         if (cls := type(value)) in SCALARS:
             return None
         shape_of = partial(self._shape_of, has_lists)

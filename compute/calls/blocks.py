@@ -36,9 +36,10 @@ def run_block(
     """Run a call for each item, and return `(values, packed, errors)`.
 
     An item is a tuple of immutable arguments for `function`, or else something that `load` turns into a call. The block
-    can end before the last item. The program then submits the remaining calls as single jobs.
+    can end before the last item: if a call has to run again or has saved values, if the job is killed, or if the
+    results are too large. The program then submits the remaining calls as single jobs.
     """
-    running = running_call()
+    running = running_call()  # the state of the job that this process is running
     generation = forks.generation()  # This number changes in a child process that a call has forked.
     assert running is not None
     assert running.origin.pack_error is not None
@@ -60,7 +61,7 @@ def run_block(
 
             # Serialize any result that is not a number, and warn if a time in it loses its named zone.
             if type(value) not in NUMBERS:
-                zone_count = lost_zones.count
+                zone_count = lost_zones.count  # This counter grows whenever packing drops a named zone.
                 packed[running.call] = data = encoder.pack_item(value)
                 value = None
                 if lost_zones.count != zone_count:
@@ -77,13 +78,14 @@ def run_block(
             value = None
             job = running.metadata[0]
             errors[running.call] = running.origin.pack_error(error, job, running.headers[TASK])
-            garbage.clear_frames()
+            garbage.clear_frames()  # This frees the variables of the failed call.
 
         values.append(value)
+        # Stop if the job was killed, if the results are too large, or if this is a forked child process.
         if running.is_killed or size > BYTES_MAX or generation != forks.generation():
             break
 
-        # `_saved` is None unless the call has accessed the job's saved values.
+        # `_saved[0]` has the job's saved values. `_saved` is None unless the call has accessed them.
         if running._saved is None:
             continue
 

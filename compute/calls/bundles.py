@@ -55,10 +55,11 @@ def enter(bundle: Bundle, cache: Path, pool_finder: FrozenModules | None) -> Pat
     Returns the directory into which the bundle was unpacked, or None if this host has the program's files.
     Raises InvalidArgument if a path in the bundle would escape the `cache` directory.
     """
-    importlib.import_module(".program_state", __package__)  # The bundle could hide standard modules that it needs.
+    # Import this module now, because the bundle could hide standard modules that it needs.
+    importlib.import_module(".program_state", __package__)
 
     top_packages = {name.partition(".")[0] for name in bundle.modules}
-    finder = FrozenModules({}, False)
+    finder = FrozenModules({}, False)  # It has no modules, and serves only to ask where Python would find one.
     # If the pool itself has all the needed modules, the call keeps the pool's working directory and data files.
     keeps_directory = not bundle.is_isolated and all(finder.usual_spec(name) is not None for name in bundle.needed)
 
@@ -69,7 +70,7 @@ def enter(bundle: Bundle, cache: Path, pool_finder: FrozenModules | None) -> Pat
         tree = _unpack(bundle, cache)
         local_path = lambda path: str(_resolve_below(tree, path))  # noqa: E731
     sources = {name: Source(local_path(source.path), source.text) for name, source in bundle.modules.items()}
-    if keeps_directory and local_path is not str:
+    if keeps_directory and local_path is not str:  # The modules then read their data files from the pool's directories.
         sources |= _with_pool_paths(bundle.modules, finder)
 
     # Forget all earlier versions of the bundle's packages, and import them from the bundle's sources from now on.
@@ -81,6 +82,7 @@ def enter(bundle: Bundle, cache: Path, pool_finder: FrozenModules | None) -> Pat
 
     # Take over the program's import path, working directory, environment and other settings.
     directories = [path for path in map(local_path, bundle.path) if os.path.isdir(path)]
+    # The program's directories come first, unless the pool's directory is kept. Duplicates are dropped.
     sys.path[:] = dict.fromkeys([*sys.path, *directories] if keeps_directory else [*directories, *sys.path])
     if not keeps_directory:
         os.chdir(local_path(bundle.directory))
@@ -93,7 +95,7 @@ def enter(bundle: Bundle, cache: Path, pool_finder: FrozenModules | None) -> Pat
 
     sys.argv[:] = bundle.argv or sys.argv[:1]
     time.tzset()  # The variable TZ may have changed.
-    if 0 < bundle.log_level < logging.getLogger().level:
+    if 0 < bundle.log_level < logging.getLogger().level:  # Adopt the program's level only if it logs more.
         logging.getLogger().setLevel(bundle.log_level)
     return None if local_path is str else tree
 
@@ -140,6 +142,7 @@ def _is_on_this_host(bundle: Bundle) -> bool:
     # `is_shared` means that this host sees the very same directory: it has the same inode, on the same disk.
     try:
         is_shared = os.stat(bundle.directory).st_ino == bundle.inode and os.access(bundle.directory, os.X_OK)
+        # Unless the pool is local, the inode could be equal by chance, so compare the disk too if the bundle names it.
         is_shared = is_shared and (bundle.is_local or not bundle.disk or is_same_disk(bundle.directory, bundle.disk))
         has_files = all(
             os.path.getsize(path) == len(data) and Path(path).read_bytes() == data for path, data in bundle.files
@@ -166,6 +169,7 @@ def _unpack(bundle: Bundle, cache: Path) -> Path:
     draft = Path(tempfile.mkdtemp(dir=cache))
     try:
         _resolve_below(draft, bundle.directory).mkdir(parents=True, exist_ok=True)
+        # Write the modules and the data files. Both are pairs of a path and the contents.
         for path, data in (*bundle.modules.values(), *bundle.files):
             file = _resolve_below(draft, path)
             file.parent.mkdir(parents=True, exist_ok=True)

@@ -61,7 +61,8 @@ class CallLoader:
         assert running is not None
         assert spare is not None
 
-        # Load each job while it is the current job. A stub is a body that only refers to a stored value.
+        # Load each job inside `with job`, which makes it the current job. The spare job's body may be a stub, which
+        # only refers to a stored value that has to be fetched first.
         job_fields = [
             (Running(running.origin, (metadata,)), fields)
             for metadata, fields in zip(running.metadata, jobs, strict=True)
@@ -77,6 +78,7 @@ class CallLoader:
         # Each loaded call has the arguments `([job_arguments],)`. The slice leaves out the spare job.
         arguments = [call.args[0][0] for call in calls[: len(jobs)]]
         finals = [call.is_final() for call in calls]
+        # The first True allows pickled results, and the second says that the function is a task.
         return LoadedCall(first.function, (arguments,), {}, encoder_of_calls(True), True, is_batch=True, finals=finals)
 
     def _load(self, fields: dict[str, Any]) -> LoadedCall:
@@ -114,7 +116,8 @@ def make_named_loader(find: Callable[[str], Callable[..., Any]]) -> Callable[...
         """
         module = function.partition(":")[0]
         programs.start_comparing(module)
-        # A bundle brings its code along, so all pools have the same version of it.
+        # `package` names the package whose version may differ between pools. It is "" for a bundle, which brings its
+        # code along.
         package = module.partition(".")[0] if programs.entered is None else ""
         try:
             callee = find(function)
@@ -124,7 +127,7 @@ def make_named_loader(find: Callable[[str], Callable[..., Any]]) -> Callable[...
             raise
 
         running = running_call()
-        encoder = encoder_of_calls(False)
+        encoder = encoder_of_calls(False)  # Results of calls by name are not pickled.
         kwargs = kwargs or {}
         # A result that may be reused must come from the same code as the submitter has.
         if running is not None and REUSE in running.headers:
@@ -137,6 +140,7 @@ def make_named_loader(find: Callable[[str], Callable[..., Any]]) -> Callable[...
             args, kwargs = _with_parents(args, kwargs, may_unpickle=False)
             return LoadedCall(callee, args, kwargs, encoder, finals=(final,), named_package=package)
 
+        # A block is a call of `run_block`, which gets the items, no shared function, and this way to load an item.
         packed_partial = values.pack([args[:-1], kwargs])
 
         def load(item: bytes) -> Call:  # Each call gets a copy of a partial's arguments.
@@ -190,6 +194,7 @@ def _unpickle(load: Callable[[], tuple[Any, Any, Any]], final: bool, pickled_res
     if (running := running_call()) is not None and AS_TASK in running.headers:
         call.is_task = True
         if running.headers[AS_TASK] and not args:  # This is one job of a batch task, and not a direct call.
+            # A batch task takes a list with the arguments of each job, so pass a list of one.
             call.args = ([kwargs],)
             call.kwargs = {}
             call.is_one = True
@@ -198,9 +203,10 @@ def _unpickle(load: Callable[[], tuple[Any, Any, Any]], final: bool, pickled_res
 
 def _unpickle_block(pickled_results: bool, function: Any, arguments: Any, namespace: str) -> tuple[Any, Any, Any]:
     """Load a block of pickled calls, and return the (function, args, kwargs) of the call that runs the block."""
-    loaded, (items,), _ = programs.load(function, arguments, namespace)
+    # The block was pickled as a call of the function whose only argument is the list of items.
+    unpickled_function, (items,), _ = programs.load(function, arguments, namespace)
     # The calls can share one unpickled function if they cannot change it. Otherwise each call unpickles its own.
-    shared_function = loaded if _is_unchanging(loaded) else None
+    shared_function = unpickled_function if _is_unchanging(unpickled_function) else None
 
     def load(item: Any) -> Call:
         # An item is a pickle of (args, kwargs), a plain tuple of args, or already in the form [pickle, buffers, parts]

@@ -73,8 +73,9 @@ class RecordedCall:
             recorder.project = entered.bundle.directory
             recorder.is_portable = entered.bundle.is_isolated
 
+        # The call runs the function, and may depend on what the executor's initializer has done.
         recorder.begin(self._recording, (function, programs.initializer), arguments)
-        running.record_so_far = self._record_so_far
+        running.record_so_far = self._record_so_far  # A job that saves a value stores this record with it.
         # A job that continues from saved values also depends on the inputs of its earlier attempts.
         if True in map(_MAY_HAVE_SAVED, running.metadata):
             for earlier in filter(None, [job._saved.read_earlier_inputs() for job in running.jobs()]):

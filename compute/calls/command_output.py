@@ -40,6 +40,7 @@ class Output:
     def add(self, data: bytes) -> None:
         """Append a chunk of output. Pass `b""` at EOF to flush the last line."""
         self._size += len(data)
+        # Once the output exceeds the excerpt's head and tail, write it to the temporary file, unless that has failed.
         if self._keeps_all and self._size > 2 * EXCERPT_BYTES and not self._lost_reason:
             self._spool(data)
 
@@ -79,7 +80,8 @@ class Output:
     def save(self, stream: str, origin: JobOrigin, job: JobMetadata, has_failed: bool, end_s: float) -> None:
         """Save the whole output with the job, unless its result or error will have it. Give up at the time `end_s`.
 
-        A failure must not fail the job. The reader reports it, with the reason if that could be saved.
+        `stream` is "stdout" or "stderr". A failure to save must not fail the job. Whoever reads the output later is
+        told that it is missing, with the reason if that could be saved.
         """
         # Nothing needs saving if the result has the whole text, or if the job has failed and its error has room for it.
         if not self._keeps_all or not (is_excerpt(self.text) or (has_failed and self._size > OUTPUT_MAX)):
@@ -90,6 +92,7 @@ class Output:
         from ...client.large.stubs import stub_threshold
         from ..tasks.large_results import store_once
 
+        # Allow more time for a larger output. The output is still in the excerpt, or else in the temporary file.
         end_s = min(end_s, time.monotonic() + SAVE_TIMEOUT_S + self._size / SLOW_BYTES_PER_S)
         blocks: Any = [self._head + self._tail] if self._file is None else _Blocks(self._file, self._size)
         with suppress(PenstockError):
@@ -108,6 +111,7 @@ class Output:
                     value = prefix + pack(b"".join(blocks))
                 elif not self._lost_reason:
                     steps = store_once(connection, job, blocks, self._size, files_of(connection))
+                    # Stop a second early, so that there is time to save the reason for a failure.
                     ref = connection.run(within(Deadline(max(0.0, end_s - time.monotonic() - 1)), steps))
                     value = pack_stub([prefix + InPieces.pack_header(self._size), ref])
             except (PenstockError, OSError) as error:

@@ -24,6 +24,7 @@ def warn_of_communicators(running: Running, comm: Any, function: Any, arguments:
     if comm.Get_rank() or comm.Get_size() == 1:  # Only rank 0 warns, and only in a call with several ranks.
         return
 
+    # Unwrap `functools.partial`, whose bound values count as arguments.
     while type(function) is partial:
         function, arguments = function.func, [*arguments, *function.args, *function.keywords.values()]
     # For a bound method, examine the object to which it is bound.

@@ -37,6 +37,8 @@ class CopiedGenerators:
         from ...capture.objects.generators import STATE_SETTERS
         from ...capture.state.seeds import digest_of_generators
 
+        # Search the globals of the user's modules, except for generators that a call is already known to have drawn
+        # from.
         watched = Watched()
         start_s = time.monotonic()
         for module in (user_modules := {"__main__", *modules.frozen}):
@@ -62,6 +64,7 @@ class CopiedGenerators:
                     ):
                         watched.append((name, value, digest_of_generators([value])))
 
+        # The longer this search has taken, the later the next one may run.
         self._next_s[key] = start_s + PAUSE_FACTOR * (time.monotonic() - start_s)
         return watched
 

@@ -36,6 +36,7 @@ def find_shadowing_error(name: str) -> InvalidArgument | None:
 
     The standard library comes first on the path, because other libraries depend on it.
     """
+    # Find the user's file for this name, and the module that Python has really loaded.
     path = Path(*name.split("."))
     top = name.partition(".")[0]
     user_file = next(
@@ -53,6 +54,7 @@ def find_shadowing_error(name: str) -> InvalidArgument | None:
     ):
         return None
 
+    # Installed libraries may be below the standard library's directory, in site-packages or dist-packages.
     is_stdlib = file is None or (file.startswith(sysconfig.get_path("stdlib")) and "-packages" not in file)
     description = "Python's own module" if is_stdlib else "another module"
     return InvalidArgument(

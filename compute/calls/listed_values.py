@@ -71,7 +71,8 @@ def download(
 ) -> None:  # fmt: skip
     """Pass a stored value to `write` in parts. Raises InvalidArgument if it is gone, or does not match its hash.
 
-    A download from the broker first calls `announce` with the size of the value, or with 0 if that is unknown.
+    A download from the broker first calls `announce` with the size of the value, or with 0 if that is unknown. A value
+    comes from a private executor's file, from a table if an earlier release has stored it, or else from the broker.
     """
     connection = origin.client._connection
     id = f"{reference.user}/{name}"
@@ -79,7 +80,7 @@ def download(
     if (path := _path_of(origin, reference, name)) is not None:
         write(Path(path).read_bytes())
         return
-    if job is None or id not in read_header_ids(job.headers):  # An earlier release has stored the value in a table.
+    if job is None or id not in read_header_ids(job.headers):  # The job does not list it, so it is in a table.
         announce(0)
         connection.run(rows.fetch(connection, reference, name, write))
         return
@@ -96,7 +97,8 @@ def download(
         connection.run(parts.read(job.queue, job.offset, id, size, write_part, len(first)))
     except NotFound as error:
         raise InvalidArgument(f"the code or data of this job is gone: {error.message}", "submit it again") from error
-    if reference.user != FILES and not digest.hexdigest().startswith(name):  # The name of a file is not its hash.
+    # The name of a value in the broker is the start of its hash. The name of an executor's file is not.
+    if reference.user != FILES and not digest.hexdigest().startswith(name):
         raise InvalidArgument("the code or data of this job does not match its digest", "submit the job again")
 
 

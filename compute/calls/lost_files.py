@@ -44,6 +44,7 @@ class LostFiles:
             directories[directory] = _read_ctime_ns(directory)
             files |= {path: _read_ctime_ns(path) for path in (os.path.join(directory, name) for name in names)}
 
+        # Warn if there are more files than were unpacked, or if a file has changed since then.
         if len(files) > self._count or any(at_ns > self._unpacked_ns for at_ns in files.values()):
             self._warned.add(reference.program)
             running.log([

@@ -49,6 +49,7 @@ class ParentValues:
         self._outcomes: dict[Job, JobOutcome] = {}
         self._values: dict[int, Any] = {}  # by the `id` of their references
 
+        # Read the outcomes queue by queue. `ref` makes sure that it is still the parent's queue, and not a new one.
         needed_jobs = sorted({job for reference in references for job in self._list_jobs(reference)})
         try:
             for queue, jobs in groupby(needed_jobs, lambda job: job[0]):
@@ -76,12 +77,14 @@ class ParentValues:
         """
         if id(reference) not in self._values:
             outcomes = [self._outcomes[job] for job in self._list_jobs(reference)]
-            if not reference.is_pickled and outcomes:
+            if not reference.is_pickled and outcomes:  # Plain results need their large values and their decoders first.
                 self._origin.read(lambda client: client._run(_prepare_outcomes(outcomes)))
             # Raise for the first parent that has an error, if there is one.
             for error in filter(None, (outcome.error for outcome in outcomes)):
                 raise InvalidArgument(f"an argument is the result of a job that has none: {error.message}") from error
-            loaded = [*map(self._unpickle if reference.is_pickled else partial(_unpack_value, is_rebuilt), outcomes)]
+            load = self._unpickle if reference.is_pickled else partial(_unpack_value, is_rebuilt)
+            loaded = [*map(load, outcomes)]
+            # `number` is None for a single parent, and otherwise the number of parents in a list.
             self._values[id(reference)] = loaded[0] if reference.number is None else loaded
         return self._values[id(reference)]
 
@@ -113,6 +116,7 @@ def _read_outcomes(queue: str, offsets: list[int]) -> Steps[list[JobOutcome]]:
         yield AllOf(requests)
         return [JobOutcome.from_answer(queue, *pair) for pair in zip(offsets, requests, strict=True)]
 
+    # Read many outcomes in pages, as for a job array.
     reading = ArrayReading(queue, spans_of(offsets), Deadline(None))
     outcomes = list[JobOutcome]()
     reading.keeps_stubs = True

@@ -53,8 +53,9 @@ class ProgramStates:
     ) -> dict[str, str] | None:
         """Install the program's values, if it has sent them. Only a process that serves this one program may call this.
 
-        Return the dictionary that collects the values that could not be installed, or None if no values were sent.
-        `keep_state` is called so that the new environment is not reset after the job.
+        `header` names the description of the values, `space` has the program's globals, and `fetch` downloads a stored
+        value. `keep_state` is called so that the new environment is not reset after the job. Return the dictionary that
+        collects the values that could not be installed, or None if no values were sent.
         """
         # The header is either the path of a file, or just the hash of a value that the broker stores.
         directory, digest = os.path.split(header)
@@ -62,18 +63,21 @@ class ProgramStates:
         if directory and not os.path.isdir(directory):
             log.warning("this call runs without sys.argv and without its program's changes to modules and os.environ")
         elif "values" in (description := self._load_description(header, lambda: self._fetch(digest))):
+            # The lambda lets the receiver use whichever `_fetch` a later call of this method sets.
             self._receiver = self._receiver or Receiver(space, lambda name: self._fetch(name), directory)
-            # Unseeded random numbers matter if results are reused, or if the call runs on MPI ranks.
+            # Start to watch for unseeded random numbers, which matter if results are reused or the call has MPI ranks.
             if "seeded" in description and (description["reuses"] or is_on_ranks()):
                 self._draws = self._draws or Draws()
                 self._seeded = description["seeded"]
                 self._watched_s = {}
                 self._draws.begin()
 
+            # Install the values. Installing them may import modules, which may seed generators.
             self._receiver.take(description)
             if self._draws is not None:
                 self._draws.record_import_seeds()
 
+            # Log the receiver's warnings, and store them with all later results.
             while self._receiver.warnings:
                 self._warn_once(running, text := self._receiver.warnings.pop(0))
                 process_doubts[text] = None
@@ -83,8 +87,9 @@ class ProgramStates:
     def watch_draws(self, running: Running, name: str, has_initializer: bool) -> Callable[[], list[tuple[str, int]]]:
         """Start to watch which global random number generators a call of the function `name` uses without a seed.
 
-        Return a function to call after the call. It may warn, and returns (package, when) for each such generator,
-        where `when` tells when this worker has seeded it. The list is empty if the call is not watched.
+        Return a function to call after the call. It may warn, and returns (package, when) for each such generator.
+        `when` tells when this worker has seeded it: NEVER, ON_IMPORT or LATER. The list is empty if the call is not
+        watched, which is the case for most calls in quick succession (see WATCH_S).
         """
         # A call that continues from a checkpoint may restore the state of a generator instead of seeding it.
         draws = None if any(job.may_have_saved for job in running.metadata) else self._draws
@@ -117,7 +122,11 @@ class ProgramStates:
         return nullcontext() if self._receiver is None else self._receiver.initializing()
 
     def check(self, running: Running, header: str, fetch: Fetch, may_see_libraries: bool) -> bool:
-        """Return whether all values equal the program's. If not, warn, and keep the job's result from being reused."""
+        """Return whether all values equal the program's. If not, warn, and keep the job's result from being reused.
+
+        `header` names the description of the program's state. `fetch` and `may_see_libraries` are needed only if the
+        program has sent digests instead of values.
+        """
         # If the program has sent its values, only those that could not be installed differ. Otherwise compare digests.
         if self._receiver is not None:
             names = self._receiver.failures
@@ -150,6 +159,7 @@ class ProgramStates:
             except (InvalidArgument, PermissionDenied) as error:
                 self._warn_once(running, f"the pool cannot compare its values with the program's: {error.message}")
                 description = {}
+            # The empty tuples are the defaults for a description that is missing or incomplete.
             self._comparisons[header] = Comparison({"digests": (), "modules": (), **description}, may_see_libraries)
         self._comparisons[header].advance()
         return self._comparisons[header].differing

@@ -132,6 +132,7 @@ class Programs:
         from ...capture.code.surroundings import library_versions
 
         self._module_count, pool_versions = len(sys.modules), library_versions()
+        # `pop` removes each library that is compared, so that it is reported only once.
         for name in sorted(self._libraries.keys() & pool_versions.keys()):
             if (program_version := self._libraries.pop(name)) != pool_versions[name]:
                 running.log(
@@ -175,6 +176,7 @@ class Programs:
 
         If a bundle is loaded, the namespace also becomes the module `__main__`.
         """
+        # The namespace is removed here and inserted again below, which keeps the dictionary in the order of last use.
         space = self._namespaces.pop(name, None)
         if space is None:
             from ...capture.objects.unpickling import Namespace
@@ -213,7 +215,7 @@ class Programs:
                 initializer()
         except BaseException as error:
             return error
-        if self.entered is not None:
+        if self.entered is not None:  # What the initializer has done to the directory and environment must last.
             self.entered.keep_state()
         return None
 
@@ -248,6 +250,7 @@ def _compare_files(running: Running, reference: Reference, module: str) -> None:
         )
         return
 
+    # Compare the modules that the pool can reach from the called `module`, as far as the bundle has them too.
     top = module.partition(".")[0]
     pool_modules = modules.collect_reachable({}, [module], also=top if top in program_modules else "")
     names = [

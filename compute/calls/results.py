@@ -57,6 +57,7 @@ class Encoder:
             self._may_warn = False
             _warn_of_enum(self._task, result)
 
+        # The outer `try` turns any failure into ResultError. The inner one falls back to converting the result.
         try:
             try:
                 data: bytes | InPieces = pack(result, InPieces)
@@ -136,17 +137,18 @@ def inline_or_store(data: bytes | InPieces, origin: JobOrigin, job: JobMetadata)
 
     Raises ResultError if the result is too large for the broker, or if the storage is full.
     """
+    # `InPieces` has the large buffers of a result, and the small pieces before and after them.
     buffers, head, tail = data if isinstance(data, InPieces) else InPieces([data])
     size = len(head) + sum(map(len, buffers)) + len(tail)
     limit = origin.result_max
     setting = "max_message"  # The option that the error tells the user to raise.
 
     try:
-        # The last argument says whether the result could still be sent inline. If nothing is stored, it is sent that
-        # way.
+        # Store a result that is larger than `inline_max`. The last argument says whether it could still be sent inline.
+        # If `store` returns nothing, it is sent that way.
         if size > origin.inline_max and (ref := origin.store(job, buffers, size <= limit)):
             return pack_stub([head, ref, tail])
-    except TooLarge:
+    except TooLarge:  # Even a stored value cannot be this large, so report that limit below.
         limit = origin.client._connection.session.max_body
         setting = "max_value, which follows a lowered max_message"
     except StorageFull as error:
@@ -196,7 +198,8 @@ def _attach_pickle(error: Exception, carrier: Exception, running: Running | None
         # Older programs, and all programs if the exception cannot be saved, get a shortened exception.
         arguments = arguments_of(error)
         short_pickle = _dumps(type(error)(*unpack(arguments)) if arguments else WithoutInit(error, is_short=True))
-        # The name after the pickle tells newer programs to read the saved value.
+        # The name after the pickle tells newer programs to read the saved value. The margin of 100 bytes leaves room
+        # for that name. If even the short pickle is too large, a pickle of None replaces it.
         keep_pickle(
             carrier, (short_pickle if len(short_pickle) < ARGUMENTS_MAX - 100 else _dumps(None)) + SAVED_ERROR.encode()
         )

@@ -86,8 +86,8 @@ class ValueCache(NamedTuple):
 
         budget_bytes = min(CACHE_BYTES, available_bytes // DISK_SHARE)
         oldest_s = time.time() - UNUSED_S
-        # Keep values while the budget lasts: first the shared values, then the others, each from the most recently used
-        # on.
+        # Keep values while the budget lasts: first the shared values, then the others, each group from the most
+        # recently used on. The others get at most SINGLE_BYTES of what is left.
         for used_s, length, path in sorted(entries, key=lambda entry: (entry[2].suffix != SHARED_SUFFIX, -entry[0])):
             budget_bytes = budget_bytes if path.suffix == SHARED_SUFFIX else min(budget_bytes, SINGLE_BYTES)
             if length <= budget_bytes and used_s >= oldest_s:
@@ -98,6 +98,7 @@ class ValueCache(NamedTuple):
     def _list_unneeded(self) -> list[tuple[float, int, Path]]:
         """Return the time of the last use, the size and the path of each value that this job does not need."""
         entries = []
+        # The limits apply to the whole pool, so search the directories of its other bundles too.
         directories = {self.directory}
         with suppress(FileNotFoundError):  # Other processes delete files and directories at the same time.
             directories.update(Path(self.pool_directory).glob("bundles*/*/values") if self.pool_directory else ())

@@ -106,6 +106,7 @@ def find_local_task(
 
     add_cwd_to_path()
     problem = ""  # The first error, which the final error quotes.
+    # Import each candidate module until one has the task. A module that the user has named is the only candidate.
     candidates = (
         [module] if module is not None else dict.fromkeys([*pool_modules, *_find_defining_modules(name or queue)])
     )
@@ -113,7 +114,7 @@ def find_local_task(
         try:
             with refusing_jobs(candidate):
                 tasks = choose_tasks(load_tasks(candidate, [queue]).values(), queue, candidate)
-            # The job may name its task by the full name, by the short name, or not at all.
+            # The job may name its task by the full name, by the short name (the key in `tasks`), or not at all.
             short_name = next((task.name for task in tasks.values() if name and full_name(task) == name), name)
             if (task_name := short_name or default_task(tasks)) not in tasks:
                 raise InvalidArgument(f"{candidate} has no task {name!r} for the queue {queue}")
@@ -165,6 +166,7 @@ def reload_from_script(function: Any, bundle: Bundle | None) -> Callable[..., An
 
     namespace = vars(sys.modules["__main__"])
     is_of_script = getattr(function, "__module__", None) == "__main__"
+    # Without the script's current file, nothing can be reloaded.
     if bundle is None or bundle.script is None or (source := bundle.script.read_again()) is None:
         if not is_of_script:
             return function  # type: ignore[no-any-return]
@@ -178,6 +180,7 @@ def reload_from_script(function: Any, bundle: Bundle | None) -> Callable[..., An
 
     show_in_tracebacks(source)
     _run_definitions(source, namespace)
+    # A function of the script is replaced by its new version. Any other callable stays, and sees the new globals.
     is_named = is_of_script and isinstance(getattr(function, "__qualname__", None), str)
     return namespace.get(function.__qualname__, function) if is_named else function  # type: ignore[no-any-return]
 
@@ -196,6 +199,7 @@ def _run_definitions(source: Source, namespace: dict[str, Any]) -> None:
     future_imports = [node for node in tree.body if isinstance(node, ast.ImportFrom) and node.module == "__future__"]
 
     for node in tree.body:
+        # Assign the literals whose names are assigned only once, and run the imports and definitions. Skip the rest.
         match node:
             case ast.Assign([ast.Name(name)], value) | ast.AnnAssign(ast.Name(name), _, value) if (
                 assignment_counts[name] == 1

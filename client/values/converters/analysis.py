@@ -30,10 +30,10 @@ _converters: dict[Any, Converter] = {}
 def analyse(annotation: Any) -> Converter:
     """Return the converter of an annotation. An annotation that cannot be analysed accepts every value."""
     try:
-        # Unions are equal in any order, but the order decides how a value is read.
+        # The cache key includes the `repr`, because `A | B` equals `B | A`, but the order decides how a value is read.
         key = annotation if isinstance(annotation, type) else (annotation, repr(annotation))
         converter = _converters.get(key)
-    except Exception:  # An annotation may be any object, such as a list.
+    except Exception:  # An annotation may be any object, such as a list, which cannot be a key.
         return _make_converter(annotation)
     if converter is None:
         if len(_converters) >= CACHED_MAX:
@@ -55,7 +55,8 @@ def _make_converter(annotation: Any) -> Converter:
             return _make_converter(inner)
         if (expanded := expand(annotation)) is not annotation:  # `ReadOnly[...]`, or an alias with arguments.
             return NewerForm(_make_converter(expanded), analyse(Any))
-        converter = _choose_class(annotation)(annotation, analyse)
+        converter_class = _choose_class(annotation)
+        converter = converter_class(annotation, analyse)  # It calls `analyse` for the parts of the annotation.
     except Exception:  # For example, an alias names a class that does not exist at run time.
         log.debug("values are neither checked nor converted for an annotation", exc_info=True)
         return Converter(Any, analyse)

@@ -196,9 +196,10 @@ class Converter:
         names = set()
         if self.lost_class and isinstance(value, self.cls):
             names.add(self.lost_class)
-        elif self.can_restore(value):
+        elif self.can_restore(value):  # The value is a plain tuple or dictionary of the right shape.
             names.add(PLAIN_FORM + self.lost_class)
 
+        # Search the items or fields too, but only those whose annotations can lead to a lost class.
         if self._has_part_with_lost_class:
             for converter, part in self.list_parts(value):
                 if converter.names_lost_class:

@@ -169,11 +169,12 @@ class DataclassConverter(RecordConverter):
         if isinstance(plain, dict) and not (plain.keys() == self._declared.keys() and self._is_resolved):
             plain = self._select_fields(plain, label) if reading.is_event else self._refuse_unknown(plain, label)
         values = self._rebuild_fields(plain, label, reading, self._nullable)
-        if self._only_stores_fields:
+        if self._only_stores_fields:  # The call runs none of the user's code, so it stores the values as they are.
             return self.cls(**values)
 
         record = self.cls(**{name: item for name, item in values.items() if name not in self._without_init})
-        # `__post_init__` already ran in the sender, so restore the sent values rather than apply its changes twice.
+        # Set the fields that `__init__` does not accept. Unless the values come from JSON, set the other fields again
+        # too, since `__post_init__` already ran in the sender, and its changes must not apply twice.
         for name, item in values.items():
             if name in self._without_init or (name in self._declared and not reading.is_json):
                 object.__setattr__(record, name, item)

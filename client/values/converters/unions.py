@@ -55,17 +55,18 @@ class UnionConverter(Converter):
         """Convert `plain` with the first member of the union that accepts it. Raises InvalidArgument if none does."""
         if type(plain) in self.kept_types:
             return plain
-        if reading.is_event and len(self._records) > 1 and isinstance(plain, dict):
+        if reading.is_event and len(self._records) > 1 and isinstance(plain, dict):  # The fields decide the class.
             return self._choose_record(plain, label, reading)
         if self.is_choice and not (reading.is_json or reading.checks_times):
-            # A member for times accepts any value by default, so first try with strict checks of times. If that
-            # fails, go on without them, because a wrong value for a time has always been let through.
+            # A member for times accepts any value by default, and would take the values of other members. So first
+            # try with strict checks of times. If that fails, go on without them, since a wrong time is tolerated.
             with suppress(InvalidArgument):
                 return self.rebuild(plain, label, reading._replace(checks_times=True))
 
-        # Members whose lost class the sender has passed are tried first, unless the choice is ambiguous.
+        # `restoring` has the members whose lost class the sender has passed. They are tried first, unless the choice is
+        # ambiguous. In that case no class is restored, since a wrong choice would be worse than a plain value.
         restoring = self._find_restoring(plain, reading.classes) if reading.classes else []
-        # A converted result may also have been a dataclass, and a wrong choice would be worse than a plain value.
+        # MARKED_RESULT reads a job's result, which does not name its classes, and so may also have been a record.
         is_ambiguous = len(restoring) > 1 or (reading.classes is MARKED_RESULT.classes and self._records)
         if restoring and is_ambiguous:
             reading = reading._replace(classes=())
@@ -85,7 +86,8 @@ class UnionConverter(Converter):
         """Yield the members to try. A member that might take the value of another member comes last."""
         last_resorts = []
         for member in self._event_members if reading.is_event else self._members:
-            if _is_foreign(member, reading):  # It would accept any value, so test the class here.
+            # A member that cannot be checked, such as `numpy.ndarray`, would accept any value, so test its class here.
+            if _is_foreign(member, reading):
                 if isinstance(plain, member.cls):
                     yield member
             elif self._is_unlikely(member, plain, reading):
@@ -101,12 +103,14 @@ class UnionConverter(Converter):
     def _is_unlikely(self, member: Converter, plain: Any, reading: Reading) -> bool:
         """Return whether `plain` probably belongs to another member, so that `member` should be tried last."""
         if isinstance(member, DictSubclassConverter | SubclassConverter):
-            # A job's header would have named the class. An event with the fields of a record is that record.
+            # The member is a container's subclass, such as `Counter`. A job would have named that class in a header,
+            # so it is likely only for an event. Even then, a record or a plain `dict` in the union takes precedence.
             has_rival = bool(self._records) or any(other.cls is dict for other in self.arguments)
             return not reading.is_event or has_rival or not member.has_shape(plain)
 
+        # Python does not send a duration as a string. Only a person who writes a task's arguments in JSON does.
         is_written_for_task = reading.is_json and not reading.is_event
-        if member.cls is timedelta and type(plain) is str and not is_written_for_task:  # Python sends it as a number.
+        if member.cls is timedelta and type(plain) is str and not is_written_for_task:
             return True
 
         # For a list, tuple or set, prefer a member of exactly that type.
@@ -123,15 +127,16 @@ class UnionConverter(Converter):
         A tag is a field that is annotated with `Literal`. Raises InvalidArgument if several classes fit equally well.
         If none fits, the other members of the union are tried.
         """
-        fitting = []
-        tagged = []
-        reasons = []
+        fitting = []  # the records that have a field for each key of the event
+        tagged = []  # the records that lack some keys, but whose tag matches
+        reasons = []  # why the other classes do not fit
         for member in self._records:
             try:
                 record = member.rebuild(plain, label, reading)
             except InvalidArgument as error:
                 reasons.append(f"as {format_annotation(member.annotation)}, {error}")
                 continue
+            # Find the keys of the event that the class has used as fields.
             is_model = isinstance(member, ModelConverter)
             known_names = record.model_fields_set if is_model else fields_of(record).keys() & plain.keys()
             if len(known_names) >= len(plain):
