@@ -32,6 +32,7 @@ from ...common.units import age_text, datetime_of, duration_text, moment_text, s
 
 if TYPE_CHECKING:
     from rich.progress import Progress
+    from rich.text import Text
 
 T = TypeVar("T")
 Row = Mapping[str, Any]
@@ -304,38 +305,55 @@ def _print_table(items: Iterable[Row], columns: Sequence[str], title: str, spare
 
     console = Console()
     table = Table(title=title or None, title_justify="left", box=None, padding=(0, 2, 0, 0), pad_edge=False)
-
-    # Format the cells, column by column.
-    cells: dict[str, list[Text]] = {column: [] for column in columns}
-    for item in items:
-        for column, texts in cells.items():
-            value = _format_with_unit(column, item.get(column))
-            texts.append(Text(f"{value:.6g}" if isinstance(value, float) else visible(format_cell(value))))
-            if column != "text":  # That column holds explanations. Other columns are wide enough for an address.
-                texts[-1].truncate(max(CELL_MAX, console.width // 2), overflow="ellipsis")
-
-    # Measure the columns. Only the columns that remain in `widths` are shown.
-    widths = {
-        name: max([len(_format_title(name, columns)), *(text.cell_len for text in texts)])
-        for name, texts in cells.items()
-    }
-    if spare is not None:
-        # Drop columns while the table is too wide: first the empty ones, whose cells are all "-", and then the spare
-        # ones. A wide column counts as WRAPPED_MIN, because it can be wrapped, and columns are 2 characters apart.
-        droppable = (*(name for name, texts in cells.items() if {text.plain for text in texts} == {"-"}), *spare)
-        for name in droppable:
-            if sum(min(width, WRAPPED_MIN) + 2 for width in widths.values()) - 2 > console.width:
-                widths.pop(name, None)
+    cells = _format_columns(items, columns, console.width)
+    widths = _fit_columns(cells, spare, console.width)
 
     for name in widths:  # The first column stays on one line, because people copy ids from it.
         table.add_column(_format_title(name, columns), no_wrap=spare is None or name == columns[0], overflow="fold")
     for row in zip(*(cells[name] for name in widths), strict=True):
         table.add_row(*row)
 
-    # Without `spare`, a wide table keeps its width, and the terminal wraps its lines: no column is hidden.
+    # Without `spare`, a wide table keeps its width, and the terminal wraps its lines: no column is hidden. Each column
+    # has 2 characters of padding.
     width = sum(widths.values()) + 2 * len(widths) if spare is None else 0
     options = console.options.update(width=max(console.width, width))
     for segments in console.render_lines(table, options, pad=False):
         line = Text.assemble(*((segment.text, segment.style or "") for segment in segments))
         line.rstrip()  # A terminal would wrap trailing spaces into an empty line.
         console.print(line, soft_wrap=True)
+
+
+def _format_columns(items: Iterable[Row], columns: Sequence[str], terminal_width: int) -> dict[str, list[Text]]:
+    """Return the cells of each column as text with readable units, truncating the long ones."""
+    from rich.text import Text
+
+    cells: dict[str, list[Text]] = {column: [] for column in columns}
+    for item in items:
+        for column, texts in cells.items():
+            value = _format_with_unit(column, item.get(column))
+            text = Text(f"{value:.6g}" if isinstance(value, float) else visible(format_cell(value)))
+            if column != "text":  # That column holds explanations. Other columns are wide enough for an address.
+                text.truncate(max(CELL_MAX, terminal_width // 2), overflow="ellipsis")
+            texts.append(text)
+    return cells
+
+
+def _fit_columns(cells: Mapping[str, list[Text]], spare: Sequence[str] | None, terminal_width: int) -> dict[str, int]:
+    """Return the width of each column that is to be shown.
+
+    Unless `spare` is None, drop first the empty columns and then those in `spare` while the table is too wide.
+    """
+    widths = {
+        name: max([len(_format_title(name, cells)), *(text.cell_len for text in texts)])
+        for name, texts in cells.items()
+    }
+    if spare is None:
+        return widths
+
+    empty_columns = [name for name, texts in cells.items() if {text.plain for text in texts} == {"-"}]
+    for name in (*empty_columns, *spare):
+        # A wide column can be wrapped to WRAPPED_MIN, and neighbouring columns are 2 characters apart.
+        table_width = sum(min(width, WRAPPED_MIN) for width in widths.values()) + 2 * (len(widths) - 1)
+        if table_width > terminal_width:
+            widths.pop(name, None)
+    return widths

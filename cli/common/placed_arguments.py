@@ -7,7 +7,8 @@ unknown options get a hint that says what to type.
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
+from itertools import islice
 from typing import Final
 
 import click
@@ -33,25 +34,48 @@ def move_options_to_positions(command: click.Command, ctx: click.Context, argv: 
 
     Raise UsageError if such an option is repeated although its argument takes only one value.
     """
-    arguments = [param.name or "" for param in command.params if isinstance(param, click.Argument)]
     options = {name: param for param in command.params if isinstance(param, click.Option) for name in param.opts}
-    # Find the option names that stand for each argument. A job id can be given in two parts, as --queue and --id. A
-    # real option of the command always keeps its meaning.
+    position_by_flag = _map_flags_to_positions(command, ctx, options)
+    moved, other_words = _extract_flags(argv, position_by_flag, options)
+    # A command that ignores unknown options may take `--queue` as a literal argument.
+    if ctx.ignore_unknown_options or not moved:
+        return [*argv]
+
+    # Refuse repeats. Otherwise `push --queue a --queue b` would send the message "b".
+    if all(param.nargs == 1 for param in command.params):
+        for flag, position in position_by_flag.items():
+            repeated = [value for moved_position, value in moved if moved_position == position]
+            if len(repeated) > 1 and not ctx.resilient_parsing:
+                raise click.UsageError(f"{flag[2:].upper()} takes one value, but got {shlex.join(repeated)}", ctx)
+
+    values = [value for _, value in sorted(moved)]
+    has_first_argument = any(position == 0 for position, _ in moved)
+    return [*values, *other_words] if has_first_argument else [*other_words, *values]
+
+
+def _map_flags_to_positions(command: click.Command, ctx: click.Context, real_options: Container[str]) -> dict[str, int]:
+    """Return the flags that may stand for the command's arguments, such as --queue, with each argument's position."""
+    arguments = [param.name or "" for param in command.params if isinstance(param, click.Argument)]
+    # A job id can be given in two parts, as --queue and --id.
     names_by_position = (
         [("queue",), ("id",)]
         if arguments in (["id"], ["ids"])
         else [_list_option_names(ctx, name) for name in arguments]
     )
-    position_by_flag = {
+    return {
         f"--{name}": position
         for position, names in enumerate(names_by_position)
         for name in names
-        if f"--{name}" not in options
+        if f"--{name}" not in real_options
     }
 
-    # Separate those options, as (position, value) pairs, from all other words.
+
+def _extract_flags(
+    argv: Sequence[str], position_by_flag: Mapping[str, int], real_options: Mapping[str, click.Option]
+) -> tuple[list[tuple[int, str]], list[str]]:
+    """Return a (position, value) pair for each flag of `position_by_flag` in `argv`, and all other words."""
     moved: list[tuple[int, str]] = []
-    other_words = list[str]()
+    other_words: list[str] = []
     unread = iter(argv)
     for word in unread:
         name, equals, value = word.partition("=")
@@ -60,25 +84,12 @@ def move_options_to_positions(command: click.Command, ctx: click.Context, argv: 
             moved.append((position_by_flag[name], value))
             continue
         other_words.append(word)
-        if word == "--":
+        if word == "--":  # No options follow.
             break
-        if word in options and not options[word].is_flag:
+        if word in real_options and not real_options[word].is_flag:
             # Keep the option's value, if any, without looking at it, because it may itself look like an option.
-            other_words += [value for value in [next(unread, None)] if value is not None]
-    other_words += unread
-    values = [value for _, value in sorted(moved)]
-
-    # A command that ignores unknown options may take `--queue` as a literal argument.
-    if ctx.ignore_unknown_options or not moved:
-        return [*argv]
-    # Refuse repeats. Otherwise `push --queue a --queue b` would send the message "b".
-    if all(param.nargs == 1 for param in command.params):
-        for flag, position in position_by_flag.items():
-            repeated = [value for moved_position, value in moved if moved_position == position]
-            if len(repeated) > 1 and not ctx.resilient_parsing:
-                raise click.UsageError(f"{flag[2:].upper()} takes one value, but got {shlex.join(repeated)}", ctx)
-    # Put the values in front if they include the first argument, and otherwise at the end.
-    return [*values, *other_words] if min(moved)[0] == 0 else [*other_words, *values]
+            other_words += islice(unread, 1)
+    return moved, [*other_words, *unread]
 
 
 def _list_option_names(ctx: click.Context, argument: str) -> Iterator[str]:

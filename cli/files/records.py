@@ -284,44 +284,41 @@ class Importer:
                 args["array"] = self._send_once("job_keep", args, id=f"{id}/{number}/{start}")["array"]
 
     def _check_valid(self, records: list[Record]) -> None:
-        """Raise InvalidArgument if the broker would refuse a name, an option, a role or a user."""
-        # Collect the names that the records may refer to: those on the broker, and those that the file creates.
+        """Raise InvalidArgument if the broker would refuse a name, an option, a role or a user.
+
+        Also warn of the users that are in the file, but will not be on the broker.
+        """
         client = self._client
         # A broker without users gives the client no kind of identity.
-        has_users = self._imports_users or self._client.whoami().kind is not None
+        has_users = self._imports_users or client.whoami().kind is not None
         users = {user.name for user in client.users.list()} if has_users else set()
+        # The records may refer to the roles and tables on the broker, and to those that the file creates.
         roles = {role.name for role in client.users.roles()} if has_users else set()
-        roles |= {entry["name"] for entry in records if entry["create"] == ROLE}
-        tables = {entry.name for entry in client.list_tables()} | {
-            entry["name"] for entry in records if entry["create"] == TABLE
-        }
-        # Count the uses of each (namespace, name). Queues, topics and tables share a namespace, whose key is True. For
-        # any other kind, the key is the kind itself.
-        name_counts = Counter((entry["create"] in KINDS or entry["create"], entry["name"]) for entry in records)
+        roles |= _list_created_names(records, ROLE)
+        tables = {table.name for table in client.list_tables()} | _list_created_names(records, TABLE)
+        name_counts = Counter(map(_qualify_name, records))
 
         for record in records:
-            kind = record["create"]
-            name = record["name"]
             try:
-                if not Name().fits(name) or (kind in KINDS and name.startswith("penstock.")):
-                    raise InvalidArgument("the name is invalid or reserved", f"give {Name.words}")
-                if name_counts[kind in KINDS or kind, name] > 1:
-                    raise InvalidArgument("the file has this name twice", "repeat the export")
-                if kind == ROLE and self._imports_users:
-                    OPERATIONS["role_set"].check({"name": name, "grants": (*record["grants"],)})
-                elif kind == USER and self._imports_users and (unknown := {*record["roles"]} - roles):
-                    raise InvalidArgument(f"there is no role {min(unknown)}", "create it with `penstock role set`")
-                elif kind not in (ROLE, USER, SCHEDULE):
-                    _check_options(kind, record["options"], tables, has_users)
+                _check_name(record, is_repeated=name_counts[_qualify_name(record)] > 1)
+                self._check_settings(record, roles, tables, has_users)
             except InvalidArgument as error:
-                raise InvalidArgument(f"{kind} {name}: {error.message}; nothing was imported", error.hint) from error
+                subject = f"{record['create']} {record['name']}"
+                raise InvalidArgument(f"{subject}: {error.message}; nothing was imported", error.hint) from error
 
-        # Warn of the users that are in the file, but will not be on the broker.
-        if not self._imports_users and (
-            missing_users := {entry["name"] for entry in records if entry["create"] == USER} - users
-        ):
+        if not self._imports_users and (missing_users := _list_created_names(records, USER) - users):
             self._warn(f"without --users, the jobs and watches of {', '.join(sorted(missing_users))} belong to nobody")
             self._warn("their `once` keys are not imported, so a repeated request submits its jobs again")
+
+    def _check_settings(self, record: Record, roles: set[str], tables: set[str], has_users: bool) -> None:
+        """Raise InvalidArgument for a role's invalid grants, a user's unknown roles, or another object's options."""
+        kind = record["create"]
+        if kind == ROLE and self._imports_users:
+            OPERATIONS["role_set"].check({"name": record["name"], "grants": (*record["grants"],)})
+        elif kind == USER and self._imports_users and (unknown := {*record["roles"]} - roles):
+            raise InvalidArgument(f"there is no role {min(unknown)}", "create it with `penstock role set`")
+        elif kind not in (ROLE, USER, SCHEDULE):
+            _check_options(kind, record["options"], tables, has_users)
 
     def _check_names_free(self, records_by_id: dict[str, Record]) -> None:
         """Raise AlreadyExists if a name in `records_by_id` is taken by an object that this import did not create."""
@@ -439,6 +436,26 @@ class Importer:
         if record["paused"]:
             self._send_once("schedule_pause", {"name": name})
         self._counts["schedules"] += 1
+
+
+def _list_created_names(records: list[Record], kind: str) -> set[str]:
+    """Return the names of the objects of one kind that these records create."""
+    return {record["name"] for record in records if record["create"] == kind}
+
+
+def _qualify_name(record: Record) -> tuple[str, str]:
+    """Return the namespace and the name of a new object. Topics and tables share the namespace of queues."""
+    kind = record["create"]
+    return (QUEUE if kind in KINDS else kind), record["name"]
+
+
+def _check_name(record: Record, is_repeated: bool) -> None:
+    """Raise InvalidArgument if the name of a new object is invalid, reserved, or repeated in the file."""
+    name = record["name"]
+    if not Name().fits(name) or (record["create"] in KINDS and name.startswith("penstock.")):
+        raise InvalidArgument("the name is invalid or reserved", f"give {Name.words}")
+    if is_repeated:
+        raise InvalidArgument("the file has this name twice", "repeat the export")
 
 
 def _check_options(kind: str, raw_options: Record, tables: Collection[str], has_users: bool) -> None:

@@ -181,16 +181,7 @@ class Cells:
         numeric_columns = [
             column for column, kind in self._kinds.items() if kind in ("int", "float", "decimal", NUMBER, ANY)
         ]
-        cells_with_mark = (
-            cell
-            for column_index in numeric_columns
-            for trait, cell in self._first_cell_by_trait[column_index].items()
-            if trait.startswith("mark")
-        )
-        self.mark = mark or table.find_decimal_mark(
-            cells_with_mark,
-            "name the decimal separator: --decimal , or --decimal ., or keep a column as typed with --type COLUMN=str",
-        )
+        self.mark = mark or self._infer_mark(numeric_columns)
 
         # Labels and words stay as they were typed if converting them would change their digits.
         self._verbatim_columns = {
@@ -198,34 +189,54 @@ class Cells:
             for column_index in numeric_columns
             if declared_kinds[column_index] in (LABEL, WORD) and self._find_cell_with(column_index, "inexact")
         }
-
-        # Settle the kinds that depend on the decimal separator.
         for column in numeric_columns:
-            if declared_kinds[column] == LABEL and column in self._verbatim_columns:
-                self._kinds[column] = "str"
-            elif self._kinds[column] == NUMBER and declared_kinds[column] is None:
-                self._kinds[column] = (
-                    REAL
-                    if self._find_cell_with(column, "fraction") or self._find_cell_with(column, "not finite")
-                    else "int"
-                )
-                self._note_doubtful_numbers(column)
+            self._settle_numeric_kind(column, declared_kinds[column])
+        self._note_rewritten_numbers(numeric_columns, declared_kinds, mark)
 
-        # Tell the user about numbers that are rewritten, such as "1.234,5". Leave out those that have the separator
-        # that the user gave, and percentages in a command, which stay as they are. Each entry is (line, column, text).
-        changed = [
+    def _infer_mark(self, numeric_columns: Sequence[int]) -> str:
+        """Return the decimal separator that the numbers in these columns suggest. Raises InvalidArgument."""
+        cells_with_mark = (
             cell
-            for column_index in numeric_columns
-            if self._kinds[column_index] != "str" and (cell := self._find_cell_with(column_index, "changed"))
-        ]
-        if changed := [entry for entry in changed if not (mark and entry[2].count(mark) == 1) and not (
-            declared_kinds[entry[1]] == WORD and entry[2].endswith("%")
-        )]:  # fmt: skip
-            readings = (
-                f"{shown(text)} as {normalize_number(text, self.mark)} in {table.header.cells[column_index]!r}"
-                for _, column_index, text in changed
-            )
-            self.notes.append(f"reading {', '.join(readings)}; {self._format_keep_text_hint(changed[0][1])}")
+            for column in numeric_columns
+            for trait, cell in self._first_cell_by_trait[column].items()
+            if trait.startswith("mark")
+        )
+        return self._table.find_decimal_mark(
+            cells_with_mark,
+            "name the decimal separator: --decimal , or --decimal ., or keep a column as typed with --type COLUMN=str",
+        )
+
+    def _settle_numeric_kind(self, column: int, declared_kind: str | None) -> None:
+        """Choose the final kind of a column of numbers, now that the decimal separator is known."""
+        if declared_kind == LABEL and column in self._verbatim_columns:
+            self._kinds[column] = "str"
+        elif self._kinds[column] == NUMBER and declared_kind is None:
+            has_floats = self._find_cell_with(column, "fraction") or self._find_cell_with(column, "not finite")
+            self._kinds[column] = REAL if has_floats else "int"
+            self._note_doubtful_numbers(column)
+
+    def _note_rewritten_numbers(
+        self, numeric_columns: Sequence[int], declared_kinds: Mapping[int, str | None], given_mark: str | None
+    ) -> None:
+        """Add a note that shows, for each column, how the first number in another notation, such as 1.234,5, is read.
+
+        A number with the decimal separator that the user has given needs no note. Neither does a percentage in a
+        command, which stays as it is.
+        """
+        readings: dict[int, str] = {}
+        for column in numeric_columns:
+            if self._kinds[column] == "str" or not (cell := self._find_cell_with(column, "changed")):
+                continue
+            _, _, text = cell
+            has_given_mark = given_mark and text.count(given_mark) == 1
+            is_kept_percentage = declared_kinds[column] == WORD and text.endswith("%")
+            if not has_given_mark and not is_kept_percentage:
+                name = self._table.header.cells[column]
+                readings[column] = f"{shown(text)} as {normalize_number(text, self.mark)} in {name!r}"
+
+        if readings:
+            first_column = next(iter(readings))
+            self.notes.append(f"reading {', '.join(readings.values())}; {self._format_keep_text_hint(first_column)}")
 
     def _collect_traits(self, columns: Sequence[int]) -> None:
         """Read all lines, and record the first cell with each trait for each of `columns`."""
@@ -278,29 +289,28 @@ class Cells:
         if "untyped" not in first_cells or "code" in first_cells:
             return "str"
 
-        # `conflict` becomes a pair of cells that do not fit together: a word and a number, or a missing value and a
-        # boolean. Labels may mix words and numbers, and so may a command's words unless a number has a comma. In the
-        # message, a cell's [0] is its line number and its [2] is its text.
-        conflict = (
-            word_cell
-            and number_cell
-            and (role is None or (role == WORD and "comma" in first_cells))
-            and (word_cell, number_cell)
-        )
+        # Without a declared kind, booleans do not fit together with a word for a missing value, such as "n/a" or "nan".
         if role is None and flag_cell and (gap_cell := first_cells.get("gap") or first_cells.get("not finite")):
-            conflict = gap_cell, flag_cell
-        if conflict:
-            raise InvalidArgument(
-                f"{self._table.describe_position(conflict[0][0], column)} has {shown(conflict[0][2])}, "
-                f"but line {conflict[1][0]} has {shown(conflict[1][2])}",
-                "correct the cell or empty it, pass the column as strings with "
-                f"--type {_quote_word(self._table.header.cells[column] + '=str')}, or name the header with "
-                "--header-line",
-            )
+            raise self._make_conflict_error(gap_cell, flag_cell)
+        # Labels may mix words and numbers, and so may the words of a command unless a number has a comma.
+        may_mix = role == LABEL or (role == WORD and "comma" not in first_cells)
+        if word_cell and number_cell and not may_mix:
+            raise self._make_conflict_error(word_cell, number_cell)
 
         if role is None and flag_cell:
             self._add_note(flag_cell, "which is passed as a string, because the column has other words too")
         return "str" if word_cell else NUMBER
+
+    def _make_conflict_error(self, cell: Cell, other_cell: Cell) -> InvalidArgument:
+        """Return the error for two cells of one column that do not fit together."""
+        line, column, text = cell
+        other_line, _, other_text = other_cell
+        return InvalidArgument(
+            f"{self._table.describe_position(line, column)} has {shown(text)}, "
+            f"but line {other_line} has {shown(other_text)}",
+            "correct the cell or empty it, pass the column as strings with "
+            f"--type {_quote_word(self._table.header.cells[column] + '=str')}, or name the header with --header-line",
+        )
 
     def read_value(self, line: int, column: int, text: str) -> Any:
         """Return the value of a cell, or MISSING if it is empty. NA is MISSING too, unless the kind is "str" or ANY.

@@ -41,7 +41,7 @@ from .submit import submit
 from .table import save_csv, save_parquet, select_jobs
 
 if TYPE_CHECKING:
-    from ...client import JobArray
+    from ...client import Client, JobArray
 
 latest_option = click.option("--latest", is_flag=True, help="For a job that was retried, use its latest retry instead.")
 
@@ -138,17 +138,19 @@ def wait(options: Options, ids: tuple[str, ...], latest: bool) -> int:
             output.print_rows([row], OUTCOME_COLUMNS, options.json)
             warn_of_mixed_code(array, options)
             if not has_succeeded:
-                # If jobs were cancelled, say which earlier failure cancelled the first of them, except with --json.
-                # Each range is (first offset, number of jobs, status), and `[:1]` keeps only the first cancelled one.
-                cancelled_ranges = (
-                    ()
-                    if options.json
-                    else [status_range for status_range in array.ranges() if status_range[2] == "cancelled"][:1]
-                )
-                for first, *_ in cancelled_ranges:
-                    print_first_error(next(outcomes_of(client.job_array(f"{array.queue}/{first}"))), reported_ids)
+                if not options.json:
+                    _explain_first_cancellation(client, array, reported_ids)
                 report_retries(array, options)
     return result_code
+
+
+def _explain_first_cancellation(client: Client, array: JobArray, reported_ids: set[str]) -> None:
+    """Print the earlier failure, if any, that has cancelled the first cancelled job of an array."""
+    for first_offset, _count, status in array.ranges():
+        if status == "cancelled":
+            outcome = next(outcomes_of(client.job_array(f"{array.queue}/{first_offset}")))
+            print_first_error(outcome, reported_ids)
+            return
 
 
 job.add_command(drain)

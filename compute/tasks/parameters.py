@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from inspect import Parameter
 from keyword import iskeyword
-from types import MethodType
+from types import FunctionType, MethodType
 from typing import Any, Final
 
 from .wrapper_code import WrapperCode, body_of, inner_of
@@ -133,12 +133,8 @@ class Parameters:
         body = body_of(function)  # The Python function that runs first, or None if it is compiled.
         if inner is None:  # This is the innermost function.
             parameters = [*signature_of(function).parameters.values()]
-            if body is not None and (body.__closure__ or body is not function) and _find_starred_names(parameters)[0]:
-                # It may be a wrapper without `functools.wraps`.
-                # For a callable object, `body` is its `__call__`, whose first variable (`self`) refers to the object.
-                attributes = {} if body is function else {body.__code__.co_varnames[0]: function}
-                code = WrapperCode(body, *_find_starred_names(parameters), None, attributes)
-                self._wrappers += [code] if code.forwards else []
+            if body is not None:
+                self._record_undeclared_wrapper(function, body, parameters)
             return parameters
 
         try:
@@ -150,34 +146,29 @@ class Parameters:
         if type(function) is MethodType or isinstance(function, partial):
             if not self.is_wrapped:
                 return [*signature_of(function).parameters.values()]
-            if not isinstance(function, partial):
-                return _without_first(parameters, 1)
-            parameters = _without_first(parameters, len(function.args))
-            # As in `inspect.signature`, a bound keyword becomes optional, and all parameters from it on are
-            # keyword-only.
-            first_keyword = next(
-                (index for index, parameter in enumerate(parameters) if parameter.name in function.keywords),
-                len(parameters),
-            )
-            parameters = [
-                _make_optional(parameter) if parameter.name in function.keywords else parameter
-                for parameter in parameters
-            ]
-            return parameters[:first_keyword] + [
-                _make_keyword_only(parameter)
-                for parameter in parameters[first_keyword:]
-                if parameter.kind is not parameter.VAR_POSITIONAL
-            ]
+            if isinstance(function, partial):
+                return _bind_keywords(_without_first(parameters, len(function.args)), function.keywords)
+            return _without_first(parameters, 1)
 
         # This is a decorator's wrapper. If it declares a signature of its own, that signature wins.
         self.is_wrapped = True
         parameters = parameters if body is None else self._read_through_wrapper(function, body, inner, parameters)
         declared = signature_of(function) if hasattr(function, "__signature__") else inherited
-        return (
-            parameters
-            if _summarize_signature(declared) == _summarize_signature(inherited)
-            else [*declared.parameters.values()]
-        )
+        if _summarize_signature(declared) == _summarize_signature(inherited):
+            return parameters
+        return [*declared.parameters.values()]
+
+    def _record_undeclared_wrapper(self, function: Any, body: FunctionType, parameters: list[Parameter]) -> None:
+        """Add a callable to `_wrappers` if it passes on its `*args` like a wrapper that lacks `functools.wraps`."""
+        args, kwargs = _find_starred_names(parameters)
+        is_object = body is not function
+        # A wrapper keeps the wrapped function in its closure, or in an attribute if it is an object.
+        if args and (body.__closure__ or is_object):
+            # An object's `body` is its `__call__`, whose first variable is `self`.
+            attributes = {body.__code__.co_varnames[0]: function} if is_object else {}
+            code = WrapperCode(body, args, kwargs, inner=None, attributes=attributes)
+            if code.forwards:
+                self._wrappers.append(code)
 
     def _read_through_wrapper(
         self, wrapper: Any, body: Any, inner: Any, parameters: list[Parameter]
@@ -188,10 +179,7 @@ class Parameters:
         method also appends the analysis of `body` to `_wrappers`, and adds the arguments that it may convert to
         `converted`.
         """
-        # A copy has none of the attributes with which a wrapper imitates the signature of another function.
-        bare_copy = type(body)(body.__code__, {}, None, body.__defaults__, body.__closure__)
-        bare_copy.__kwdefaults__ = body.__kwdefaults__
-        wrapper_parameters = [*signature_of(bare_copy).parameters.values()]
+        wrapper_parameters = _read_own_parameters(body)
 
         # Find the variables that hold the call's `args` and `kwargs`, and the values that the wrapper's code can refer
         # to.
@@ -208,21 +196,8 @@ class Parameters:
             kwargs = wrapper_parameters[3].name
             wrapper_parameters = []
 
-        # Analyze the wrapper's code, and correct the result for known libraries.
         code = WrapperCode(body, args, kwargs, inner, attributes)
-        if body.__globals__.get("__name__") in ("unittest.mock", "mock.mock"):  # `patch` appends its mocks to `args`.
-            patches = getattr(wrapper, "patchings", ())
-            code.needs_positions = any(
-                patch.new is body.__globals__["DEFAULT"] and not patch.attribute_name for patch in patches
-            )
-        if library_of(body) == "decorator" and not inspect.getclosurevars(body).nonlocals.get("kwsyntax"):
-            self._wrappers = []  # This library gives every call the same form.
-            code.needs_positions = code.needs_names = code.sees_form = False
-        if args is None:  # The wrappers further in get the same call, however this wrapper gets its arguments.
-            self._wrappers = []
-            code.needs_positions = False
-            code.needs_names = True
-        self._wrappers.append(code)
+        self._record_wrapper(code, wrapper, body, has_args=args is not None)
 
         # `declared` has the parameters that the wrapper names itself. It may convert those that it does not pass on.
         annotations = {parameter.name: parameter.annotation for parameter in parameters}
@@ -235,38 +210,110 @@ class Parameters:
             self.converted.update(annotations)
         elif code.passed is not None:
             self.converted |= declared.keys() - code.passed
+        return _merge_parameters(parameters, declared, code, args, kwargs)
 
-        # Keep the inner parameters that the wrapper passes on or declares. Those that it may supply become optional.
-        positional = [parameter for parameter in declared.values() if parameter.kind in _BY_POSITION]
-        passed_names = (
-            {parameter.name for parameter in _without_first(parameters, code.leading)} if args or kwargs else set()
-        )
-        # The wrapper also accepts the keys that it takes from `kwargs` for itself.
-        extra_names = sorted(
-            {*filter(None, code.consumed), *(code.keys & annotations.keys())} - passed_names - declared.keys()
-        )
-        parameters = [
-            _make_optional(p) if p.name in code.supplied or (code.adds_unknown and p.default is p.empty) else p
-            for p in parameters
-            if p.name in passed_names or p.name in declared
-        ]
+    def _record_wrapper(self, code: WrapperCode, wrapper: Any, body: FunctionType, has_args: bool) -> None:
+        """Add the analysis `code` of a wrapper to `_wrappers`, corrected for known libraries and a missing `*args`."""
+        if body.__globals__.get("__name__") in ("unittest.mock", "mock.mock"):
+            # `patch` appends a mock to `args` for each patch that was given no replacement, except in `patch.multiple`.
+            patches = getattr(wrapper, "patchings", ())
+            code.needs_positions = any(
+                patch.new is body.__globals__["DEFAULT"] and not patch.attribute_name for patch in patches
+            )
+        if library_of(body) == "decorator" and not inspect.getclosurevars(body).nonlocals.get("kwsyntax"):
+            # Without its option `kwsyntax`, this library gives every call the same form, so no wrapper needs anything.
+            self._wrappers = []
+            code.needs_positions = code.needs_names = code.sees_form = False
+        if not has_args:  # The wrappers further in get the same call, however this wrapper gets its arguments.
+            self._wrappers = []
+            code.needs_positions = False
+            code.needs_names = True
+        self._wrappers.append(code)
 
-        if kwargs and not args and all(p.name in annotations or p.default is not p.empty for p in positional):
-            declared = {name: _make_keyword_only(parameter) for name, parameter in declared.items()}
-        # A job may give an argument by position even if the wrapper accepts it only by name.
-        keywords = {name for name, parameter in declared.items() if parameter.kind is parameter.KEYWORD_ONLY}
-        code.keys |= keywords
-        parameters = [declared.pop(p.name).replace(kind=p.kind) if p.name in keywords else p for p in parameters]
 
-        # Put the wrapper's own parameters first and the extra names last. A computed key requires `**kwargs`.
-        parameters = [*declared.values(), *(parameter for parameter in parameters if parameter.name not in declared)]
-        parameters += [
-            Parameter(name, Parameter.KEYWORD_ONLY, default=_SUPPLIED) for name in extra_names if _is_name(name)
-        ]
-        if not all(map(_is_name, code.consumed)) and not _find_starred_names(parameters)[1]:
-            parameters.append(Parameter(kwargs or "kwargs", Parameter.VAR_KEYWORD))
-        # Sort the parameters by kind, but keep the order of all positional ones.
-        return sorted(parameters, key=lambda parameter: max(parameter.kind, Parameter.POSITIONAL_OR_KEYWORD))
+def _read_own_parameters(body: FunctionType) -> list[Parameter]:
+    """Return the parameters in a function's own definition, even if it imitates the signature of another function."""
+    # A copy has none of the attributes, such as `__wrapped__`, that `inspect.signature` would follow.
+    bare_copy = type(body)(body.__code__, {}, None, body.__defaults__, body.__closure__)
+    bare_copy.__kwdefaults__ = body.__kwdefaults__
+    return [*signature_of(bare_copy).parameters.values()]
+
+
+def _bind_keywords(parameters: list[Parameter], keywords: Mapping[str, Any]) -> list[Parameter]:
+    """Return the parameters as they are after a `partial` has bound `keywords`.
+
+    As in `inspect.signature`, a bound parameter becomes optional. All parameters from the first bound one on become
+    keyword-only, and `*args` is dropped if it is among them.
+    """
+    first_bound = next(
+        (index for index, parameter in enumerate(parameters) if parameter.name in keywords), len(parameters)
+    )
+    parameters = [_make_optional(parameter) if parameter.name in keywords else parameter for parameter in parameters]
+    return parameters[:first_bound] + [
+        _make_keyword_only(parameter)
+        for parameter in parameters[first_bound:]
+        if parameter.kind is not parameter.VAR_POSITIONAL
+    ]
+
+
+def _merge_parameters(
+    inner: list[Parameter], declared: dict[str, Parameter], code: WrapperCode, args: str | None, kwargs: str | None
+) -> list[Parameter]:
+    """Return the parameters that a wrapper's caller sees, given the `inner` parameters of the wrapped function.
+
+    `declared` has the parameters that the wrapper names itself, and `args` and `kwargs` are the names of its starred
+    ones. The wrapper's keyword-only parameters are added to `code.keys`, since it needs them by name.
+    """
+    inner_names = {p.name for p in inner}
+    # A starred parameter passes on all inner parameters, except those that the wrapper fills in before `*args`.
+    passed_names = {p.name for p in _without_first(inner, code.leading)} if args or kwargs else set()
+    # The wrapper also accepts the keys that it takes from `kwargs` for itself.
+    used_keys = {*filter(None, code.consumed), *(code.keys & inner_names)}
+    extra_names = sorted(used_keys - passed_names - declared.keys())
+
+    # Keep the inner parameters that the wrapper passes on or declares. Those that it may supply become optional.
+    kept = [
+        _make_optional(p) if p.name in code.supplied or (code.adds_unknown and p.default is p.empty) else p
+        for p in inner
+        if p.name in passed_names or p.name in declared
+    ]
+
+    # A wrapper with `**kwargs` alone gets all arguments by name, unless it has a required positional one of its own.
+    positional = [p for p in declared.values() if p.kind in _BY_POSITION]
+    if kwargs and not args and all(p.name in inner_names or p.default is not p.empty for p in positional):
+        declared = {name: _make_keyword_only(p) for name, p in declared.items()}
+    keywords = {name for name, p in declared.items() if p.kind is p.KEYWORD_ONLY}
+    code.keys |= keywords
+    return _append_extra_keywords(_order_parameters(kept, declared, keywords), extra_names, code, kwargs)
+
+
+def _order_parameters(inner: list[Parameter], declared: dict[str, Parameter], keywords: set[str]) -> list[Parameter]:
+    """Return the parameters that a wrapper has `declared`, followed by the other `inner` parameters.
+
+    A parameter in `keywords` keeps its inner place and kind instead, because a job may give an argument by position
+    even if the wrapper accepts it only by name.
+    """
+    kept_in_place = keywords & {p.name for p in inner}
+    ordered = [p for name, p in declared.items() if name not in kept_in_place]
+    for parameter in inner:
+        if parameter.name in kept_in_place:
+            ordered.append(declared[parameter.name].replace(kind=parameter.kind))
+        elif parameter.name not in declared:
+            ordered.append(parameter)
+    return ordered
+
+
+def _append_extra_keywords(
+    parameters: list[Parameter], names: list[str], code: WrapperCode, kwargs: str | None
+) -> list[Parameter]:
+    """Return the parameters in a valid order, with an optional keyword-only one added for each of `names`."""
+    extras = [Parameter(name, Parameter.KEYWORD_ONLY, default=_SUPPLIED) for name in names if _is_name(name)]
+    # If the wrapper removes a key that is computed or is no valid name, only `**kwargs` can stand for that key.
+    _, existing_kwargs = _find_starred_names(parameters)
+    if not all(map(_is_name, code.consumed)) and not existing_kwargs:
+        extras.append(Parameter(kwargs or "kwargs", Parameter.VAR_KEYWORD))
+    # Sort the parameters by kind, but keep the order of all positional ones.
+    return sorted(parameters + extras, key=lambda parameter: max(parameter.kind, Parameter.POSITIONAL_OR_KEYWORD))
 
 
 def signature_of(function: Callable[..., Any], follow_wrapped: bool = True) -> inspect.Signature:
