@@ -39,8 +39,7 @@ def decide(records: AllocatorRecords, seen: Observation) -> Decision:
     """Decide which allocations to submit and cancel for one allocator.
 
     If Slurm or PBS could not list its jobs, nothing is submitted, because it is unknown what is running. A live
-    allocation with a `reason` is being cancelled. A lasting allocation keeps running without work, to satisfy
-    `min_nodes`.
+    allocation with a `reason` is being cancelled.
     """
     _, allocator, learned, previous = records
     allocations = [
@@ -54,50 +53,70 @@ def decide(records: AllocatorRecords, seen: Observation) -> Decision:
         _mark_cancelled(allocation) if _is_outdated(allocation, allocator) else allocation for allocation in allocations
     ]
 
-    # Cancel pending allocations once they have not been needed for SPARE_MS. `spare_ms` is when that began.
-    # `missing_count` is the number of nodes that are still needed. It is negative if there are too many.
-    missing_count = missing_nodes(allocator, learned, allocations, seen)
-    has_spare = missing_count < 0 and any(
-        allocation.state == WAITING and not allocation.reason for allocation in allocations
-    )
-    learned = replace(learned, spare_ms=(learned.spare_ms or seen.now_ms) if has_spare else 0)
-    if has_spare and seen.now_ms - learned.spare_ms >= SPARE_MS:
-        allocations = _cancel_spare(allocations, -missing_count)
+    missing_count = missing_nodes(allocator, learned, allocations, seen)  # This is negative if there are too many.
+    learned, allocations = _cancel_unneeded(learned, allocations, -missing_count, seen.now_ms)
+    allocations = _cancel_above_limit(allocator, allocations)
+    allocations = _cancel_if_removed(allocator, allocations)
 
-    # There can be too many nodes if an allocation that seemed ended has reappeared, or if the user lowered the limit.
-    surplus = sum(allocation.nodes for allocation in allocations if allocation.is_useful) - allocator.max_nodes
-    if surplus > 0:
-        # Only whole allocations can be cancelled, so the added term rounds the surplus up to a whole allocation.
-        allocations = _cancel_spare(allocations, surplus + allocator.nodes - 1)
-
-    # Removing an allocator cancels its pending allocations. ENDING cancels the running ones too.
-    if allocator.state in (REMOVED, ENDING):
-        cancel_flags = [
-            allocation.state in (SUBMITTING, WAITING) or allocator.state == ENDING for allocation in allocations
-        ]
-        allocations = [
-            _mark_cancelled(allocation) if must_cancel else allocation
-            for allocation, must_cancel in zip(allocations, cancel_flags, strict=True)
-        ]
-
-    # Decide how many allocations to submit. They are lasting until `min_nodes` is reached.
-    submit_count = (
-        count_submissions(allocator, learned, allocations, seen.now_ms, missing_count)
-        if seen.listing is not None
-        else 0
-    )
-    lasting_nodes = sum(
-        allocation.nodes for allocation in allocations if allocation.is_useful and allocation.is_lasting
-    )
+    submit_count = 0
+    if seen.listing is not None:
+        submit_count = count_submissions(allocator, learned, allocations, seen.now_ms, missing_count)
     return Decision(
         learned,
         allocations=tuple(allocations),
         cancel=tuple(
             allocation for allocation in allocations if allocation.is_alive and allocation.reason and allocation.job
         ),
-        submit=tuple(lasting_nodes + index * allocator.nodes < allocator.min_nodes for index in range(submit_count)),
+        submit=_choose_lasting(allocator, allocations, submit_count),
         forget=_select_expired(allocations, seen.now_ms),
     )
+
+
+def _cancel_unneeded(
+    learned: Learned, allocations: list[Allocation], spare_nodes: int, now_ms: int
+) -> tuple[Learned, list[Allocation]]:
+    """Cancel pending allocations for up to `spare_nodes` nodes, once they have not been needed for SPARE_MS.
+
+    Return `learned`, whose `spare_ms` is the time since which they have not been needed or 0, and the updated records.
+    """
+    has_pending = any(allocation.state == WAITING and not allocation.reason for allocation in allocations)
+    if spare_nodes <= 0 or not has_pending:
+        return replace(learned, spare_ms=0), allocations
+
+    since_ms = learned.spare_ms or now_ms
+    if now_ms - since_ms >= SPARE_MS:
+        allocations = _cancel_spare(allocations, spare_nodes)
+    return replace(learned, spare_ms=since_ms), allocations
+
+
+def _cancel_above_limit(allocator: Allocator, allocations: list[Allocation]) -> list[Allocation]:
+    """Return the records, with pending allocations cancelled if there are more than `max_nodes` nodes."""
+    # There can be too many nodes if an allocation that seemed ended has reappeared, or if the user lowered the limit.
+    surplus = sum(allocation.nodes for allocation in allocations if allocation.is_useful) - allocator.max_nodes
+    if surplus <= 0:
+        return allocations
+    # Only whole allocations can be cancelled, so the added term rounds the surplus up to a whole allocation.
+    return _cancel_spare(allocations, surplus + allocator.nodes - 1)
+
+
+def _cancel_if_removed(allocator: Allocator, allocations: list[Allocation]) -> list[Allocation]:
+    """Return the records, with the pending ones cancelled if the allocator is REMOVED, and all if it is ENDING."""
+    if allocator.state == ENDING:
+        return [_mark_cancelled(allocation) for allocation in allocations]
+    if allocator.state == REMOVED:
+        return [
+            _mark_cancelled(allocation) if allocation.state in (SUBMITTING, WAITING) else allocation
+            for allocation in allocations
+        ]
+    return allocations
+
+
+def _choose_lasting(allocator: Allocator, allocations: Sequence[Allocation], submit_count: int) -> tuple[bool, ...]:
+    """Return for each new allocation whether it must keep running without work, in order to reach `min_nodes`."""
+    lasting_nodes = sum(
+        allocation.nodes for allocation in allocations if allocation.is_useful and allocation.is_lasting
+    )
+    return tuple(lasting_nodes + index * allocator.nodes < allocator.min_nodes for index in range(submit_count))
 
 
 def missing_nodes(

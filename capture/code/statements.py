@@ -298,16 +298,27 @@ def _parse_facts(text: str | bytes) -> _Facts:
     except (SyntaxError, ValueError):  # A cell with a mistake has not run.
         return facts
 
-    # A statement is certain to run if it is directly at the top level, or under `if __name__ == "__main__":`.
+    certain_ids = _find_certain_statements(tree)
+    _add_imports(facts, tree)
+    _add_setters_and_aliases(facts, tree, certain_ids)
+    _add_setter_decorators(facts, tree, certain_ids)
+    _add_calls_and_assignments(facts, tree)
+    return facts
+
+
+def _find_certain_statements(tree: ast.Module) -> set[int]:
+    """Return the ids of the statements that surely run: those at the top level or under the test for `__main__`."""
     guards = [
         statement
         for statement in tree.body
         if isinstance(statement, ast.If) and "__name__ == '__main__'" in ast.unparse(statement.test)
     ]
-    certain_ids = {id(statement) for block in (tree.body, *(guard.body for guard in guards)) for statement in block}
-    used_names = {child.id for child in ast.walk(tree) if isinstance(child, ast.Name)}
+    return {id(statement) for block in (tree.body, *(guard.body for guard in guards)) for statement in block}
 
-    # Collect the imports, the setter calls and the aliases outside functions and classes.
+
+def _add_imports(facts: _Facts, tree: ast.Module) -> None:
+    """Add the modules that are imported outside functions and classes, and note those whose names are never used."""
+    used_names = {child.id for child in ast.walk(tree) if isinstance(child, ast.Name)}
     for node in top_level(tree):
         match node:
             case ast.Import(aliases):
@@ -320,34 +331,39 @@ def _parse_facts(text: str | bytes) -> _Facts:
                 facts.unused.extend(
                     f"{module}.{alias.name}" for alias in aliases if (alias.asname or alias.name) not in used_names
                 )
-            case ast.Expr(ast.Call(function) as call) if (names := split_dotted_name(function)) and SETTER.fullmatch(
-                names[-1]
-            ):
-                facts.setters.append(Call(names, call, id(node) in certain_ids))
+
+
+def _add_setters_and_aliases(facts: _Facts, tree: ast.Module, certain_ids: set[int]) -> None:
+    """Add the statements outside functions and classes that call a setter, or that name a part of something."""
+    for node in top_level(tree):
+        match node:
+            case ast.Expr(ast.Call(function) as call):
+                if (names := split_dotted_name(function)) and SETTER.fullmatch(names[-1]):
+                    facts.setters.append(Call(names, call, is_certain=id(node) in certain_ids))
             case ast.Assign([target], value):
-                assignments = (
-                    (variable.id, split_dotted_name(source))
-                    for variable, source in pairs_in(target, value)
-                    if isinstance(variable, ast.Name)
-                )
-                facts.aliases.update((name, names) for name, names in assignments if len(names) > 1)
+                for variable, source in pairs_in(target, value):
+                    if isinstance(variable, ast.Name) and len(names := split_dotted_name(source)) > 1:
+                        facts.aliases[variable.id] = names
 
-    # Collect the decorators that are setter calls, such as `@registry.register("name")`.
-    for node in (
-        child
-        for child in ast.walk(tree)
-        if isinstance(child, ast.FunctionDef | ast.ClassDef) and id(child) in certain_ids
-    ):
-        for call in (decorator for decorator in node.decorator_list if isinstance(decorator, ast.Call)):
-            if (names := split_dotted_name(call.func)) and SETTER.fullmatch(names[-1]):
-                facts.setters.append(Call(names, call, True, node.name))
 
-    # Collect all calls and assignments. The values are read later, so it does not matter whether a statement has run.
+def _add_setter_decorators(facts: _Facts, tree: ast.Module, certain_ids: set[int]) -> None:
+    """Add the decorators that are setter calls, such as `@registry.register("name")`, if they are certain to run."""
+    for node in ast.walk(tree):
+        if isinstance(node, ast.FunctionDef | ast.ClassDef) and id(node) in certain_ids:
+            for call in (decorator for decorator in node.decorator_list if isinstance(decorator, ast.Call)):
+                if (names := split_dotted_name(call.func)) and SETTER.fullmatch(names[-1]):
+                    facts.setters.append(Call(names, call, is_certain=True, decorated=node.name))
+
+
+def _add_calls_and_assignments(facts: _Facts, tree: ast.Module) -> None:
+    """Add the dotted names that are called or assigned to anywhere in the text."""
+    # The values are read later, so it does not matter whether a statement has run.
     for node in ast.walk(tree):
         if isinstance(node, ast.Call):
-            facts.called.extend(filter(None, [split_dotted_name(node.func)]))
+            if names := split_dotted_name(node.func):
+                facts.called.append(names)
         elif isinstance(node, ast.Attribute | ast.Subscript) and not isinstance(node.ctx, ast.Load):
             while isinstance(node, ast.Subscript):  # The whole container is compared, instead of one item.
                 node = node.value
-            facts.assigned.extend(filter(None, [split_dotted_name(node)]))
-    return facts
+            if names := split_dotted_name(node):
+                facts.assigned.append(names)

@@ -152,8 +152,6 @@ class Sender:
             state.changed_s = now_s
             state.is_stall_reported = False
 
-        # The number of stalls that have been reported. Each doubles the time to the next.
-        stalls = watch.get("stalls", 0)
         # Report the first dead job, but only once for each watch.
         if counts.get(JobStatus.DEAD) and not watch.get("is_told_dead"):
             study = study or self._read_summary(queue, spans)
@@ -161,22 +159,26 @@ class Sender:
                 self._store_notice(row, "dead", texts.describe_first_dead(study), {"is_told_dead": True}, now_s)
             return
 
-        # The counts have not changed for a long time. That is a stall, unless running jobs have reported progress.
-        if not state.is_stall_reported and now_s >= state.changed_s + STALLED_S * 2**stalls:
-            study = study or self._read_summary(queue, spans)
-            if study.progress != state.progress:
-                state.progress = study.progress
-                state.changed_s = now_s
-            elif study.waiting is not None:
-                text = texts.describe_stall(
-                    study, now_s - state.changed_s, self._client._run(explain_delay(queue, study.waiting))
-                )
-                self._store_notice(row, f"stalled{stalls}", text, {"stalls": stalls + 1}, now_s)
-                state.is_stall_reported = True
+        # `stalls` counts the stalls that have been reported. Each doubles the time to the next.
+        if not state.is_stall_reported and now_s >= state.changed_s + STALLED_S * 2 ** watch.get("stalls", 0):
+            self._check_stall(row, queue, study or self._read_summary(queue, spans), now_s)
 
         # Only a check that has got this far lets later turns skip the study while the queue's counts are unchanged.
         state.queue_counts = queue_counts
         state.checked_s = now_s
+
+    def _check_stall(self, row: Row, queue: str, study: Summary, now_s: float) -> None:
+        """Store a notice about a study whose counts have long been unchanged, unless its jobs report progress."""
+        state = self._study_states[row.created]
+        if study.progress != state.progress:
+            state.progress = study.progress
+            state.changed_s = now_s
+        elif study.waiting is not None:
+            stalls = row.value.get("stalls", 0)
+            reason = self._client._run(explain_delay(queue, study.waiting))
+            text = texts.describe_stall(study, now_s - state.changed_s, reason)
+            self._store_notice(row, f"stalled{stalls}", text, {"stalls": stalls + 1}, now_s)
+            state.is_stall_reported = True
 
     def _read_summary(self, queue: str, spans: Sequence[tuple[int, int]]) -> Summary:
         return self._client._run(Summary(queue, spans).read(spans))

@@ -48,10 +48,9 @@ def plan_allocations(
     """Return which allocations to submit, and which pending ones are in the way or not needed.
 
     Wide calls get their nodes first, or they might wait forever. A kind is the calls with the same needs, and its width
-    is the number of nodes that one call occupies.
+    is the number of nodes that one call occupies. An allocation with a `reason` is being cancelled.
     """
     kinds = select_fitting_kinds(seen.demand, nodes)
-    now_ms = seen.now_ms
     # All pools of a larger allocation may be stopping only because it is about to join its nodes in another way.
     free_nodes = {
         allocation: allocation.nodes
@@ -59,32 +58,7 @@ def plan_allocations(
         if allocation.is_useful or (allocation.nodes > 1 and not allocation.reason)
     }
     node_budget = settings.max_nodes - sum(allocation.nodes for allocation in alive)
-
-    # Place each wide call in the fullest allocation that has room and time for it, or else plan a new allocation. Short
-    # calls can run one after another, so only as many count as are needed to finish within EAGER_HORIZON_S.
-    new_sizes = list[int]()
-    is_blocked = False
-    for kind, width in (entry for entry in kinds if entry[1] > 1):
-        call_count = kind.ready + kind.leased
-        seconds = estimate_run_time(kind, learned, now_ms).seconds_each
-        call_count = (
-            call_count if seconds is None else min(call_count, ceil(call_count * seconds / EAGER_HORIZON_S) or 1)
-        )
-
-        for number in range(min(call_count, settings.max_nodes // width)):
-            needed_ms = settings.save_ms + (0 if number < kind.leased else 1000 * longest_s(kind, settings))
-            candidates = [
-                allocation
-                for allocation, count in free_nodes.items()
-                if count >= width and allocation.remaining_ms(now_ms) >= needed_ms
-            ]
-            if candidates:
-                free_nodes[min(candidates, key=free_nodes.__getitem__)] -= width
-            elif width <= node_budget:
-                new_sizes.append(width)
-                node_budget -= width
-            else:
-                is_blocked |= number == 0 and not any(allocation.nodes >= width for allocation in (*free_nodes,))
+    wide_sizes, is_blocked = _place_wide_calls(settings, kinds, learned, free_nodes, node_budget, seen.now_ms)
 
     # Pending allocations that got no wide call must make way if they keep such a call from getting nodes.
     pending = [
@@ -92,23 +66,81 @@ def plan_allocations(
         for allocation in reversed(free_nodes)
         if allocation.state == WAITING and free_nodes[allocation] == allocation.nodes
     ]
-    if is_blocked and not new_sizes:
-        return AllocationPlan([], pending, [])
+    if is_blocked and not wide_sizes:
+        return AllocationPlan(submit=[], blocking=pending, spare=[])
 
     # The calls that need a single node use the remaining nodes. Plan more allocations if those are too few.
     narrow = seen._replace(demand=[kind for kind, width in kinds if width == 1])
-    leftovers = [replace(allocation, nodes=count, was_busy=False) for allocation, count in free_nodes.items()]
-    min_nodes = max(
-        0,
-        settings.min_nodes - sum(allocation.nodes - count for allocation, count in free_nodes.items()) - sum(new_sizes),
-    )
-    missing_count = missing_nodes(replace(settings, min_nodes=min_nodes), learned, leftovers, narrow, is_eager=True)
-    new_sizes += [settings.nodes] * min(-(-missing_count // settings.nodes), node_budget // settings.nodes)
+    missing_count = _count_missing_narrow_nodes(settings, learned, narrow, free_nodes, sum(wide_sizes))
+    narrow_count = min(ceil(missing_count / settings.nodes), (node_budget - sum(wide_sizes)) // settings.nodes)
+    new_sizes = wide_sizes + [settings.nodes] * narrow_count
 
     # A negative `missing_count` is a surplus. Pending allocations are spare as long as it covers their nodes.
     spare = [allocation for allocation in pending if (missing_count := missing_count + allocation.nodes) <= 0]
+    # `settings.waiting` limits how many allocations may be queued at once.
     queued = sum(allocation.state in (SUBMITTING, WAITING) for allocation in alive)
-    return AllocationPlan(new_sizes[: max(0, settings.waiting - queued)], [], spare)
+    return AllocationPlan(submit=new_sizes[: max(0, settings.waiting - queued)], blocking=[], spare=spare)
+
+
+def _place_wide_calls(
+    settings: Allocator,
+    kinds: Sequence[tuple[KindDemand, int]],
+    learned: Learned,
+    free_nodes: dict[Allocation, int],
+    node_budget: int,
+    now_ms: int,
+) -> tuple[list[int], bool]:
+    """Place each wide call in the fullest allocation that has room and time for it, or else plan a new allocation.
+
+    The nodes that the calls take are subtracted from `free_nodes`. Return the sizes of the new allocations, which have
+    at most `node_budget` nodes in total, and whether some kind is blocked: no allocation is large enough for it, and
+    the budget allows no new one.
+    """
+    new_sizes = list[int]()
+    is_blocked = False
+    for kind, width in kinds:
+        if width <= 1:
+            continue
+        for number in range(min(_count_concurrent_calls(kind, learned, now_ms), settings.max_nodes // width)):
+            # The leased calls come first. They are already running, so they need no time to run from the start.
+            needed_ms = settings.save_ms + (0 if number < kind.leased else 1000 * longest_s(kind, settings))
+            candidates = [
+                allocation
+                for allocation, count in free_nodes.items()
+                if count >= width and allocation.remaining_ms(now_ms) >= needed_ms
+            ]
+            if candidates:
+                fullest = min(candidates, key=free_nodes.__getitem__)
+                free_nodes[fullest] -= width
+            elif width <= node_budget:
+                new_sizes.append(width)
+                node_budget -= width
+            elif number == 0 and not any(allocation.nodes >= width for allocation in free_nodes):
+                is_blocked = True
+    return new_sizes, is_blocked
+
+
+def _count_concurrent_calls(kind: KindDemand, learned: Learned, now_ms: int) -> int:
+    """Return how many of these calls have to run at once, so that all of them finish within EAGER_HORIZON_S."""
+    call_count = kind.ready + kind.leased
+    seconds_each = estimate_run_time(kind, learned, now_ms).seconds_each
+    if seconds_each is None:
+        return call_count
+    return min(call_count, ceil(call_count * seconds_each / EAGER_HORIZON_S) or 1)
+
+
+def _count_missing_narrow_nodes(
+    settings: Allocator, learned: Learned, narrow: Observation, free_nodes: Mapping[Allocation, int], planned_nodes: int
+) -> int:
+    """Return how many nodes the single-node calls in `narrow` need besides `free_nodes`, or a negative surplus.
+
+    The nodes that wide calls have taken, and the `planned_nodes` of their new allocations, count towards `min_nodes`.
+    """
+    # Resetting `was_busy` makes `missing_nodes` count an allocation even if its pools are stopping.
+    leftovers = [replace(allocation, nodes=count, was_busy=False) for allocation, count in free_nodes.items()]
+    taken_nodes = sum(allocation.nodes - count for allocation, count in free_nodes.items())
+    min_nodes = max(0, settings.min_nodes - taken_nodes - planned_nodes)
+    return missing_nodes(replace(settings, min_nodes=min_nodes), learned, leftovers, narrow, is_eager=True)
 
 
 def select_releasable(
@@ -159,51 +191,85 @@ def plan_pools(
     `kinds` pairs each kind of calls with its width in nodes. Each wide call needs a pool of exactly that width, and
     every other node gets a pool of its own.
     """
-    # `unassigned` holds the pools that no wide call has claimed yet, with the busy ones first.
-    unassigned = sorted((pool for pool in pools if not pool.is_leaving), key=lambda pool: not pool.is_busy)
-    sizes = Counter(len(pool.nodes) for pool in unassigned)
-    missing_widths = list[int]()
-    capacity = len(usable_nodes)
-
-    ready = Counter[int]()
-    leased = Counter[int]()
+    ready = Counter[int]()  # the number of waiting calls, by their width
+    leased = Counter[int]()  # the same for the running calls
     for kind, width in kinds:
         ready[width] += kind.ready
         leased[width] += kind.leased
 
-    # Running wide calls keep their pools. Other allocations may hold some of the leased calls.
-    for width, count in [*((size, min(leased[size], sizes[size])) for size in leased), *ready.items()]:
-        for _ in range(min(count, capacity // width) if width > 1 else 0):
-            capacity -= width
-            if (existing_pool := next((pool for pool in unassigned if len(pool.nodes) == width), None)) is None:
+    unassigned, missing_widths = _assign_wide_calls(pools, ready, leased, len(usable_nodes))
+    free_nodes = [node for node in usable_nodes if not any(node in pool.nodes for pool in pools)]
+    to_retire = _select_pools_to_retire(
+        pools, unassigned, len(free_nodes), sum(missing_widths), are_narrow_calls_waiting=bool(ready[1])
+    )
+    return _divide_free_nodes(free_nodes, missing_widths), to_retire
+
+
+def _assign_wide_calls(
+    pools: Sequence[Pool], ready: Counter[int], leased: Counter[int], node_count: int
+) -> tuple[list[Pool], list[int]]:
+    """Give each wide call a pool of its width, as far as `node_count` nodes allow.
+
+    `ready` and `leased` count the waiting and the running calls by their width. Return the pools that got no call, with
+    the busy ones first, and the widths of the calls that got no pool.
+    """
+    unassigned = sorted((pool for pool in pools if not pool.is_leaving), key=lambda pool: not pool.is_busy)
+    # Running calls come first, and keep their pools. Leased calls without a pool here are in other allocations.
+    pool_counts = Counter(len(pool.nodes) for pool in unassigned)
+    running_here = [(width, min(count, pool_counts[width])) for width, count in leased.items()]
+
+    missing_widths = list[int]()
+    remaining_nodes = node_count
+    for width, count in [*running_here, *ready.items()]:
+        if width <= 1:
+            continue
+        for _ in range(min(count, remaining_nodes // width)):
+            remaining_nodes -= width
+            existing_pool = next((pool for pool in unassigned if len(pool.nodes) == width), None)
+            if existing_pool is None:
                 missing_widths.append(width)
             else:
                 unassigned.remove(existing_pool)
+    return unassigned, missing_widths
 
-    # Unclaimed wide pools exit if single-node calls are waiting. Count the nodes that will then be free.
-    free_nodes = [node for node in usable_nodes if not any(node in pool.nodes for pool in pools)]
-    to_retire = [pool for pool in unassigned if len(pool.nodes) > 1 and ready[1]]
-    available_soon = len(free_nodes) + sum(len(pool.nodes) for pool in pools if pool.is_leaving or pool in to_retire)
-    # A node that has become idle replaces a node whose pool was told to leave, but still runs a long call.
-    if len(free_nodes) + sum(
-        len(pool.nodes) for pool in pools if not pool.is_busy and (pool.is_leaving or pool in unassigned)
-    ) >= sum(missing_widths):
-        available_soon -= sum(
-            len(pool.nodes) for pool in pools if pool.is_busy and (pool.is_leaving or pool in to_retire)
-        )
 
-    # Retire more pools, idle ones first, until there will be enough nodes for the missing wide pools.
+def _select_pools_to_retire(
+    pools: Sequence[Pool],
+    unassigned: Sequence[Pool],
+    free_count: int,
+    needed_count: int,
+    are_narrow_calls_waiting: bool,
+) -> list[Pool]:
+    """Return the pools that should exit, so that `needed_count` nodes become free for new wide pools.
+
+    `unassigned` has the pools without a wide call, with the busy ones first, and `free_count` nodes have no pool. The
+    wide pools among `unassigned` exit in any case if calls for single nodes are waiting.
+    """
+    to_retire = [pool for pool in unassigned if len(pool.nodes) > 1 and are_narrow_calls_waiting]
+    exiting = [pool for pool in pools if pool.is_leaving or pool in to_retire]
+
+    # If the idle pools have enough nodes, do not count on a pool that is exiting but still runs a long call.
+    idle = [pool for pool in pools if not pool.is_busy and (pool.is_leaving or pool in unassigned)]
+    if free_count + sum(len(pool.nodes) for pool in idle) >= needed_count:
+        exiting = [pool for pool in exiting if not pool.is_busy]
+
+    # Retire more pools, idle ones first, until there will be enough nodes.
+    available_soon = free_count + sum(len(pool.nodes) for pool in exiting)
     for pool in reversed(unassigned):
-        if available_soon < sum(missing_widths) and pool not in to_retire:
+        if available_soon < needed_count and pool not in to_retire:
             to_retire.append(pool)
             available_soon += len(pool.nodes)
+    return to_retire
 
-    # Start the wide pools that already have their nodes.
+
+def _divide_free_nodes(free_nodes: Sequence[int], missing_widths: Sequence[int]) -> list[tuple[int, ...]]:
+    """Return the nodes of each new pool: first the wide pools that fit, and then a pool for each remaining node."""
     to_start = []
-    for width in [*missing_widths]:
+    reserved_count = 0  # the nodes that stay free for the wide pools that do not fit yet
+    for width in missing_widths:
         if width <= len(free_nodes):
             to_start.append(tuple(free_nodes[:width]))
             free_nodes = free_nodes[width:]
-            missing_widths.remove(width)
-    # Keep nodes free for the wide pools that are still missing, and start a pool on each of the other nodes.
-    return [*to_start, *((node,) for node in free_nodes[sum(missing_widths) :])], to_retire
+        else:
+            reserved_count += width
+    return [*to_start, *((node,) for node in free_nodes[reserved_count:])]

@@ -51,22 +51,34 @@ def warn_of_early_reads(setup: str) -> None:
     full_text = "\n".join(_expand_sourced(setup, dict(os.environ), set()))
     for text in script_texts():
         with suppress(SyntaxError, ValueError):  # A notebook's cell may have a mistake.
-            # Find the assignments to `os.environ[NAME]` anywhere in the script.
-            stores = (node for node in ast.walk(ast.parse(text)) if isinstance(getattr(node, "ctx", None), ast.Store))
-            for name in (match[1] for node in stores if (match := _READS.match(ast.unparse(node)))):
+            tree = ast.parse(text)
+            for name in _find_assigned_variables(tree):
+                # A search path that `setup` only extends is no conflict.
                 if name not in _EXTENDED.findall(full_text) and re.search(rf"\b{name}=", full_text):
                     warn_once(
                         f"both the script and `setup` set {name}: calls get the script's value only once it changes"
                     )
 
-            # Find the variables that the script reads at its top level. `module load` may set any variable that is
-            # missing here.
-            reads = (node for node in top_level(ast.parse(text)) if isinstance(node, ast.Call | ast.Subscript))
-            reads = (node for node in reads if isinstance(node, ast.Call) or isinstance(node.ctx, ast.Load))
-            for name in (match[1] for node in reads if (match := _READS.match(ast.unparse(node)))):
+            for name in _find_read_variables(tree):
+                # `module load` may set any variable that is missing here, except those that differ in every session.
                 may_be_loaded = "module " in full_text and name not in os.environ and not VOLATILE.match(name)
                 if may_be_loaded or re.search(rf"\b{name}=", full_text):
                     warn_once(f"the script reads {name} without `setup`, which applies only inside the calls")
+
+
+def _find_assigned_variables(tree: ast.Module) -> Iterator[str]:
+    """Yield the name in each assignment to `os.environ[NAME]`, anywhere in a script."""
+    for node in ast.walk(tree):
+        if isinstance(getattr(node, "ctx", None), ast.Store) and (match := _READS.match(ast.unparse(node))):
+            yield match[1]
+
+
+def _find_read_variables(tree: ast.Module) -> Iterator[str]:
+    """Yield the name of each environment variable that a script reads outside its functions and classes."""
+    for node in top_level(tree):
+        is_read = isinstance(node, ast.Call) or (isinstance(node, ast.Subscript) and isinstance(node.ctx, ast.Load))
+        if is_read and (match := _READS.match(ast.unparse(node))):
+            yield match[1]
 
 
 def _expand_sourced(text: str, variables: dict[str, str], seen: set[str]) -> Iterator[str]:

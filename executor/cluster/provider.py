@@ -294,19 +294,8 @@ class Allocations:
                 self._cancel([new] * new.is_alive)
         self.alive = [allocation for allocation in self.alive if allocation.is_alive]
 
-        # A submission without an answer has failed if the batch system still does not list its job.
-        unconfirmed = [
-            candidate for candidate in self.alive if candidate.state == SUBMITTING and seen.listing is not None
-        ]
-        for allocation in unconfirmed:
-            # If the job appears after all, it is cancelled at the end.
-            if seen.now_ms - allocation.made_ms > UNLISTED_MS:
-                self.alive.remove(allocation)
-                # Moving the time back by PAUSE_MS lets the first retry start at once. There is no hint, and the True is
-                # `is_submission`.
-                self._on_failure(
-                    allocation.nodes, self._timeout_error, "", seen.now_ms - PAUSE_MS, True, is_temporary=True
-                )
+        if seen.listing is not None:
+            self._give_up_unconfirmed(seen.now_ms)
 
         # Slurm gives this reason for a job that may be larger than its partition. Check each such job once.
         maybe_too_wide = [
@@ -316,6 +305,16 @@ class Allocations:
         ]
         for allocation in maybe_too_wide:
             self._refuse_if_too_wide(allocation, seen.now_ms)
+
+    def _give_up_unconfirmed(self, now_ms: int) -> None:
+        """Count each submission as failed that got no answer, and whose job is still not listed after UNLISTED_MS."""
+        for allocation in [candidate for candidate in self.alive if candidate.state == SUBMITTING]:
+            if now_ms - allocation.made_ms > UNLISTED_MS:
+                self.alive.remove(allocation)  # If the job appears after all, it is cancelled at the end.
+                # Moving the time back by PAUSE_MS lets the first retry start at once.
+                self._on_failure(
+                    allocation.nodes, self._timeout_error, "", now_ms - PAUSE_MS, is_submission=True, is_temporary=True
+                )
 
     def _refuse_if_too_wide(self, allocation: Allocation, now_ms: int) -> None:
         """Give up a job that is larger than its partition. Slurm gives the same reason if nodes are only down."""

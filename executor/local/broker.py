@@ -135,9 +135,9 @@ class LocalBroker:
             warn(f"Executor.cluster runs {self.ranks} workers on this machine, since it has no Slurm or PBS")
             return
 
+        nodes = self._update_nodes(node_fields)
+        self.prints = False  # The workers of a cluster do not write to this process's streams.
         # Outside a batch job, the executor submits allocations. `_initial_nodes` then describes one of them.
-        # The workers run on other nodes, so they cannot write to this process's streams.
-        self.prints, nodes = False, self._update_nodes(node_fields)
         self._initial_nodes = nodes if nodes.is_in_job else nodes._replace(most=cluster.get("nodes", 1))
         if nodes.is_in_job and (text := describe_current_job(nodes, cluster)):
             warn(text)
@@ -202,8 +202,7 @@ class LocalBroker:
 
         # A share is one worker's part of a node. An MPI rank that needs more cores, GPUs or memory takes several.
         shares_per_rank = ranks_for(needs_in(spec.header())[0], ranks_per_node, nodes.room)
-        # `nodes.ranks` is the total on all nodes, or 0 if that is unknown. Otherwise multiply by the number of nodes,
-        # `most`.
+        # `nodes.ranks` is the total of the workers on all nodes, or 0 if unknown. `nodes.most` is the number of nodes.
         if nodes.ranks and shares_per_rank == 1:
             total_ranks = nodes.ranks
         else:
