@@ -45,7 +45,7 @@ def study_file(study: Summary, timeline: dict[str, Any] | None) -> str:
 def study_panels(study: Summary, timeline: dict[str, Any] | None, root: str | None) -> str:
     """Return the HTML panels about a study. `root` is the console's path, or None if job ids should not be links.
 
-    A panel without content is left out. In the tables, a title that starts with "#" marks a column of numbers.
+    A panel without content is left out.
     """
     # Full-width panels: the key statistics, the advice, the timeline, and the run times by function.
     panels = [_render_figures(study)]
@@ -54,55 +54,67 @@ def study_panels(study: Summary, timeline: dict[str, Any] | None, root: str | No
         panels.append(_render_panel("advice", "What to know", f'<ul class="list">{items}</ul>'))
     if timeline is not None:
         panels.append(_render_timeline(timeline, root))
-
-    # Each row has the function's name, its number of calls, and their run times.
     if functions := report.functions_of(study):
-        rows = (
-            f"<td>{_render_function(study.queue, row['function'], root)}</td><td>{row['jobs']}</td>"
-            + "".join(f'<td class="n">{row[name]}</td>' for name in ("median", "longest", "total"))
-            for row in functions
-        )
-        titles = "Function", "Calls", "#Median", "#Longest", "#Total"
-        panels.append(_render_panel("functions", "Functions", _render_table(titles, rows)))
+        panels.append(_render_functions(study.queue, functions, root))
 
     # Two columns follow: the durations and the errors on the left, and the slowest jobs on the right.
-    left_column = []
-    right_column = []
+    left_column = right_column = ""
     if study.seconds.total:  # The number of jobs whose duration is known.
-        lines = report.headline(study)
-        facts = "".join(f"<dt>{name[0].upper()}{name[1:]}</dt><dd>{_escape_text(lines[name])}</dd>"
-                        for name in ("duration", "memory", "CPU") if name in lines)  # fmt: skip
-        left_column.append(
-            _render_panel("durations", "Durations", f'{_render_histogram(study.seconds)}<dl class="facts">{facts}</dl>')
-        )
-
+        left_column += _render_durations(study)
     if errors := report.errors_of(study):
-        rows = (
-            f'<td class="n">{row["jobs"]:,}</td><td class="text bad">{_escape_text(row["error"])}</td>'
-            f'<td class="nowrap">{_render_job(row["example"], root)}{_render_call(row)}</td>'
-            for row in errors
-        )
-        left_column.append(
-            _render_panel("errors", "Errors by kind", _render_table(("#Jobs", "Error", "Example"), rows))
-        )
-
+        left_column += _render_errors(errors, root)
     if slowest := report.rows_of(study, study.slowest.jobs()):
-        rows = (
-            f'<td class="nowrap">{_render_job(row["id"], root)}{_render_call(row)}</td><td><span class="status '
-            f'{row["status"]}">'
-            f'{row["status"]}</span></td><td class="n">{age_text(row["seconds"])}</td>'
-            f'<td class="n">{size_text(row["memory_bytes"]) if row["memory_bytes"] else NONE}</td>'
-            f'<td class="short">{_escape_text(row["host"] or NONE)}</td>'
-            for row in slowest
-        )  # fmt: skip
-        right_column.append(
-            _render_panel("slowest", "Slowest jobs", _render_table(("Job", "Status", "#Ran", "#Memory", "Host"), rows))
-        )
+        right_column += _render_slowest(slowest, root)
 
     if left_column or right_column:
-        columns = "".join(f"<div>{''.join(column)}</div>" for column in (left_column, right_column))
+        columns = f"<div>{left_column}</div><div>{right_column}</div>"
         panels.append(f'<div class="columns even" data-key="details">{columns}</div>')
     return "\n".join(panels)
+
+
+def _render_functions(queue: str, functions: list[dict[str, str]], root: str | None) -> str:
+    """Return the panel with each function's number of calls and their run times."""
+    rows = (
+        f"<td>{_render_function(queue, row['function'], root)}</td><td>{row['jobs']}</td>"
+        + "".join(f'<td class="n">{row[name]}</td>' for name in ("median", "longest", "total"))
+        for row in functions
+    )
+    titles = "Function", "Calls", "#Median", "#Longest", "#Total"
+    return _render_panel("functions", "Functions", _render_table(titles, rows))
+
+
+def _render_durations(study: Summary) -> str:
+    """Return the panel with the histogram of run times, and with a line each about duration, memory and CPU."""
+    lines = report.headline(study)
+    facts = "".join(
+        f"<dt>{name[0].upper()}{name[1:]}</dt><dd>{_escape_text(lines[name])}</dd>"
+        for name in ("duration", "memory", "CPU")
+        if name in lines
+    )
+    return _render_panel("durations", "Durations", f'{_render_histogram(study.seconds)}<dl class="facts">{facts}</dl>')
+
+
+def _render_errors(errors: list[dict[str, Any]], root: str | None) -> str:
+    """Return the panel with each kind of error, its number of jobs, and one of these jobs as an example."""
+    rows = (
+        f'<td class="n">{row["jobs"]:,}</td><td class="text bad">{_escape_text(row["error"])}</td>'
+        f'<td class="nowrap">{_render_job(row["example"], root)}{_render_call(row)}</td>'
+        for row in errors
+    )
+    return _render_panel("errors", "Errors by kind", _render_table(("#Jobs", "Error", "Example"), rows))
+
+
+def _render_slowest(jobs: list[dict[str, Any]], root: str | None) -> str:
+    """Return the panel with the status, run time, memory and host of each of the slowest jobs."""
+    rows = (
+        f'<td class="nowrap">{_render_job(row["id"], root)}{_render_call(row)}</td>'
+        f'<td><span class="status {row["status"]}">{row["status"]}</span></td>'
+        f'<td class="n">{age_text(row["seconds"])}</td>'
+        f'<td class="n">{size_text(row["memory_bytes"]) if row["memory_bytes"] else NONE}</td>'
+        f'<td class="short">{_escape_text(row["host"] or NONE)}</td>'
+        for row in jobs
+    )
+    return _render_panel("slowest", "Slowest jobs", _render_table(("Job", "Status", "#Ran", "#Memory", "Host"), rows))
 
 
 def _escape_text(text: str) -> str:

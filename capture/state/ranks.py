@@ -80,29 +80,19 @@ class _RankAnalysis:
 
         self.example = self._format_examples(nodes) or "a default argument"
 
-        # A global that is assigned a literal cannot depend on the rank through that assignment.
-        assignments = (node for node in nodes if isinstance(node, ast.Assign) and node in tree.body)
-        pairs = (
-            pair
-            for assignment in assignments
-            for target in assignment.targets
-            for pair in pairs_in(target, assignment.value)
-        )
-        literal_targets = (
-            target for target, value in pairs if not any(isinstance(part, ast.Name) for part in ast.walk(value))
-        )
-        constant_targets = {target for target in literal_targets if isinstance(target, ast.Name)}
-
         # The suspects are the names in the code that is called, all other names, and the functions with such defaults.
-        # Only the names of the `Reach` are needed, so its search is rough (True), which skips large data.
-        callees = (
-            value_at((self._module, *split_dotted_name(node.func))) for node in nodes if isinstance(node, ast.Call)
-        )
-        self.suspects |= Reach(
-            [callee for callee in callees if isinstance(callee, type | FunctionType)], (), True
-        ).names
-        self.suspects |= {name for node in nodes if node not in constant_targets for name in split_dotted_name(node)}
+        # A global that is assigned a literal cannot depend on the rank through that assignment.
+        literal_targets = _find_literal_targets(tree)
+        self.suspects |= self._find_names_in_callees(nodes)
+        self.suspects |= {name for node in nodes if node not in literal_targets for name in split_dotted_name(node)}
         self.suspects |= {function.name for function in functions_with_mpi_defaults}
+
+    def _find_names_in_callees(self, nodes: list[ast.AST]) -> set[str]:
+        """Return all names in the code that the calls among these nodes can reach."""
+        calls = (node for node in nodes if isinstance(node, ast.Call))
+        callees = (value_at((self._module, *split_dotted_name(call.func))) for call in calls)
+        roots = [callee for callee in callees if isinstance(callee, type | FunctionType)]
+        return Reach(roots, homes=(), is_rough=True).names
 
     def _format_examples(self, nodes: list[ast.AST]) -> str:
         texts = dict.fromkeys(ast.unparse(node) for node in nodes if self._uses_communicator([node]))
@@ -222,6 +212,22 @@ class _RankAnalysis:
                 if isinstance(child, ast.Call) and names[0] in home.functions and names[1:2] not in _TASK_METHODS:
                     return True
         return False
+
+
+def _find_literal_targets(tree: ast.Module) -> set[ast.Name]:
+    """Return the targets of the top-level assignments whose values have no names, such as `SIZE` in `SIZE = 2 * 8`."""
+    pairs = (
+        pair
+        for statement in tree.body
+        if isinstance(statement, ast.Assign)
+        for target in statement.targets
+        for pair in pairs_in(target, statement.value)
+    )
+    return {
+        target
+        for target, value in pairs
+        if isinstance(target, ast.Name) and not any(isinstance(part, ast.Name) for part in ast.walk(value))
+    }
 
 
 def _is_communicator(value: object) -> bool:

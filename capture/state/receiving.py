@@ -118,6 +118,20 @@ def read_description(data: Any) -> dict[str, Any]:
     return description
 
 
+def _split_values(description: Mapping[str, Any]) -> tuple[dict[Key, _Value], list[tuple[_Value, bool]]]:
+    """Return the described values that this process takes, and those of which an MPI rank keeps its own version.
+
+    Each value that a rank keeps comes with whether that is certainly right.
+    """
+    values = {fields[0]: _Value(*fields) for fields in description["values"]}  # The first field is the key.
+    rank_values = []
+    if is_on_ranks():
+        for key, is_certain in description.get("of_ranks", ()):
+            if key in values:
+                rank_values.append((values.pop(key), is_certain))
+    return values, rank_values
+
+
 class Comparison:
     """Compares a description that has only digests with this process. It neither imports nor unpickles anything."""
 
@@ -190,10 +204,7 @@ class Receiver:
             description = {**description, "variables": variables}
         self._take_surroundings(description)
 
-        # Find the values that are new in this description. A rank keeps its own version of `rank_values`.
-        values = {fields[0]: _Value(*fields) for fields in description["values"]}
-        rank_keys = description.get("of_ranks", ()) if is_on_ranks() else ()
-        rank_values = [(value, is_certain) for key, is_certain in rank_keys if (value := values.pop(key, None))]
+        values, rank_values = _split_values(description)
         new_values = {key: value for key, value in values.items() if self._versions.get(key) != value.digest}
 
         # Import the modules. On an MPI rank, also protect or report what they have configured on import.
@@ -203,23 +214,9 @@ class Receiver:
             if rank_surroundings["has_logging"]:
                 loggers.keep_rank_loggers(warns=rank_surroundings["script_has_logging"])
 
-        # The settings come before the values, because a constant such as `mpmath.pi` follows them. `change[0]` is the
-        # kind.
+        # The settings come before the values, because a constant such as `mpmath.pi` follows them.
         self._take_changes([change for change in description["changes"] if change[0] == "setting"])
-
-        # Take the new values that differ from this process's own, unless the initializer has set them.
-        self._homes = homes_in(description["modules"])
-        self._versions |= {key: value.digest for key, value in new_values.items()}
-        self._pending = {
-            key: value for key, value in new_values.items() if key not in self._initialized and self._differs(value)
-        }
-        if is_on_ranks():
-            self._warn_on_rank(rank_values, description.get("of_script", ()))
-        if OF_SETUP in os.environ:
-            self.warnings += _warnings_of_setup(
-                [key for key in self._pending if key not in self._values and not new_values[key].is_replaced]
-            )
-
+        self._select_pending_values(description, new_values, rank_values)
         self._take_pending_values(values)
         self._values |= values
 
@@ -231,6 +228,27 @@ class Receiver:
         self._take_seeds(description.get("seeds", ()))
         if description.get("reuses") or is_on_ranks():
             self._warn_of_generators(state for state in description.get("generators", ()) if state[0] in values)
+
+    def _select_pending_values(
+        self, description: Mapping[str, Any], new_values: Mapping[Key, _Value], rank_values: list[tuple[_Value, bool]]
+    ) -> None:
+        """Set `_pending` to the new values that differ from this process's own, unless the initializer has set them.
+
+        Also record that these versions have arrived, and warn if an MPI rank or `setup` may need another value.
+        """
+        self._homes = homes_in(description["modules"])
+        self._versions |= {key: value.digest for key, value in new_values.items()}
+        self._pending = {
+            key: value for key, value in new_values.items() if key not in self._initialized and self._differs(value)
+        }
+
+        if is_on_ranks():
+            self._warn_on_rank(rank_values, description.get("of_script", ()))
+        if OF_SETUP in os.environ:
+            # Only the values that arrive for the first time, and that the script does not assign, get this warning.
+            self.warnings += _warnings_of_setup(
+                [key for key in self._pending if key not in self._values and not new_values[key].is_replaced]
+            )
 
     def _import_modules(self, description: Mapping[str, Any], new_values: Mapping[Key, _Value]) -> None:
         """Repeat the program's calls of Django, and then import the modules and plugins that this process lacks."""
@@ -435,15 +453,13 @@ class Receiver:
         return copy
 
     def _set_value(self, value: _Value, is_assigned: bool = False) -> None:
-        """Give this process the program's version of a value, in place if possible, and otherwise by assignment.
+        """Give this process the program's version of a value, or delete the value if the program has none.
 
         A library's value is assigned only if `is_assigned` says that the script has assigned it too.
         """
         key = value.key
-        # `owner` is the object that has the value as an attribute, and `local` is this process's version of the value.
-        # With True, `value_at` may call a cached function on the way to the value.
-        owner = value_at(value.key[:-1], True)
-        local = value_at(value.key, True)
+        owner = value_at(key[:-1], fills_caches=True)  # the object that has the value as an attribute
+        local = value_at(key, fills_caches=True)  # this process's version of the value
 
         if key[0] not in sys.modules:  # The module could not be imported.
             with suppress(Exception):  # The call gets the error of the import if it needs this value.
@@ -452,38 +468,45 @@ class Receiver:
             if local is not MISSING:
                 delattr(owner, key[-1])
         else:
-            copy = self._load_copy(value, local)
-            is_library = not is_own_module(key[0])
-            # `is_cache` means that the calls write to the value too, so try to keep what they have written.
-            if value.is_cache and key in self._values and self._merge_cache(value, local, copy):
-                return
+            self._apply_copy(value, owner, local, is_assigned)
 
-            # Update the existing object in place if it has its home at this key, unless the script has assigned a new
-            # object or the copy is a NumPy view of another value.
-            is_home = self._homes.get(id(local), key) == key and not any(
-                copy is value_at(reference) for reference in value.references
-            )
-            is_view = bool(value.references) and type(copy).__name__ == "ndarray"
-            if copy is local or (
-                not is_view
-                and is_home
-                and not value.is_replaced
-                and update_in_place(local, copy, is_library, holds_data(type(local)))
-            ):
-                return
+    def _apply_copy(self, value: _Value, owner: Any, local: Any, is_assigned: bool) -> None:
+        """Load the program's copy of a value, and update `local` from it, or else put the copy in its place in `owner`.
 
-            # A library's own code would still use its object in some places, so leave that object where it is. Keep the
-            # copy as an orphan, and make only the script's globals refer to it.
-            if is_library and not is_assigned:
-                local = self._namespace.orphans.get(key, local)
-                self._namespace.orphans[key] = copy
-                unpickling.replace_inside([vars(self._namespace.module)], unpickling.replacements_for([(local, copy)]))
-                return
+        `is_assigned` is as for `_set_value`.
+        """
+        key = value.key
+        copy = self._load_copy(value, local)
+        is_library = not is_own_module(key[0])
+        # `is_cache` means that the calls write to the value too, so try to keep what they have written.
+        if value.is_cache and key in self._values and self._merge_cache(value, local, copy):
+            return
 
-            # `_take_pending_values` redirects the references to the replaced object.
-            setattr(owner, key[-1], copy)
-            if is_home:
-                self._replaced[key] = local
+        # Update the existing object in place if it has its home at this key, unless the script has assigned a new
+        # object or the copy is a NumPy view of another value.
+        is_home = self._homes.get(id(local), key) == key and not any(
+            copy is value_at(reference) for reference in value.references
+        )
+        is_view = bool(value.references) and type(copy).__name__ == "ndarray"
+        may_update = is_home and not is_view and not value.is_replaced
+        if copy is local or (may_update and update_in_place(local, copy, is_library, holds_data(type(local)))):
+            return
+
+        if is_library and not is_assigned:
+            self._keep_as_orphan(key, local, copy)
+            return
+        setattr(owner, key[-1], copy)
+        if is_home:
+            self._replaced[key] = local  # `_take_pending_values` redirects the references to this old object.
+
+    def _keep_as_orphan(self, key: Key, local: Any, copy: Any) -> None:
+        """Make only the script's globals refer to the copy of a library's object, and leave `local` in the library.
+
+        The library's own code would still use `local` in some places, even if it were replaced.
+        """
+        previous = self._namespace.orphans.get(key, local)
+        self._namespace.orphans[key] = copy
+        unpickling.replace_inside([vars(self._namespace.module)], unpickling.replacements_for([(previous, copy)]))
 
     def _merge_cache(self, value: _Value, local: Any, copy: Any) -> bool:
         """Merge the program's `copy` into `local`, which the calls change too, and return whether that is enough.

@@ -346,31 +346,9 @@ class StateSender:
 
         `assigned` has the keys that the script assigns to.
         """
-        # Describe each reached value. `seeded` has the packages whose functions the script has called with a seed.
-        seeded = set() if self.reuses else seeds_at_top_level()
-        values = []
-        for key, contents in reach.values.items():
-            if key not in assigned and any(map(_is_new_file, contents.process_objects.values())):
-                warn_once(
-                    f"each worker opens {'.'.join(key)} again, so they may overwrite each other's output: "
-                    "return the values and write them in the script"
-                )
-
-            # A value that its module derives from the process, such as a pid, is sent only if the script assigns to it.
-            is_assigned = any(assigned_key[: len(key)] == key for assigned_key in assigned)
-            if is_assigned or key[1] not in assignments_in(key[0]).of_process:
-                is_seeded = key[0].partition(".")[0] in seeded and any(
-                    map(is_generator, contents.process_objects.values())
-                )
-                is_cache = key[-1] in reach.written
-                flags = [key in assigned and is_own_module(key[0]), is_seeded, is_cache]
-                version = self._update_version(key, contents) if is_assigned and not is_cache else b""
-                location = self._pickle((key, version), contents)
-                # These are the fields of `receiving._Value`. A new version makes the worker take the value again.
-                values.append([key, contents.result + version, location, [*contents.references.values()], *flags])
-
-        description = {
-            "values": values,
+        seeded_packages = set() if self.reuses else seeds_at_top_level()
+        description: dict[str, Any] = {
+            "values": self._pickle_values(reach, assigned, seeded_packages),
             "changes": [*self._pickle_changes(reach)],
             "modules": reach.modules,
             "plugins": _find_plugins(),
@@ -382,27 +360,61 @@ class StateSender:
         # Calls that may be reused, and MPI ranks, do not get the script's seeds, so workers need to know about these.
         if self.reuses or self._has_mpi_calls:
             description["seeded"] = seeds_of_program()
-            states = (
-                (key, digest_of_generators(contents.process_objects.values())) for key, contents in reach.values.items()
-            )
-            description["generators"] = [state for state in states if state[1] and may_seed_own_generators()]
+            description["generators"] = _digest_own_generators(reach)
         if self._has_mpi_calls:
             description["of_ranks"] = [*find_rank_keys(reach.values).items()]
             description["of_script"] = find_script_changes(reach.values)
             description["around_ranks"] = surroundings_of_ranks()
-
-        # A private pool also gets the changed environment variables, and the states of the seeded global generators.
         if self._inherited is not None:
-            environment = dict(os.environ)
-            inherited = self._inherited
-            self.variables.update(
-                name for name in {*environment, *inherited} if environment.get(name) != inherited.get(name)
-            )
-            description["variables"] = {name: environment.get(name) for name in sorted(self.variables)}
-            description["early_variables"] = self._early_variables
-            description["seeds"] = self._description.get("seeds") or _dump_global_seeds(seeded)
-            if (process := sys.modules.get("multiprocessing.process")) is not None:
-                description["authkey"] = bytes(process.current_process().authkey)
+            description |= self._describe_for_private_pool(self._inherited, seeded_packages)
+        return description
+
+    def _pickle_values(self, reach: Reach, assigned: set[Key], seeded_packages: set[str]) -> list[list[Any]]:
+        """Pickle the reached values that workers should take, and return the fields of `receiving._Value` for each.
+
+        `assigned` has the keys that the script assigns to, and `seeded_packages` the packages that it has given a seed.
+        """
+        values: list[list[Any]] = []
+        for key, contents in reach.values.items():
+            process_objects = contents.process_objects.values()  # the parts that cannot travel, such as open files
+            if key not in assigned and any(map(_is_new_file, process_objects)):
+                warn_once(
+                    f"each worker opens {'.'.join(key)} again, so they may overwrite each other's output: "
+                    "return the values and write them in the script"
+                )
+
+            # A value that its module derives from the process, such as a pid, is sent only if the script assigns to it
+            # or to one of its parts.
+            is_assigned = any(assigned_key[: len(key)] == key for assigned_key in assigned)
+            if not is_assigned and key[1] in assignments_in(key[0]).of_process:
+                continue
+
+            is_seeded = key[0].partition(".")[0] in seeded_packages and any(map(is_generator, process_objects))
+            is_cache = key[-1] in reach.written  # The calls write to the value too.
+            is_replaced = key in assigned and is_own_module(key[0])
+            # A new version makes the worker take the value again, even if its digest is the same.
+            version = self._update_version(key, contents) if is_assigned and not is_cache else b""
+            location = self._pickle((key, version), contents)
+            references = [*contents.references.values()]
+            values.append([key, contents.result + version, location, references, is_replaced, is_seeded, is_cache])
+        return values
+
+    def _describe_for_private_pool(self, inherited: Mapping[str, str], seeded_packages: set[str]) -> dict[str, Any]:
+        """Return the changed variables, the seeded global generators and the key of `multiprocessing`, by name.
+
+        `inherited` is the environment with which the pool has started.
+        """
+        environment = dict(os.environ)
+        self.variables.update(
+            name for name in {*environment, *inherited} if environment.get(name) != inherited.get(name)
+        )
+        description: dict[str, Any] = {
+            "variables": {name: environment.get(name) for name in sorted(self.variables)},
+            "early_variables": self._early_variables,
+            "seeds": self._description.get("seeds") or _dump_global_seeds(seeded_packages),
+        }
+        if (process := sys.modules.get("multiprocessing.process")) is not None:
+            description["authkey"] = bytes(process.current_process().authkey)
         return description
 
     def _update_version(self, key: Key, contents: Contents) -> bytes:
@@ -529,6 +541,12 @@ def _has_seed_call(module: str, package: str) -> bool:
     source = sources_of({module: sys.modules[module]}).get(module) if is_own_module(module) else None
     call = rb"n(p|umpy)\.random\.seed\(\w" if package == "numpy" else rb"torch\.manual_seed\("
     return source is not None and re.search(call, source.text) is not None
+
+
+def _digest_own_generators(reach: Reach) -> list[tuple[Key, bytes]]:
+    """Return each reached key that has random generators, with a digest of their states, if the user may seed them."""
+    digests = ((key, digest_of_generators(contents.process_objects.values())) for key, contents in reach.values.items())
+    return [(key, digest) for key, digest in digests if digest and may_seed_own_generators()]
 
 
 def _dump_global_seeds(seeded: set[str]) -> list[list[Any]]:

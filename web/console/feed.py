@@ -78,42 +78,45 @@ def _format_event(event: Event, number: int) -> Line:
     """Convert an event to a line, with a link to the object that it is about. `number` makes the line's key unique."""
     at_ms = round(event.at * 1000)
     if event.type == DROPPED:
-        return Line(
-            f"e{number}",
-            at_ms,
-            "events are missing",
-            "",
-            "",
-            "too many events arrived at once, or the broker restarted",
-        )
+        text = "too many events arrived at once, or the broker restarted"
+        return Line(f"e{number}", at_ms, "events are missing", subject="", link="", text=text)
 
-    # Work out the subject's name and the path of its page. The kind is "job" for the type "job.dead", for example.
-    details = dict(event.more)
-    kind = event.type.partition(".")[0]
-    name = str(details.pop("schedule", None) or event.queue or "")
-    link = f"/{'schedules' if kind == 'schedule' else 'topics' if kind in ('topic', 'group') else kind + 's'}/{name}"
-    # Events about jobs and messages cover `event.count` offsets from `event.first`. If the event names a consumer
-    # group, the offsets belong to a topic. Otherwise they belong to a queue, and the link leads to the jobs.
-    if kind in ("job", "message"):
-        link = f"/topics/{name}?from={event.first}" if "group" in details else f"/queues/{name}"
-        if event.count:
-            name += f"/{event.first}" + (f"-{event.first + event.count - 1}" if event.count > 1 else "")
-            link = link if "group" in details else f"/jobs/{name}"
+    kind = event.type.partition(".")[0]  # This is "job" for the type "job.dead", for example.
+    subject, link = _find_subject(event, kind)
+    return Line(f"e{number}", at_ms, event.type, subject, link if subject else "", _format_details(event, kind))
 
-    details.pop("failures", None)  # The job's own page shows its failures.
-    # The text starts with the reason, followed by the remaining details that are not empty.
+
+def _find_subject(event: Event, kind: str) -> tuple[str, str]:
+    """Return the name of the object that an event of this kind is about, or "", and the path of that object's page."""
+    if kind == "pool":
+        return str(event.more.get("pool", "")), "/pools"
+    if kind in ("node", "member", "session"):
+        return "", "/cluster"
+
+    name = str(event.more.get("schedule") or event.queue or "")
+    if kind not in ("job", "message"):
+        section = "topics" if kind == "group" else f"{kind}s"  # A consumer group is shown on the page of its topic.
+        return name, f"/{section}/{name}"
+
+    # The event covers `event.count` offsets from `event.first`. They belong to a topic if it names a consumer group.
+    ids = name
+    if event.count:
+        ids += f"/{event.first}" + (f"-{event.first + event.count - 1}" if event.count > 1 else "")
+    if "group" in event.more:
+        return ids, f"/topics/{name}?from={event.first}"
+    return ids, (f"/jobs/{ids}" if event.count else f"/queues/{name}")
+
+
+def _format_details(event: Event, kind: str) -> str:
+    """Return the text of an event's line: its reason, followed by its remaining details that are not empty."""
+    if kind == "pool":
+        return f"on {event.more.get('host')}, with {event.more.get('ranks')} ranks"
+
+    # The schedule is the line's subject, and a job's own page shows its failures.
+    details = {key: value for key, value in event.more.items() if key not in ("schedule", "failures")}
     texts = [str(details.pop("reason", "") or details.pop("text", ""))]
     texts += [_format_detail(key, value) for key, value in details.items() if value not in (None, "", [], {}, ())]
-
-    # Events about pools and the cluster have no queue. A line without a name gets no link.
-    if kind == "pool":
-        name = str(event.more.get("pool", ""))
-        link = "/pools"
-        texts = [f"on {event.more.get('host')}, with {event.more.get('ranks')} ranks"]
-    if kind in ("node", "member", "session"):
-        name = ""
-        link = "/cluster"
-    return Line(f"e{number}", at_ms, event.type, name, link if name else "", ", ".join(filter(None, texts)))
+    return ", ".join(filter(None, texts))
 
 
 def _format_detail(key: str, value: Any) -> str:

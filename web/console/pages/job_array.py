@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from itertools import islice
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from fastapi import Request
 from fastapi.responses import Response, StreamingResponse
@@ -31,8 +31,8 @@ from ....common.suggestions import adapt_suggested_commands
 from ....protocol.job_status import RETRIED, UNFINISHED, JobStatus
 from ....protocol.queue_options import QUEUE
 from ..page import Done, action, confirm, page, router, run_bulk_action, view_of
-from ..squares import draw_by_duration, draw_by_status, draw_by_worst
-from ..studies import latest_spans, study_of
+from ..squares import Squares, draw_by_duration, draw_by_status, draw_by_worst
+from ..studies import Study, latest_spans, study_of
 from ..view import View
 from ..works import Work
 from .jobs import ROWS, Row, row_of
@@ -44,6 +44,17 @@ NAME_MAX = 100
 CSV_CHUNK_LINES: Final = 500  # The number of CSV lines to send in one chunk.
 
 
+class _Grid(NamedTuple):
+    """The squares of a job array, and the jobs that they show."""
+
+    squares: Squares
+    spans: Sequence[Span]  # The jobs that are drawn, which may include retries.
+    total: int  # The size of the array.
+    counts: Counter[str]  # The number of drawn jobs with each status.
+    jobs_per_square: int = 1
+    dead_rows: Sequence[Row] = ()
+
+
 @page("/jobs/{queue}/{parts}", "job_array.html")
 async def job_array(view: View, queue: str, parts: str) -> dict[str, Any]:
     """Return the template values for the job array `queue`/`parts`, where `parts` lists offsets such as "0-9,20".
@@ -53,80 +64,110 @@ async def job_array(view: View, queue: str, parts: str) -> dict[str, Any]:
     id = f"{queue}/{parts}"
     _, spans = parse_array_id(id)
     total = sum(count for _, count in spans)
-    last = max(map(sum, spans)) - 1  # The highest offset in the array, since a span ends before `first + count`.
-    info = await view.describe_as(queue, QUEUE)
-    # The cached info may be stale, so ask the broker again before failing.
-    if last >= info.next and last >= (info := await view.client.describe(queue)).next:
-        raise NotFound(f"job {queue}/{last} does not exist", f"there are {queue}/0 to {info.next - 1}")
-
+    await _check_job_exists(view, queue, _find_last_offset(spans))
     has_durations = view.arg("by") == "duration" and total <= SQUARES_MAX
-    # In a large array, a square covers a whole number of blocks. `-(-a // b)` divides and rounds up.
-    jobs_per_square = 1 if total <= SQUARES_MAX else -(-total // (SQUARES_MAX * BLOCK)) * BLOCK
-    dead_rows: Sequence[Row] = ()
+
     # Cached statuses and statistics stay valid only while the queue's number of retried jobs is the same.
-    retried_count = (await view.sampler.fetch_cached(("statuses", queue), lambda: view.client.count_jobs(queue)))[
-        RETRIED
-    ]
+    queue_counts = await view.sampler.fetch_cached(("statuses", queue), lambda: view.client.count_jobs(queue))
+    retried_count = queue_counts[RETRIED]
 
     # Get the statistics. They are None while they are still being read.
     try:
         study = await study_of(view, queue, spans, retried_count)
-        has_run_records = True
+        is_reading = study is None
     except InvalidArgument:  # The broker is older than 0.4.0, and keeps no run records.
         study = None
-        has_run_records = False
-    # Each item is (first retried offset, count, offset of the first retry).
-    retries = [] if study is None else study.summary.retries
+        is_reading = False
 
     try:
-        # Draw the squares, and count the jobs by status.
-        if jobs_per_square == 1:
-            # Each job gets a square, and a retried job is replaced by its latest retry.
-            spans = latest_spans(study.summary, spans) if study is not None and retries else spans
-            total = sum(count for _, count in spans)
-            # Read the retried jobs too, since a few long ranges take fewer requests than many short ones.
-            all_spans = merge_spans([*spans, *((first, count) for first, count, _ in retries)])
-            jobs = _order_by_spans(await _fetch_statuses(view, queue, all_spans, has_durations, retried_count), spans)
-            squares = draw_by_duration(jobs) if has_durations else draw_by_status(jobs)
-            counts = count_by_status(jobs)
-            dead_rows = await _get_dead_rows(view, queue, jobs)
+        if total <= SQUARES_MAX:
+            grid = await _draw_each_job(view, queue, spans, study, has_durations, retried_count)
         else:
-            # Each square shows the worst status of many jobs. The retries are added to the array.
-            spans = merge_spans([*spans, *((retry, count) for _, count, retry in retries)]) if retries else spans
-            summaries = [
-                summary for span in spans for summary in await view.client._run(job_parts(queue, span, jobs_per_square))
-            ]
-            squares = draw_by_worst(summaries)
-            counts = sum((Counter(summary.counts) for summary in summaries), Counter())
+            grid = await _draw_blocks(view, queue, spans, study)
     except ProtocolError as error:
         hint = f"upgrade it; `penstock job list {queue}` shows the jobs"
         raise InvalidArgument("this node is of an earlier release, which cannot show several jobs", hint) from error
 
     # Count the jobs that have no result, by status.
+    counts = grid.counts
     missing = {status: count for status, count in counts.items() if count and status not in (JobStatus.DONE, RETRIED)}
-    has_retries = bool(retries or counts[RETRIED])
+    has_retries = bool(_list_retries(study) or counts[RETRIED])
     command = f"penstock job result {shlex.quote(id)}{' --latest' if has_retries else ''} --csv study.csv"
+    is_from_executor = study is not None and study.summary.is_from_executor
     return {
         "queue": queue,
         "id": id,
-        "total": total,
-        "size": jobs_per_square,
-        "spans": ",".join(f"{first}-{first + count - 1}" for first, count in spans),
-        "squares": squares,
+        "total": grid.total,
+        "size": grid.jobs_per_square,
+        "spans": ",".join(f"{first}-{first + count - 1}" for first, count in grid.spans),
+        "squares": grid.squares,
         "has_durations": has_durations,
         "counts": counts,
-        "missing": describe_missing_results(view.client._connection, queue, missing, total),
+        "missing": describe_missing_results(view.client._connection, queue, missing, grid.total),
         "dead": counts[JobStatus.DEAD],
         "retried": has_retries,
-        "csv_command": adapt_suggested_commands(command)
-        if study is not None and study.summary.is_from_executor
-        else "",
+        "csv_command": adapt_suggested_commands(command) if is_from_executor else "",
         "statistics": "" if study is None else study.html,
-        "is_reading": has_run_records and study is None,
+        "is_reading": is_reading,
         "unfinished": sum(counts[status] for status in UNFINISHED),
-        "failed": dead_rows,
-        "last": max(map(sum, spans)) - 1,
+        "failed": grid.dead_rows,
+        "last": _find_last_offset(grid.spans),
     }
+
+
+def _find_last_offset(spans: Sequence[Span]) -> int:
+    """Return the highest offset in these spans."""
+    return max(first + count for first, count in spans) - 1
+
+
+async def _check_job_exists(view: View, queue: str, offset: int) -> None:
+    """Raise NotFound if the queue has not had a job with this offset yet."""
+    info = await view.describe_as(queue, QUEUE)
+    if offset >= info.next:
+        info = await view.client.describe(queue)  # The cached info may be stale, so ask the broker again.
+    if offset >= info.next:
+        raise NotFound(f"job {queue}/{offset} does not exist", f"there are {queue}/0 to {info.next - 1}")
+
+
+def _list_retries(study: Study | None) -> list[tuple[int, int, int]]:
+    """Return (first retried offset, count, offset of the first retry) for each known range of retried jobs."""
+    return [] if study is None else study.summary.retries
+
+
+async def _draw_each_job(
+    view: View, queue: str, spans: Sequence[Span], study: Study | None, has_durations: bool, retried_count: int
+) -> _Grid:
+    """Draw one square for each job, with each retried job replaced by its latest retry."""
+    retries = _list_retries(study)
+    if study is not None and retries:
+        spans = latest_spans(study.summary, spans)
+    total = sum(count for _, count in spans)
+
+    # Read the retried jobs too, since a few long ranges take fewer requests than many short ones.
+    all_spans = merge_spans([*spans, *((first, count) for first, count, _ in retries)])
+    jobs = _order_by_spans(await _fetch_statuses(view, queue, all_spans, has_durations, retried_count), spans)
+
+    squares = draw_by_duration(jobs) if has_durations else draw_by_status(jobs)
+    counts = count_by_status(jobs)
+    dead_rows = await _get_dead_rows(view, queue, jobs)
+    return _Grid(squares, spans, total, counts, dead_rows=dead_rows)
+
+
+async def _draw_blocks(view: View, queue: str, spans: Sequence[Span], study: Study | None) -> _Grid:
+    """Draw a large array and its retries, with squares that each show the worst status of one or more blocks."""
+    total = sum(count for _, count in spans)
+    blocks_per_square = -(-total // (SQUARES_MAX * BLOCK))  # Divide and round up.
+    jobs_per_square = blocks_per_square * BLOCK
+
+    if retries := _list_retries(study):
+        spans = merge_spans([*spans, *((retry, count) for _, count, retry in retries)])
+    summaries = [
+        summary for span in spans for summary in await view.client._run(job_parts(queue, span, jobs_per_square))
+    ]
+
+    squares = draw_by_worst(summaries)
+    counts = sum((Counter(summary.counts) for summary in summaries), Counter[str]())
+    return _Grid(squares, spans, total, counts, jobs_per_square=jobs_per_square)
 
 
 def _order_by_spans(jobs: Sequence[Neighbours], spans: Sequence[Span]) -> list[Neighbours]:
