@@ -33,7 +33,7 @@ from .messages import MEMBER, REMOVED, STRANGER, DiskReport, IdentityMessage
 class IdentityConflict(NamedTuple):
     """A report from node `by` that this node's disk is not the disk that `by` remembers.
 
-    `disk_ids` is the disk id that `by` remembers. If it equals this node's actual disk id, the disk is an older copy:
+    `known` is the disk id that `by` remembers. If it equals this node's actual disk id, the disk is an older copy:
     `by` has seen more writes than the disk had at startup.
     """
 
