@@ -177,27 +177,37 @@ def explain_failure(address: SshAddress, code: int, stderr: str) -> tuple[str, P
     Return (reason, error). The error is None if the failure may be temporary, so that another attempt makes sense.
     """
     lines = [*dict.fromkeys(line.strip() for line in stderr.splitlines() if line.strip())]  # without duplicates
-    host = address.host
     # By default, the last two lines of stderr are the reason.
     reason = "; ".join(lines[-2:]) or f"ssh ended with exit code {code}"
-
-    # ssh itself has failed.
     if code == SSH_FAILED:
-        if "Could not resolve hostname" in stderr:
-            return reason, NotFound(reason, "check the host name, your ssh configuration and this machine's network")
-        if "bad configuration options" in stderr:
-            return reason, InvalidArgument(f"ssh cannot read its configuration: {reason}", "correct that line")
-        # A refused login is permanent. Any other failure of ssh may be temporary.
-        refusal_lines = [line for line in lines if any(refusal in line for refusal in REFUSALS)]
-        if not refusal_lines:
-            return reason, None
-        if refusal_lines[-1] not in reason:  # after a jump host's refusal, ssh also reports the closed connection
-            reason = refusal_lines[-1]
-        return reason, Unauthenticated(
-            f"ssh cannot log in to {host}: {reason}", MANUAL_LOGIN_HINT.format(format_manual_command(address))
-        )
+        return _explain_ssh_failure(address, stderr, lines, reason)
+    return _explain_remote_failure(address, code, lines, reason)
 
-    # The login has succeeded, but the remote script or Penstock has failed.
+
+def _explain_ssh_failure(
+    address: SshAddress, stderr: str, lines: list[str], reason: str
+) -> tuple[str, PenstockError | None]:
+    """Return (reason, permanent error or None) for a failure of ssh itself, given the distinct `lines` of `stderr`."""
+    if "Could not resolve hostname" in stderr:
+        return reason, NotFound(reason, "check the host name, your ssh configuration and this machine's network")
+    if "bad configuration options" in stderr:
+        return reason, InvalidArgument(f"ssh cannot read its configuration: {reason}", "correct that line")
+
+    # A refused login is permanent. Any other failure of ssh may be temporary.
+    refusal_lines = [line for line in lines if any(refusal in line for refusal in REFUSALS)]
+    if not refusal_lines:
+        return reason, None
+    if refusal_lines[-1] not in reason:  # after a jump host's refusal, ssh also reports the closed connection
+        reason = refusal_lines[-1]
+    hint = MANUAL_LOGIN_HINT.format(format_manual_command(address))
+    return reason, Unauthenticated(f"ssh cannot log in to {address.host}: {reason}", hint)
+
+
+def _explain_remote_failure(
+    address: SshAddress, code: int, lines: list[str], reason: str
+) -> tuple[str, PenstockError | None]:
+    """Return (reason, permanent error or None) if ssh has logged in, but the remote script or Penstock has failed."""
+    host = address.host
     if code == NO_DIRECTORY:
         error: PenstockError = NotFound(
             f"{host} has no directory {address.folder}", "give the directory in which the broker was started"

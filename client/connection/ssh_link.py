@@ -273,23 +273,9 @@ class SshLink:
         """
         started_s = time.monotonic()
         with TemporaryFile() as stderr, ExitStack() as login_stack:
-            # Start ssh. A jump host ignores BatchMode, so its prompts have to be suppressed through the environment.
-            suppresses_prompts = not may_ask and has_proxy(settings)
-            environment = login_stack.enter_context(environment_without_prompts()) if suppresses_prompts else None
-            with self._lock:
-                if self._stop_event.is_set():
-                    return True
-                process = self._process = subprocess.Popen(
-                    build_ssh_command(self._address, may_ask, settings=settings, may_share=may_share),
-                    bufsize=0,
-                    stdin=subprocess.PIPE,
-                    stdout=subprocess.PIPE,
-                    stderr=stderr,
-                    env=environment,
-                    start_new_session=suppresses_prompts,
-                    # On Windows, a separate process group keeps Ctrl-C from reaching ssh.
-                    creationflags=getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0),
-                )
+            process = self._start_ssh(settings, may_ask, may_share, stderr, login_stack)
+            if process is None:  # The link has been ended meanwhile.
+                return True
             assert process.stdin is not None
             assert process.stdout is not None
 
@@ -321,24 +307,52 @@ class SshLink:
             self._close_socket()
         elif not may_share:
             exit_command = format_manual_command(self._address, "-O", "exit")
-            self._finish(
-                f"{reason}; the shared ssh connection does not answer: run `{exit_command}` and log in again", error
-            )
+            advice = f"the shared ssh connection does not answer: run `{exit_command}` and log in again"
+            self._finish(f"{reason}; {advice}", error)
         else:
             has_asked = may_ask and not was_unreachable(settings, stderr_text)
-            if (
-                has_asked
-                and error is None
-                and code == SSH_FAILED
-                and time.monotonic() - started_s > INTERACTIVE_LOGIN_S
-            ):
-                # Even a login without prompts could send another request to the user's phone.
-                error = Unauthenticated(
-                    f"the login to {self._address.host} was not completed: {reason}",
-                    f"try again, or check that this works: {format_manual_command(self._address)}",
-                )
+            if has_asked and error is None and code == SSH_FAILED:
+                error = self._refuse_slow_login(reason, started_s)
             self._finish(reason, error, has_asked)
         return True
+
+    def _refuse_slow_login(self, reason: str, started_s: float) -> Unauthenticated | None:
+        """Return a permanent error if a failed login took so long that it may have waited for a person, or else None.
+
+        Such a login must not be repeated, because even without prompts it could send another request to a phone.
+        """
+        if time.monotonic() - started_s <= INTERACTIVE_LOGIN_S:
+            return None
+        return Unauthenticated(
+            f"the login to {self._address.host} was not completed: {reason}",
+            f"try again, or check that this works: {format_manual_command(self._address)}",
+        )
+
+    def _start_ssh(
+        self, settings: Settings, may_ask: bool, may_share: bool, stderr: IO[bytes], login_stack: ExitStack
+    ) -> subprocess.Popen[bytes] | None:
+        """Start ssh and return its process, or return None if `end` has been called.
+
+        `login_stack` gets the resources that ssh needs only until it has logged in.
+        """
+        # A jump host ignores BatchMode, so its prompts have to be suppressed through the environment.
+        suppresses_prompts = not may_ask and has_proxy(settings)
+        environment = login_stack.enter_context(environment_without_prompts()) if suppresses_prompts else None
+        with self._lock:
+            if self._stop_event.is_set():
+                return None
+            process = self._process = subprocess.Popen(
+                build_ssh_command(self._address, may_ask, settings=settings, may_share=may_share),
+                bufsize=0,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=stderr,
+                env=environment,
+                start_new_session=suppresses_prompts,
+                # On Windows, a separate process group keeps Ctrl-C from reaching ssh.
+                creationflags=getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0),
+            )
+        return process
 
     def _read_first_byte(self, process: subprocess.Popen[bytes], ssh_output: IO[bytes]) -> bytes | None:
         """Read one byte. Stop ssh and return None if a shared connection is silent, as after a change of network.

@@ -208,33 +208,35 @@ def _check_missing(info: Mapping[str, Any], missing: Sequence[str]) -> None:
             raise InvalidArgument(f"the jobs need job {job_id}, which has expired or was purged", hint)
 
 
+def _list_unsuccessful(parents: Range) -> Steps[list[int]]:
+    """Return the offsets of the jobs in a range that have finished without success. Raises PermissionDenied."""
+    queue, start, count = parents
+    end = start + count
+    offsets = list[int]()
+    position = start
+    try:
+        while position < end:  # A reply may cover only the start of the range.
+            body = (yield Request("job_ranges", {"queue": queue, "offset": position, "count": end - position})).body
+            for first, length, status, *_ in body["ranges"]:
+                if status != JobStatus.DONE and status not in UNFINISHED:
+                    offsets += range(first, first + length)
+            position = body["next"]
+    except PermissionDenied as error:
+        job_id = array_id(queue, [(start, count)])
+        hint = f"{_UNCHANGED}; ask its owner, or get the right: {error.hint}"
+        raise PermissionDenied(f"the jobs need {job_id}, which you may not read", hint) from None
+    return offsets
+
+
 def _find_failed(parents: Range, chosen: Container[Job]) -> Steps[tuple[list[Job], list[str]]]:
     """Return the latest retries of the jobs in a range that have to run again. Raises an error if one cannot.
 
-    Also return the ids of the jobs that are no longer stored.
+    Also return the ids of the jobs that are no longer stored. The caller reruns the `chosen` jobs, so they are skipped.
     """
-    (queue, position, count), offsets, failed_jobs, missing = parents, list[int](), list[Job](), list[str]()
-
-    # Collect the offsets of the jobs that have finished without success. `parents[1]` is the first offset, and each
-    # range in the reply starts with (first offset, length, status).
-    try:
-        while position < parents[1] + count:
-            body = (
-                yield Request(
-                    "job_ranges", {"queue": queue, "offset": position, "count": parents[1] + count - position}
-                )
-            ).body
-            unsuccessful_ranges = [
-                job_range
-                for job_range in body["ranges"]
-                if job_range[2] != JobStatus.DONE and job_range[2] not in UNFINISHED
-            ]
-            offsets += [offset for first, length, *_ in unsuccessful_ranges for offset in range(first, first + length)]
-            position = body["next"]
-    except PermissionDenied as error:
-        job_id = array_id(queue, [parents[1:]])
-        hint = f"{_UNCHANGED}; ask its owner, or get the right: {error.hint}"
-        raise PermissionDenied(f"the jobs need {job_id}, which you may not read", hint) from None
+    queue = parents[0]
+    offsets = yield from _list_unsuccessful(parents)
+    failed_jobs = list[Job]()
+    missing = list[str]()
 
     # Classify these jobs, a chunk at a time.
     while chunk := offsets[-AT_ONCE:]:

@@ -74,18 +74,13 @@ def rerun(queue: str, offsets: Sequence[int], args: Mapping[str, Any]) -> Steps[
             try:
                 body = yield from rerun_batch(request_args)
             except (InvalidArgument, NotFound) as error:
+                # The broker has refused the first job of this request, so go on with the next job.
                 refusal = refusal or error
-                skipped = skipped + 1
-                first = first + 1
+                skipped += 1
+                first += 1
                 continue
 
-            # Extend the last span of new jobs if these jobs follow it directly. A span is (first offset, count).
-            is_adjacent = bool(new_spans) and sum(new_spans[-1]) == body["offset"]
-            new_spans.append(
-                (new_spans[-1][0], new_spans.pop()[1] + body["count"])
-                if is_adjacent
-                else (body["offset"], body["count"])
-            )
+            _append_span(new_spans, body["offset"], body["count"])
             first += body["count"]
 
     if refusal is None:
@@ -94,3 +89,13 @@ def rerun(queue: str, offsets: Sequence[int], args: Mapping[str, Any]) -> Steps[
         others_text = f"the others run again as {array_id(queue, new_spans)}" if new_spans else "none was retried"
         refusal.hint = f"{skipped:,} of {len(offsets):,} jobs were refused, and {others_text}; {refusal.hint}"
     raise refusal
+
+
+def _append_span(spans: list[Span], first: int, count: int) -> None:
+    """Append a span of jobs, or extend the last span if these jobs follow it directly."""
+    if spans:
+        last_first, last_count = spans[-1]
+        if last_first + last_count == first:
+            spans[-1] = (last_first, last_count + count)
+            return
+    spans.append((first, count))

@@ -61,35 +61,25 @@ class CsvRows:
         self.bom_lines, self.quoted_lines = set[int](), set[int]()
         csv.field_size_limit(max(CELL_CHARS_MAX, csv.field_size_limit()))
 
-        # Decode the whole file in chunks, and keep the first as a sample. The loop leaves `chunk` empty only if it
-        # reaches the end without finding a NUL character. An invalid encoding is treated like such a character.
+        sample = self._check_text().removeprefix(BOM)
+        sep_match = SEP_LINE.match(sample)
+        self._has_sep = sep_match is not None  # Whether the first line only declares the delimiter.
+        self.delimiter = delimiter or (_guess_delimiter(sample) if sep_match is None else sep_match[1])
+        self._well_formed, self._fields = _compile_patterns(self.delimiter)
+
+    def _check_text(self) -> str:
+        """Decode the whole file, and return its start as a sample. Raises InvalidArgument if it is not valid text."""
         try:
             with self._open_text() as file:
                 sample = chunk = file.read(SAMPLE_CHARS)
                 while chunk and "\0" not in chunk:
                     chunk = file.read(1 << 20)
+            is_valid = not chunk  # The loop has reached the end without finding a NUL character.
         except UnicodeError:
-            chunk = "\0"
-        if chunk:
-            text_of(data, name)  # This raises the error, with its line number.
-
-        sample = sample.removeprefix(BOM)
-        sep_match = SEP_LINE.match(sample)
-        self._has_sep = sep_match is not None  # Whether the first line only declares the delimiter.
-        self.delimiter = delimiter or (_guess_delimiter(sample) if sep_match is None else sep_match[1])
-
-        # Build the patterns for `_correct_quoted_cells`. Spaces may surround a quoted cell, unless the delimiter is a
-        # space. In that case, `space` is empty.
-        separator = re.escape(self.delimiter)
-        space = "" if self.delimiter == " " else rf"[^\S\r\n{separator}]*+"
-        # A quoted cell, in which "" stands for a quotation mark. A delimiter or the end of the row must follow it.
-        quoted = rf'{space and " *+"}"((?:[^"]++|"")*+)"{space}(?={separator}|[\r\n]*\Z)'
-        # Either a quoted cell, or a cell that does not start with a quotation mark.
-        field = rf'(?:{quoted}|(?! *")[^{separator}]*+)' if space else rf'(?:{quoted}|(?!")[^ ]*+)'
-        # This matches a row in which each cell that starts with a quotation mark is properly quoted.
-        self._well_formed = re.compile(rf"{field}(?:{separator}{field})*+[\r\n]*")
-        # This finds each cell of a row, as the pair (quoted contents, unquoted contents).
-        self._fields = re.compile(rf"(?:\A|{separator})(?:{quoted}|([^{separator}]*+))")
+            is_valid = False
+        if not is_valid:
+            text_of(self._data, self._name)  # This raises the error, with its line number.
+        return sample
 
     def _open_text(self) -> io.TextIOWrapper:
         return io.TextIOWrapper(io.BytesIO(self._data), self._encoding, newline="")
@@ -160,6 +150,25 @@ class CsvRows:
                 cells[index] = padded = Padded(cells[index])
                 padded.whole = cell
         return cells
+
+
+def _compile_patterns(delimiter: str) -> tuple[re.Pattern[str], re.Pattern[str]]:
+    """Return the two patterns with which `_correct_quoted_cells` checks and splits a row.
+
+    The first matches a row in which each cell that starts with a quotation mark is properly quoted. The second finds
+    each cell of a row, as the pair (quoted contents, unquoted contents).
+    """
+    separator = re.escape(delimiter)
+    # Spaces may surround a quoted cell, unless the delimiter is a space. In that case, `space` is empty.
+    space = "" if delimiter == " " else rf"[^\S\r\n{separator}]*+"
+    # A quoted cell, in which "" stands for a quotation mark. A delimiter or the end of the row must follow it.
+    quoted = rf'{space and " *+"}"((?:[^"]++|"")*+)"{space}(?={separator}|[\r\n]*\Z)'
+    # Either a quoted cell, or a cell that does not start with a quotation mark.
+    field = rf'(?:{quoted}|(?! *")[^{separator}]*+)' if space else rf'(?:{quoted}|(?!")[^ ]*+)'
+
+    well_formed = re.compile(rf"{field}(?:{separator}{field})*+[\r\n]*")
+    fields = re.compile(rf"(?:\A|{separator})(?:{quoted}|([^{separator}]*+))")
+    return well_formed, fields
 
 
 def _guess_delimiter(text: str) -> str:

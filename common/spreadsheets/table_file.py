@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from itertools import dropwhile, islice, pairwise
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
@@ -140,13 +141,9 @@ def table_of(
     `name` is the file's name, for error messages. The delimiter, the header's line and the sheet are guessed if they
     are None. `hint` is appended to the hints of errors that the right delimiter or header would fix.
     """
-    data = file.read(BYTES_MAX + 1)
+    data = _read_data(file, name)
     bom_lines = set[int]()  # The lines of a text file that start with a byte order mark.
     hidden = list[int]()  # The rows that a workbook hides.
-    if len(data) > BYTES_MAX:
-        raise InvalidArgument(f"{name} is larger than {BYTES_MAX >> 20} MiB", "split it into several files")
-    if data.startswith(OLD_EXCEL):
-        raise InvalidArgument(f"{name} is an old or encrypted Excel file", "save it as .xlsx or CSV without a password")
 
     # Read the rows of a workbook (a ZIP file) or of a text file, and find the header.
     rows: Iterable[Line]
@@ -169,32 +166,41 @@ def table_of(
         header, rows = _align_columns(header, csv_rows)
 
     # Check the rows, and find out which rows and columns to leave out.
-    names = [*header.cells]
-    if names[0].startswith("#") and names[0][1:].strip().isidentifier():  # numpy.savetxt writes such a header.
-        names[0] = names[0][1:].strip()
     used_columns, repeats, comments = _check_rows(name, header, _rows_below(header, rows), bom_lines, hint)
-    skipped = {*repeats, *comments}
-    width = len(used_columns)
-
-    def read_lines() -> Iterator[Line]:
-        """Yield the data rows, with only the columns that are in use."""
-        for line in _rows_below(header, rows):
-            if line.number not in skipped:
-                yield (
-                    line
-                    if len(line.cells) == width
-                    else Line(line.number, [line.cells[index] for index in used_columns])
-                )
-
-    # Replace each run of whitespace in the names with one space.
-    clean_header = Line(header.number, [" ".join(names[index].split()) for index in used_columns])
+    lines = Lines(partial(_select_cells, header, rows, {*repeats, *comments}, used_columns))
 
     # Only a text file has a delimiter, and keeps track of its empty lines.
     empty = sorted(number for number in csv_rows.empty_lines if number > header.number) if delimiter else []
-    # The file starts with a byte order mark if line 1 has one.
+    is_marked = 1 in bom_lines  # The file starts with a byte order mark.
     return TableFile(
-        name, clean_header, Lines(read_lines), delimiter, titles, repeats, comments, hidden, 1 in bom_lines, empty
+        name, _clean_header(header, used_columns), lines, delimiter, titles, repeats, comments, hidden, is_marked, empty
     )
+
+
+def _read_data(file: BinaryIO, name: str) -> bytes:
+    """Return the contents of a file. Raises InvalidArgument if it is too large, or is an old Excel file."""
+    data = file.read(BYTES_MAX + 1)
+    if len(data) > BYTES_MAX:
+        raise InvalidArgument(f"{name} is larger than {BYTES_MAX >> 20} MiB", "split it into several files")
+    if data.startswith(OLD_EXCEL):
+        raise InvalidArgument(f"{name} is an old or encrypted Excel file", "save it as .xlsx or CSV without a password")
+    return data
+
+
+def _clean_header(header: Line, columns: list[int]) -> Line:
+    """Return the names of these columns, with one space in place of each run of whitespace."""
+    names = [*header.cells]
+    if names[0].startswith("#") and names[0][1:].strip().isidentifier():  # numpy.savetxt writes such a header.
+        names[0] = names[0][1:].strip()
+    return Line(header.number, [" ".join(names[index].split()) for index in columns])
+
+
+def _select_cells(header: Line, rows: Iterable[Line], skipped: set[int], columns: list[int]) -> Iterator[Line]:
+    """Yield the rows below the header with only these columns, except the rows whose line numbers are in `skipped`."""
+    width = len(columns)
+    for line in _rows_below(header, rows):
+        if line.number not in skipped:
+            yield line if len(line.cells) == width else Line(line.number, [line.cells[index] for index in columns])
 
 
 def _rows_below(header: Line, rows: Iterable[Line]) -> Iterator[Line]:

@@ -72,27 +72,7 @@ def read_ssh(text: str, name: str = "endpoint") -> SshAddress:
     pairs = (pair.partition("=") for pair in query.split("&") if pair)
     query_options = {key: unquote(value) for key, _, value in pairs}
 
-    # Each check gives its reason for refusing the address, or "" if it passes. The first reason is reported.
-    if reason := (
-        ("" if host else "it has no host")
-        or explain_bad_host(host)
-        or (f"{host!r} is not a host that you can log in to" if host in ANY_HOSTS else "")
-        or (
-            f"{port!r} is not a valid port"
-            if port and not (port.isascii() and port.isdecimal() and int(port) < 65536)
-            else ""
-        )
-        or (f"{user!r} is not a valid user name" if user and not USER.fullmatch(user) else "")
-        or next((f"it has the unknown option {option!r}" for option in query_options if option not in OPTIONS), "")
-        or next(
-            (
-                f"{value!r} has a control character"
-                for value in (directory, *query_options.values())
-                if _has_unprintable(value)
-            ),
-            "",
-        )
-    ):
+    if reason := _explain_bad_parts(host, port, user, directory, query_options):
         raise InvalidArgument(f"{name} is {text!r:.80}: {reason}", f'{FORM_HINT}, such as "{SSH_EXAMPLE}"')
 
     # A directory below "~" becomes relative to the home directory. Any other directory is absolute.
@@ -101,6 +81,28 @@ def read_ssh(text: str, name: str = "endpoint") -> SshAddress:
     elif directory:
         directory = slash + directory
     return SshAddress(host, user, port, directory, **query_options)
+
+
+def _explain_bad_parts(host: str, port: str, user: str, directory: str, options: dict[str, str]) -> str:
+    """Return the first reason why these parts do not form a valid SSH address, or "" if they do."""
+    if not host:
+        return "it has no host"
+    if reason := explain_bad_host(host):
+        return reason
+    if host in ANY_HOSTS:
+        return f"{host!r} is not a host that you can log in to"
+    if port and not (port.isascii() and port.isdecimal() and int(port) < 65536):
+        return f"{port!r} is not a valid port"
+    if user and not USER.fullmatch(user):
+        return f"{user!r} is not a valid user name"
+
+    for option in options:
+        if option not in OPTIONS:
+            return f"it has the unknown option {option!r}"
+    for value in (directory, *options.values()):
+        if _has_unprintable(value):
+            return f"{value!r} has a control character"
+    return ""
 
 
 def _split_host_port(machine: str) -> tuple[str, str]:
