@@ -102,7 +102,8 @@ class SshLogins:
         failures = self._failures[endpoint]
         if failures and self.first_outcomes[endpoint] is not None:
             return REFUSED_PAUSE_S
-        return min(PAUSE_MAX_S, PAUSE_FIRST_S * 2**failures) if failures else 0.0
+        doublings = min(failures, 64)  # A float overflows after about a thousand.
+        return min(PAUSE_MAX_S, PAUSE_FIRST_S * 2.0**doublings) if failures else 0.0
 
     def wait_for_login(self, endpoints: Sequence[str]) -> Steps[None]:
         """Wait for the first ssh login, which may prompt the user.

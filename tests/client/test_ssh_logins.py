@@ -263,3 +263,10 @@ def test_a_python_from_a_module_is_explained_and_works_with_the_login_profile(si
     assert "module load" in caught.value.hint
     site.write(".profile", "export LD_LIBRARY_PATH=/module\n")
     penstock.connect(ADDRESS).close()
+
+
+def test_the_pause_between_logins_stays_at_its_maximum_during_a_long_outage() -> None:
+    logins = SshLogins()
+    logins.first_outcomes["ssh://far"] = None
+    logins._failures["ssh://far"] = 5_000
+    assert logins._pause_s("ssh://far") == ssh_link.PAUSE_MAX_S
