@@ -150,27 +150,8 @@ class BaseOverview:
                 rows.pop(row[0], None)
                 queues.pop(row[0], None)
 
-        # Find the queues to recount. A dead-letter queue counts towards its *origin*, the queue whose letters it has.
-        origins: set[str] = set()
-        for name in [row[0] for row in changed]:
-            if name in rows:
-                origins.add(self._origin_of(name))
-            else:  # The queue was deleted. Recount the queue whose dead letters it held, and its own dead-letter queue.
-                origins.update(
-                    [self._origin_of(related) for related in (_parent(name), name + DEAD_SUFFIX) if related in rows]
-                )
-
-        # Update the unchanged queues that depend on time: their rates drop to 0, and their oldest message gets older.
-        time_dependent = self._time_dependent
-        self._time_dependent = set()
-        for name in time_dependent - origins:
-            if (counts := queues.get(name)) is not None:
-                age_s = _age_s(rows[name], at_ms)
-                # The last three fields are the two rates and the age.
-                queues[name] = QueueCounts._make((*counts[:-3], 0.0, 0.0, age_s))
-                if age_s is not None:
-                    self._time_dependent.add(name)
-
+        origins = self._find_origins([row[0] for row in changed])
+        self._age_unchanged(queues, origins, at_ms)
         elapsed_s = (at_ms - self._at_ms) / 1000 if previous_rows else 0.0
         for name in origins:
             self._recount(name, previous_rows, at_ms, elapsed_s, queues)
@@ -178,6 +159,29 @@ class BaseOverview:
         self._queues = queues
         self._at_ms = at_ms
         self._totals = None
+
+    def _find_origins(self, changed_names: list[str]) -> set[str]:
+        """Return the queues to recount. A dead-letter queue counts towards its *origin*, whose letters it has."""
+        origins: set[str] = set()
+        for name in changed_names:
+            if name in self._rows:
+                origins.add(self._origin_of(name))
+            else:  # The queue was deleted. Recount the queue whose dead letters it held, and its own dead-letter queue.
+                related_names = _parent(name), name + DEAD_SUFFIX
+                origins.update([self._origin_of(related) for related in related_names if related in self._rows])
+        return origins
+
+    def _age_unchanged(self, queues: dict[str, QueueCounts], changed_names: set[str], at_ms: int) -> None:
+        """Update the unchanged `queues` that depend on time: their rates drop to 0, and their oldest message ages."""
+        time_dependent = self._time_dependent
+        self._time_dependent = set()
+        for name in time_dependent - changed_names:
+            if (counts := queues.get(name)) is not None:
+                age_s = _age_s(self._rows[name], at_ms)
+                # The last three fields are the two rates and the age.
+                queues[name] = QueueCounts._make((*counts[:-3], 0.0, 0.0, age_s))
+                if age_s is not None:
+                    self._time_dependent.add(name)
 
     def _origin_of(self, name: str) -> str:
         """Return the existing queue at the start of a chain such as `work`, `work.dead`, `work.dead.dead`."""

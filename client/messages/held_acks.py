@@ -256,20 +256,7 @@ class HeldAcks:
         """
         refused_holds = self._refused
         self._refused = []
-
-        def is_blamed(refusal: Refusal) -> bool:
-            """Return whether the refusal counts as the fault of the input for which the output was sent."""
-            # A refusal that has crashed the program is blamed too, if it was reported or only one hold was refused.
-            # Otherwise, closing a producer at the end of many inputs has merely cut their wait short.
-            return refusal.blames_input or (
-                (refusal.is_reported or len(refused_holds) == 1) and self._has_caused(refusal, crash)
-            )
-
-        # For each blamed refusal, count the holds that wait for its output. Each of them may be its input.
-        candidate_counts = Counter[Refusal]()
-        if refused_holds:
-            for hold in self._holds:
-                candidate_counts.update(filter(is_blamed, hold.outputs.find_refusals()))
+        candidate_counts = self._count_candidates(crash, len(refused_holds)) if refused_holds else Counter[Refusal]()
 
         holds_by_reason = dict[str, list[Hold]]()
         for hold in refused_holds:
@@ -283,33 +270,53 @@ class HeldAcks:
 
             # Prefer a refusal that is blamed on an input, and among those, the one with the fewest possible inputs.
             cause = min(unhandled, key=lambda refusal: (refusal not in candidate_counts, candidate_counts[refusal]))
-            delivery = hold.delivery
             self.error = cause.error
-            if cause not in candidate_counts:
-                fate = RELEASED
-                # Without a working connection and lease, the end of the lease returns the messages anyway.
-                if self.connection.stands and not delivery.lost_reason:
-                    self.sender._gather("release", delivery, hold.first, hold.end, {}, None)
-            elif candidate_counts[cause] == 1 and self._is_only_input(hold, cause):
-                fate = FAILED
-                self.sender._gather("nack", delivery, hold.first, hold.end, nack_args(None, cause.error), None)
-            else:  # The broker finds the culprit among several messages when their lease ends, as after a crash.
-                fate = SUSPECTED
-                self.suspects[delivery] = None
-
-            self._remove([hold], [_make_failure(delivery, cause.error)])
+            fate = self._give_back(hold, cause, candidate_counts[cause])
+            self._remove([hold], [_make_failure(hold.delivery, cause.error)])
             holds_by_reason.setdefault(f"{fate}: {cause.error}", []).append(hold)
 
         self.sender.send_gathered()
         if not self.consumer.closed:
             self._end_suspected_leases()
+        _log_decisions(holds_by_reason)
 
-        # Log one warning for each combination of decision and error.
-        for reason, holds in holds_by_reason.items():
-            delivery = holds[0].delivery
-            other_count = sum(hold.end - hold.first for hold in holds) - 1
-            name = f"{delivery.queue}/{delivery.offset_of(holds[0].first)}"
-            log.warning("message %s%s %s", name, f" (and {other_count} more)" if other_count else "", reason)
+    def _count_candidates(self, crash: BaseException | None, refused_count: int) -> Counter[Refusal]:
+        """For each refusal that is the fault of an input, count the holds that may have that input.
+
+        `refused_count` is the number of holds with a refused output.
+        """
+
+        def is_blamed(refusal: Refusal) -> bool:
+            # A refusal that has crashed the program is blamed too, if it was reported or only one hold was refused.
+            # Otherwise, closing a producer at the end of many inputs has merely cut their wait short.
+            return refusal.blames_input or (
+                (refusal.is_reported or refused_count == 1) and self._has_caused(refusal, crash)
+            )
+
+        candidate_counts = Counter[Refusal]()
+        for hold in self._holds:
+            candidate_counts.update(filter(is_blamed, hold.outputs.find_refusals()))
+        return candidate_counts
+
+    def _give_back(self, hold: Hold, cause: Refusal, candidate_count: int) -> str:
+        """Release or nack the messages of a hold, or make them suspects, and return the decision for the log.
+
+        `candidate_count` is the number of holds that may be to blame for `cause`, or 0 if no input is to blame.
+        """
+        delivery = hold.delivery
+        if not candidate_count:
+            # Without a working connection and lease, the end of the lease returns the messages anyway.
+            if self.connection.stands and not delivery.lost_reason:
+                self.sender._gather("release", delivery, hold.first, hold.end, {}, None)
+            return RELEASED
+
+        if candidate_count == 1 and self._is_only_input(hold, cause):
+            self.sender._gather("nack", delivery, hold.first, hold.end, nack_args(None, cause.error), None)
+            return FAILED
+
+        # The broker finds the culprit among several messages when their lease ends, as after a crash.
+        self.suspects[delivery] = None
+        return SUSPECTED
 
     def _end_suspected_leases(self) -> None:
         for delivery in [*self.suspects]:
@@ -349,6 +356,15 @@ class HeldAcks:
             f"{self.count} messages of {self.consumer.queue!r} will be delivered again: the program ended before the "
             "messages that it sent for them were confirmed; close the consumer before exiting to wait for that"
         )
+
+
+def _log_decisions(holds_by_reason: Mapping[str, Sequence[Hold]]) -> None:
+    """Log one warning for each combination of decision and error, naming the first of its messages."""
+    for reason, holds in holds_by_reason.items():
+        delivery = holds[0].delivery
+        other_count = sum(hold.end - hold.first for hold in holds) - 1
+        name = f"{delivery.queue}/{delivery.offset_of(holds[0].first)}"
+        log.warning("message %s%s %s", name, f" (and {other_count} more)" if other_count else "", reason)
 
 
 def _make_failure(delivery: Delivery, error: PenstockError) -> Settlement:

@@ -46,7 +46,7 @@ from .known_nodes import KnownNodes
 from .merging import WORTHWHILE_JOBS, Merged, Submission
 from .node_selection import NodeSelection
 from .request import RETRY_ELSEWHERE, TEMPORARY, KeptRequest, Request
-from .terms import Terms
+from .terms import Term, Terms
 from .transfers import Transfers
 from .window import Window
 
@@ -421,16 +421,7 @@ class Session:
         try:
             session = body["session"]
             last_sequence = int(body["last"])  # the last counted request that the broker has carried out
-            limits = body["limits"]
-            self._window.size, self._window.parked_max = int(limits["window"]), int(limits["parked"])
-            self.timeout_ms = int(limits["session_timeout_ms"])
-            self.max_message, self.max_batch = int(limits["max_message"]), int(limits["max_batch"])
-            self.max_value, self.max_body = int(limits.get("max_value", 0)), int(limits.get("max_body", 0))
-            # The directory of a private broker's large values is of no use through SSH.
-            self.files = body.get("files") if (self.endpoint or "").startswith(("ipc://", "tcp://")) else None
-            self.revision = int(body.get("revision", 1))
-            self.nodes = {*filter(None, (body.get("primary"), *body.get("nodes", ())))}
-            self._window.frame_max = self.max_message
+            self._adopt_settings(body)
             term = self.terms.note(body.get("term"))  # the broker's Raft term if it has changed, or else None
         except (KeyError, TypeError, ValueError) as error:
             raise ProtocolError(f"the reply to hello has a missing or wrong field: {error}") from error
@@ -449,26 +440,47 @@ class Session:
         self._sent_ms = now_ms
         self._service_error = None
 
-        # Fail the large requests that keep failing to cross the network, unless the broker has already carried them
-        # out. Counted requests have positive sequence numbers.
+        self._fail_hopeless(last_sequence)
+        if term is not None:
+            self._end_polls_after_restore(term)
+        self._resend_outstanding(now_ms)
+        self._send_waiting(now_ms)
+
+    def _adopt_settings(self, body: Mapping[str, Any]) -> None:
+        """Take the limits, the protocol revision and the announced nodes from a reply to `hello`."""
+        limits = body["limits"]
+        self._window.size, self._window.parked_max = int(limits["window"]), int(limits["parked"])
+        self.timeout_ms = int(limits["session_timeout_ms"])
+        self.max_message, self.max_batch = int(limits["max_message"]), int(limits["max_batch"])
+        self.max_value, self.max_body = int(limits.get("max_value", 0)), int(limits.get("max_body", 0))
+        # The directory of a private broker's large values is of no use through SSH.
+        self.files = body.get("files") if (self.endpoint or "").startswith(("ipc://", "tcp://")) else None
+        self.revision = int(body.get("revision", 1))
+        self.nodes = {*filter(None, (body.get("primary"), *body.get("nodes", ())))}
+        self._window.frame_max = self.max_message
+
+    def _fail_hopeless(self, last_sequence: int) -> None:
+        """Fail the large requests that keep failing to cross the network, unless the broker has carried them out."""
         for request, size_error in self._transfers.take_hopeless(self.endpoint):
-            if self.outstanding.get(request.sequence) is request and not 0 < request.sequence <= last_sequence:
+            was_carried_out = 0 < request.sequence <= last_sequence  # Only counted requests have positive numbers.
+            if self.outstanding.get(request.sequence) is request and not was_carried_out:
                 self._give_up(request, size_error)
 
-        # A long poll for a table's changes must not wait at a log position from before a restore from a backup. A new
-        # term that starts at or before the poll's position reveals such a restore.
+    def _end_polls_after_restore(self, new_term: Term) -> None:
+        """Keep long polls for a table's changes from waiting at a log position that a restore has taken back."""
         for request in self._window.list_unanswered():
-            if term is not None and request.op == "rows_changes" and request.args["after"] >= term.start:
-                request.args = {**request.args, "wait_ms": 0}  # A restore has taken this position back.
+            # A new term that starts at or before the poll's position reveals a restore from a backup.
+            if request.op == "rows_changes" and request.args["after"] >= new_term.start:
+                request.args = {**request.args, "wait_ms": 0}
                 request.frames = wire.request(request.op, request.sequence, request.args, request.payload)
 
-        # Send the outstanding requests again, followed by those that have not been sent yet.
+    def _resend_outstanding(self, now_ms: int) -> None:
+        """Send the outstanding requests again, in order, with each long poll shortened to the rest of its wait."""
         for request in self._window.outstanding.values():
             request.sent_ms = now_ms
             if request.wait_ms and not request.done and self._shorten_wait(request, now_ms):
                 request.frames = wire.request(request.op, request.sequence, request.args, request.payload)
             self.sends.append(request.frames)
-        self._send_waiting(now_ms)
 
     def _update_nodes(self, body: Mapping[str, Any], now_ms: int) -> None:
         """Update the list of nodes from a reply to `hello` or `ping`.

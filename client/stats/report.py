@@ -144,13 +144,18 @@ def advice_of(study: Summary) -> Iterator[str]:
 
 def _advise_on_time(study: Summary) -> Iterator[str]:
     """Yield a sentence for each notable way in which the study has lost time."""
-    (start_ms, _) = study.window_ms
     elapsed_s = study.elapsed_s or 0.0
-    busy = study.busy
     paused_s = sum(until_ms - from_ms for from_ms, until_ms in study.pauses_ms) / 1000
     notable_s = max(NOTABLE_S, NOTABLE * (elapsed_s - paused_s))
 
-    # Report the times in which no job could run.
+    yield from _describe_standstills(study, paused_s, notable_s)
+    yield from _describe_wasted_attempts(study)
+    yield from _explain_idle_ranks(study, elapsed_s, notable_s)
+
+
+def _describe_standstills(study: Summary, paused_s: float, notable_s: float) -> Iterator[str]:
+    """Yield sentences about lost pools, and about times of at least `notable_s` in which no job could run."""
+    start_ms, _ = study.window_ms
     if paused_s >= notable_s:
         yield f"The elapsed time includes {age_text(paused_s)} between the end of the jobs and their retries."
     if (waited_s := (start_ms - study.submitted_ms) / 1000) >= notable_s:
@@ -161,17 +166,24 @@ def _advise_on_time(study: Summary) -> Iterator[str]:
     if study.periods and (without_s := _without_pool_s(study)) >= notable_s:
         yield f"For {age_text(without_s)}, none of the pools that ran these jobs was running."
 
-    # Report the attempts that did not succeed. The work up to an attempt's last save is not wasted.
-    wasted_us, wasted_count = (sum(totals[status] for status in WASTED) for totals in (study.busy_us, study.attempts))
-    wasted_us = wasted_us - study.saved_us
+
+def _describe_wasted_attempts(study: Summary) -> Iterator[str]:
+    """Yield a sentence if the attempts that did not succeed have taken a notable part of the rank time."""
+    # The work up to an attempt's last save is not wasted.
+    wasted_us = sum(study.busy_us[status] for status in WASTED) - study.saved_us
+    wasted_count = sum(study.attempts[status] for status in WASTED)
     when = ", after their last save" if study.saved_us else ""
     if wasted_us >= max(1e6 * NOTABLE_S, NOTABLE * study.busy_us.total()):
         attempts = _format_count(wasted_count, "attempt")
         yield f"{age_text(wasted_us / 1e6)} of rank time went into {attempts} that did not succeed{when}."
 
-    # Explain idle ranks: either a slow job ran on alone at the end (the tail), or the jobs are very short.
+
+def _explain_idle_ranks(study: Summary, elapsed_s: float, notable_s: float) -> Iterator[str]:
+    """Yield a sentence if ranks were idle because a slow job ran on at the end (the tail), or jobs are very short."""
+    busy = study.busy  # the fraction of the pools' rank time that went into the jobs
     if busy is None or not study.seconds.total:
         return
+
     median_s = study.seconds.percentile(50)
     tail_s = study.tail_s
     slowest = next(iter(study.slowest.jobs()), None)

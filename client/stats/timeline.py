@@ -6,13 +6,14 @@ than a slot become one bar for each slot, row and status.
 
 from __future__ import annotations
 
+from collections.abc import Container
 from dataclasses import dataclass
 from typing import Any, Final
 
 from ...protocol.job_status import JobStatus
 from ...protocol.runs import SHARED
 from ..types.job_details import pool_of
-from .reading import Part
+from .reading import Part, Period
 from .summary import Summary
 
 BARS_MAX: Final = 20_000
@@ -114,42 +115,19 @@ class Timeline:
 
         start_ms = int(study.window_ms[0])
         end_ms = study.window_ms[1]
-        # Collect the rows, when each pool ran its first job, and when pools were lost. A row is (pool, rank).
-        rows = dict(self._rows)
-        lost_ms = {}
-        pool_start_ms = {owner: end_ms for owner, _ in rows}
-        for bar in bars:
-            pool_start_ms[bar.row[0]] = min(pool_start_ms[bar.row[0]], bar.began_us / 1000)
-        for period in study.periods:
-            # Ranks that never got a job have rows too, since they were idle.
-            for rank in range(min(period.ranks, ROWS_MAX)):
-                if period.owner in pool_start_ms and len(rows) < ROWS_MAX:
-                    rows.setdefault((period.owner, rank), "")
-            lost_ms[period.owner] = period.ended_ms if period.how == "lost" else None
-
-        # Number the pools in the order of their first jobs, and the rows by pool and rank.
-        owners = sorted(pool_start_ms, key=pool_start_ms.__getitem__)
+        # Number the pools in the order of their first jobs, and the rows by pool and rank. A row is (pool, rank).
+        owners = self._sort_pools(bars, end_ms)
         pool_numbers = {owner: number for number, owner in enumerate(owners)}
+        rows = self._collect_rows(study.periods, pool_numbers)
         row_numbers = {
             row: number for number, row in enumerate(sorted(rows, key=lambda row: (pool_numbers[row[0]], row[1])))
         }
 
-        # Encode the bars, row by row.
+        # Encode the bars, row by row. `lost_ms` says when each pool was lost, if its last period has ended that way.
+        lost_ms = {period.owner: period.ended_ms if period.how == "lost" else None for period in study.periods}
         flat: list[float] = []
         for bar in sorted(bars, key=lambda bar: (row_numbers[bar.row], bar.began_us)):
-            from_ms = bar.began_us / 1000
-            length_ms = (bar.end_us - bar.began_us) / 1000
-            if bar.style == "lost" and (until_ms := lost_ms.get(bar.row[0])) and until_ms > from_ms:
-                length_ms = min(length_ms, until_ms - from_ms)  # The broker noticed the loss only later.
-            percent = min(100, round(100 * bar.busy_us / max(1, bar.end_us - bar.began_us))) if bar.count > 1 else 100
-            flat += (
-                row_numbers[bar.row],
-                STYLES.index(bar.style),
-                _round_ms(from_ms - start_ms),
-                _round_ms(length_ms),
-                percent,
-            )
-            flat += bar.first, bar.last, bar.count, bar.memory_bytes >> 10
+            flat += _encode_bar(bar, row_numbers[bar.row], start_ms, lost_ms.get(bar.row[0]))
 
         periods = [
             [
@@ -166,6 +144,39 @@ class Timeline:
             "periods": periods, "styles": STYLES, "bars": flat, "is_cut": self._is_cut,
             "calls": {bar.first: study.calls[bar.first] for bar in bars if bar.first in study.calls},
         }  # fmt: skip
+
+    def _sort_pools(self, bars: list[_Bar], end_ms: float) -> list[str]:
+        """Return the client names of the pools that have rows, in the order in which their first jobs started."""
+        pool_start_ms = {owner: end_ms for owner, _ in self._rows}
+        for bar in bars:
+            owner, _ = bar.row
+            pool_start_ms[owner] = min(pool_start_ms[owner], bar.began_us / 1000)
+        return sorted(pool_start_ms, key=pool_start_ms.__getitem__)
+
+    def _collect_rows(self, periods: list[Period], owners: Container[str]) -> dict[tuple[str, int], str]:
+        """Return the host of each row, with further rows for the ranks of the pools `owners` that never got a job."""
+        rows = dict(self._rows)
+        for period in periods:
+            for rank in range(min(period.ranks, ROWS_MAX)):
+                if period.owner in owners and len(rows) < ROWS_MAX:
+                    rows.setdefault((period.owner, rank), "")
+        return rows
+
+
+def _encode_bar(bar: _Bar, row_number: int, start_ms: int, pool_lost_ms: int | None) -> list[float]:
+    """Return the values of one bar in the order that `Timeline.data` describes."""
+    from_ms = bar.began_us / 1000
+    length_us = bar.end_us - bar.began_us
+    length_ms = length_us / 1000
+    if bar.style == "lost" and pool_lost_ms and pool_lost_ms > from_ms:
+        length_ms = min(length_ms, pool_lost_ms - from_ms)  # The broker noticed the loss only later.
+
+    busy_percent = min(100, round(100 * bar.busy_us / max(1, length_us))) if bar.count > 1 else 100
+    memory_kib = bar.memory_bytes >> 10
+    return [
+        row_number, STYLES.index(bar.style), _round_ms(from_ms - start_ms), _round_ms(length_ms), busy_percent,
+        bar.first, bar.last, bar.count, memory_kib,
+    ]  # fmt: skip
 
 
 def _round_ms(ms: float) -> float:

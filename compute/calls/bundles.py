@@ -58,7 +58,6 @@ def enter(bundle: Bundle, cache: Path, pool_finder: FrozenModules | None) -> Pat
     # Import this module now, because the bundle could hide standard modules that it needs.
     importlib.import_module(".program_state", __package__)
 
-    top_packages = {name.partition(".")[0] for name in bundle.modules}
     finder = FrozenModules({}, False)  # It has no modules, and serves only to ask where Python would find one.
     # If the pool itself has all the needed modules, the call keeps the pool's working directory and data files.
     keeps_directory = not bundle.is_isolated and all(finder.usual_spec(name) is not None for name in bundle.needed)
@@ -73,20 +72,31 @@ def enter(bundle: Bundle, cache: Path, pool_finder: FrozenModules | None) -> Pat
     if keeps_directory and local_path is not str:  # The modules then read their data files from the pool's directories.
         sources |= _with_pool_paths(bundle.modules, finder)
 
-    # Forget all earlier versions of the bundle's packages, and import them from the bundle's sources from now on.
-    for registry in (sys.modules, modules.frozen, {} if pool_finder is None else pool_finder.sources):
-        for name in [name for name in registry if name.partition(".")[0] in top_packages]:
-            del registry[name]
-    sys.meta_path.insert(0, FrozenModules(sources, False))
-    modules.frozen.update(sources)
+    _replace_modules(sources, pool_finder)
 
-    # Take over the program's import path, working directory, environment and other settings.
+    # Take over the program's import path and working directory.
     directories = [path for path in map(local_path, bundle.path) if os.path.isdir(path)]
     # The program's directories come first, unless the pool's directory is kept. Duplicates are dropped.
     sys.path[:] = dict.fromkeys([*sys.path, *directories] if keeps_directory else [*directories, *sys.path])
     if not keeps_directory:
         os.chdir(local_path(bundle.directory))
 
+    _adopt_settings(bundle)
+    return None if local_path is str else tree
+
+
+def _replace_modules(sources: Sources, pool_finder: FrozenModules | None) -> None:
+    """Forget all earlier versions of the packages in `sources`, and import them from `sources` from now on."""
+    top_packages = {name.partition(".")[0] for name in sources}
+    for registry in (sys.modules, modules.frozen, {} if pool_finder is None else pool_finder.sources):
+        for name in [name for name in registry if name.partition(".")[0] in top_packages]:
+            del registry[name]
+    sys.meta_path.insert(0, FrozenModules(sources, False))
+    modules.frozen.update(sources)
+
+
+def _adopt_settings(bundle: Bundle) -> None:
+    """Give this process the program's environment, arguments and log level, and show its script in tracebacks."""
     if bundle.script is not None:
         show_in_tracebacks(bundle.script)
     os.environ.update(bundle.variables)
@@ -97,7 +107,6 @@ def enter(bundle: Bundle, cache: Path, pool_finder: FrozenModules | None) -> Pat
     time.tzset()  # The variable TZ may have changed.
     if 0 < bundle.log_level < logging.getLogger().level:  # Adopt the program's level only if it logs more.
         logging.getLogger().setLevel(bundle.log_level)
-    return None if local_path is str else tree
 
 
 def script_path_of(bundle: Bundle, cache: Path) -> str | None:
