@@ -222,3 +222,14 @@ def test_a_child_of_a_deleted_queue_does_not_release_the_parents_in_its_successo
     add_child(client)
     finish(client, "report")
     assert client.do("job_forget", queue="load", offset=0).ok["held"] == 1
+
+
+def test_released_parents_are_all_forgotten_if_they_need_several_commands(monkeypatch):
+    monkeypatch.setattr("penstock.broker.node.child_care.CANCEL_MAX", 1)
+    client = start()
+    submit(client, "load")
+    assert client.do("append", wire.pack_payload([b"x"]), queue="report", count=1, after=[["load", 0, 2]]).ok
+    finish(client, "load"), finish(client, "load")
+    assert client.do("job_forget", queue="load", offset=0, count=2).ok["held"] == 2
+    finish(client, "report")
+    assert statuses(client, load=2) == ["expired", "expired"]

@@ -14,6 +14,8 @@ from penstock.protocol import wire
 from penstock.protocol.limits import ARRAYS_OF_JOB_MAX
 from penstock.protocol.reuse import INPUTS, TESTING_WORKER
 
+from .test_access import Office
+
 TTL_MS = 30_000
 OVER_MS = TTL_MS + 2 * SCAN_MS
 
@@ -193,3 +195,22 @@ def test_an_array_that_is_over_its_limit_already_stops_at_once(world, ana):
     work(ana, 2, "reject")
     assert ana.do("job_keep", queue="jobs", jobs=[[0, 3]], max_dead=1).status == "ok"
     assert statuses(world) == ["dead", "dead", "cancelled"]
+
+
+def test_jobs_are_not_added_to_the_array_of_another_user():
+    office = Office()
+    office["pia"].append("q", b"x"), office.admin.append("q", b"y")
+    array = office["pia"].do("job_keep", queue="q", jobs=[[0, 1]]).ok
+    assert office.admin.do("job_keep", queue="q", jobs=[[1, 1]], **array).ok != array
+
+
+def test_a_review_continues_behind_the_last_outcome_that_it_has_checked(world, ana, monkeypatch):
+    monkeypatch.setattr("penstock.broker.node.housekeeping.STEPS_MAX", 2)
+    submit(ana, 6, array=True)
+    for _ in range(5):
+        work(ana)
+    world.advance(OVER_MS)
+    assert kept(world) == [0, 1, 2, 3, 4]
+    work(ana)
+    world.advance(OVER_MS)
+    assert kept(world) == []

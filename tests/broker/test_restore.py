@@ -10,8 +10,10 @@ from kit.random_steps import SEARCH
 from kit.world import Client, Reply, World
 
 from penstock.broker.node import checkpoint
+from penstock.broker.node.job_choice import JobChoice, Judge
 from penstock.broker.offline.export import Reader
 from penstock.broker.queues import outcomes
+from penstock.broker.queues.queue import Queue
 from penstock.broker.requests import imports
 from penstock.broker.storage.recovery import load_state_machine
 from penstock.cli.commands.transfer import to_json_record
@@ -354,3 +356,40 @@ def test_answers_are_kept_unless_the_id_was_used_here(source: World, target: Wor
     assert here.do("answered", once="x").ok == there.do("answered", once="x").ok
     wrong = here.do("restore_answers", wire.pack_payload([b"x"]), answers=[[None, "z", 0]])
     assert "an answer is b'x'" in wrong.body["message"]
+
+
+def import_lines(world: World, *records: dict[str, Any], **options: Any) -> Queue:
+    """Create the queue `jobs` from these lines of an export."""
+    client = Client(world, "importer")
+    client.do("create", name="jobs", kind="queue", options=options)
+    for args, payload, _ in build_restore_requests([Line(record, len(json.dumps(record))) for record in records]):
+        assert client.do("restore", payload, **args).ok
+    return world.node.context.state.queue("jobs")
+
+
+def test_acked_jobs_are_still_known_as_acked() -> None:
+    queue = import_lines(World(), {"end_of": "jobs", "next": 4}, {"acked": "jobs/1", "count": 2})
+    assert [*queue.outcomes.acked] == [(1, 3)]
+
+
+def test_a_waiting_job_keeps_the_parents_that_it_no_longer_waits_for() -> None:
+    parents = [["jobs", 0, 1], ["deleted", 0, 1]]
+    child = {"message": "jobs/1", "text": "x", "after": parents[:1], "parents": parents}
+    queue = import_lines(World(), {"message": "jobs/0", "text": "x"}, child)
+    assert [[*parent] for parent in queue.extents.at(1).properties["after"]] == parents
+
+
+def test_the_start_of_an_attempt_is_not_imported_into_the_future() -> None:
+    world = World()
+    history = {"history": "jobs/0", "text": "", "start": [1, world.now_ms + HOUR_MS]}
+    import_lines(world, {"message": "jobs/0", "text": "x", "attempt": 1}, history)
+    (exported,) = [record for record in Reader(world.disk.copy()).records() if "history" in record]
+    assert exported["start"][1] <= world.now_ms
+
+
+def test_the_search_past_refusals_skips_an_imported_job_that_does_not_own_its_key() -> None:
+    world = World()
+    job = {"text": "x", "attempt": 1, "headers": {"penstock-key": "k"}}
+    queue = import_lines(world, {"message": "jobs/0", **job}, {"message": "jobs/1", **job}, ordered_by="key")
+    verdicts = JobChoice(world.node.context, None, None)._search_past_refusals(Judge(0, queue, None, None), None)
+    assert [offset for offset, _ in verdicts] == [0]
