@@ -262,53 +262,68 @@ def add_key(state: State, entry: Entry, command: cmd.AddKey) -> Body:
     """
     user = owner_of(state, entry, command.user)
     access = state.access
-    public = command.public
     now_ms = state.clock.at(entry.stamp_ms)
+    key = _build_key(state, command, user, now_ms)
+    _check_key_owner(access, command.public, key)
 
-    if len(public) != KEY_BYTES:
-        raise InvalidArgument(f"public has {len(public)} bytes", f"the public part of a key has {KEY_BYTES}")
+    keys = _select_remaining_keys(access, command.public, key, now_ms)
+    tokens = [other for other in keys.values() if other.user == user.id and other.kind == TOKEN]
+    if key.kind == TOKEN:
+        _check_token_name(tokens, key, user.name, now_ms)
+    # A client that logs in with a broker node's own key may add a key even if the user already has KEYS_MAX keys.
+    if not _is_by_node(state, entry):
+        _enforce_key_limit(keys, key, user.name, now_ms)
+    _change_keys(state, replace(access, keys={**keys, command.public: key}))
+
+    valid_names = sorted(token.name for token in tokens if _is_valid_until(token.expires_ms, now_ms))
+    return {"expires_ms": key.expires_ms, "tokens": valid_names if key.kind == PASSWORD else []}
+
+
+def _build_key(state: State, command: cmd.AddKey, user: User, now_ms: int) -> Key:
+    """Check the arguments of a command, and return the key that it describes."""
+    if len(command.public) != KEY_BYTES:
+        raise InvalidArgument(f"public has {len(command.public)} bytes", f"the public part of a key has {KEY_BYTES}")
     if command.kind != TOKEN and command.scope is not None:
         raise InvalidArgument(f"scope is given for a {command.kind} key", "only tokens have a scope")
     scope = None if command.scope is None else tuple(_parse_grants(state, command.scope))
 
+    expires_ms = command.expires_ms
+    if command.kind == LOGIN:
+        # A login lasts for at most LOGIN_MS, which is also the default.
+        latest_ms = now_ms + LOGIN_MS
+        expires_ms = latest_ms if expires_ms is None else min(latest_ms, expires_ms)
+    return Key(user.id, command.kind, scope, command.name, now_ms, expires_ms, command.issuer)
+
+
+def _check_key_owner(access: AccessTable, public: bytes, new_key: Key) -> None:
+    """Raise AlreadyExists if `public` is in use as another kind of key, or if another user has or had it."""
     existing_key = access.keys.get(public)
-    if existing_key is not None and (existing_key.user, existing_key.kind) != (user.id, command.kind):
+    if existing_key is not None and (existing_key.user, existing_key.kind) != (new_key.user, new_key.kind):
         raise AlreadyExists("this key is in use", "generate a new key pair")
     # A program that still has a revoked key would otherwise connect as the user who registers it.
-    if existing_key is None and access.was_other_users_key(public, user.id):
+    if existing_key is None and access.was_other_users_key(public, new_key.user):
         raise AlreadyExists("this key has belonged to another user", "generate a new key pair")
 
-    # Build the new set of keys, without the keys that expired long ago or that the new key replaces.
-    keys = {public_key: key for public_key, key in access.keys.items() if not _is_forgotten(key, now_ms)}
-    expires_ms = command.expires_ms
-    if command.kind == PASSWORD:
+
+def _select_remaining_keys(access: AccessTable, new_public: bytes, new_key: Key, now_ms: int) -> dict[bytes, Key]:
+    """Return the keys of all users, without those that expired long ago or that the new key replaces."""
+    keys = {public: key for public, key in access.keys.items() if not _is_forgotten(key, now_ms)}
+    if new_key.kind == PASSWORD:
         # Drop the user's old password and logins.
-        keys = {public_key: key for public_key, key in keys.items() if key.user != user.id or key.kind == TOKEN}
-    elif command.kind == LOGIN:
-        # A login lasts for at most LOGIN_MS, which is also the default.
-        expires_ms = min(now_ms + LOGIN_MS, now_ms + LOGIN_MS if expires_ms is None else expires_ms)
-    keys.pop(public, None)  # The key already exists if a login is being renewed.
+        keys = {public: key for public, key in keys.items() if key.user != new_key.user or key.kind == TOKEN}
+    keys.pop(new_public, None)  # The key already exists if a login is being renewed.
+    return keys
 
-    # The names of a user's tokens must be unique.
-    user_keys = [key for key in keys.values() if key.user == user.id]
-    same_name_tokens = [key for key in user_keys if (key.kind, key.name) == (TOKEN, command.name)]
-    # Only an expired token that another token issued does not block its name.
-    if command.kind == TOKEN and not all(_is_expired_issued_token(key, now_ms) for key in same_name_tokens):
+
+def _check_token_name(tokens: list[Key], new_token: Key, user_name: str, now_ms: int) -> None:
+    """Raise AlreadyExists if one of a user's `tokens` has the name of the new token.
+
+    Only an expired token that another token issued does not block its name.
+    """
+    if any(token.name == new_token.name and not _is_expired_issued_token(token, now_ms) for token in tokens):
         raise AlreadyExists(
-            f"{user.name} has a token {command.name!r} already", "choose another name, or revoke the existing token"
+            f"{user_name} has a token {new_token.name!r} already", "choose another name, or revoke the existing token"
         )
-
-    key = Key(user.id, command.kind, scope, command.name, now_ms, expires_ms, command.issuer)
-    # A client that logs in with a broker node's own key may add a key even if the user already has KEYS_MAX keys.
-    if not _is_by_node(state, entry):
-        _enforce_key_limit(keys, key, user.name, now_ms)
-    _change_keys(state, replace(access, keys={**keys, public: key}))
-
-    valid_tokens = sorted(
-        key.name for key in user_keys if key.kind == TOKEN and _is_valid_until(key.expires_ms, now_ms)
-    )
-    tokens = valid_tokens if command.kind == PASSWORD else []
-    return {"expires_ms": expires_ms, "tokens": tokens}
 
 
 def _is_by_node(state: State, entry: Entry) -> bool:

@@ -26,7 +26,7 @@ from ...protocol.refusal_texts import describe_cause
 from ...protocol.version import LONG_LIFE_PROTOCOL
 from ..queues.consumer_group import Group
 from ..queues.dependents import ParentEnd, WaitingBatch
-from ..queues.message_ranges import AWAITING_PARENTS, READY, Outcome, PendingRange, parents_in
+from ..queues.message_ranges import AWAITING_PARENTS, READY, Extent, Outcome, PendingRange, parents_in
 from ..queues.queue import Queue
 from ..state.sessions import Body
 from ..state.state import State
@@ -188,35 +188,45 @@ def end_orphans(state: State, entry: Entry, command: cmd.EndOrphans) -> Body:
     batch = queue.waiting_batches.values.get((command.first,))
     child = (queue.id, command.first)
     extent = queue.extents.at(command.first)
-
-    # An incarnation is a string that tells a queue from an earlier queue with the same name. If a new queue looks like
-    # the deleted one, store an incarnation that no queue has, so that the parent counts as deleted from now on.
-    properties = extent.properties or {}
-    if command.parent not in state.queues.find_deleted_parents(properties):
-        new_properties = {INCARNATIONS: (*properties.get(INCARNATIONS, ()), (command.parent, "deleted"))}
-        queue.extents.replace(extent, new_extent := extent._replace(properties=properties | new_properties))
-        state.children.remove(queue, extent)
-        state.children.add(queue, new_extent)
+    _mark_parent_deleted(state, queue, extent, command.parent)
 
     # If the queue was deleted before protocol 6, the batch still counts its jobs as unfinished parents. The count can
     # be corrected only when no finished parents are waiting in `parent_ends` to be subtracted from it.
     if batch is not None and not state.parent_ends:
-        # Count the parents that the batch still waits for in existing queues, and report all others as finished.
-        still_awaited = 0
-        for name_and_incarnation, ranges in parents_in(properties).items():
-            # `awaited` maps (range of parent jobs, waiting batch) to the number of those jobs that are unfinished, and
-            # to how many times the batch has listed that range.
-            parent = state.queues.get(name_and_incarnation[0])
-            awaited = parent.dependents.awaited.values if parent else {}
-            still_awaited += sum(
-                [
-                    awaited_range.unfinished * awaited_range.times
-                    for jobs in ranges
-                    if (awaited_range := awaited.get((*jobs, *child)))
-                ]
-            )
+        # Report all parents as finished, except those that the batch still waits for in existing queues.
+        still_awaited = _count_awaited_parents(state, child, extent)
         state.parent_ends.append(ParentEnd(*child, batch.unfinished - still_awaited, False))
 
     for first, count in command.jobs:
         cancel_range(state, queue, first, first + count, reason, keeps_messages=True)
     return {}
+
+
+def _mark_parent_deleted(state: State, queue: Queue, extent: Extent, parent: str) -> None:
+    """Make sure that the queue `parent` counts as deleted for a batch, even if a new queue looks like it.
+
+    An incarnation is a string that tells a queue from an earlier queue with the same name. The batch gets one that no
+    queue has.
+    """
+    properties = extent.properties or {}
+    if parent in state.queues.find_deleted_parents(properties):
+        return
+
+    incarnations = (*properties.get(INCARNATIONS, ()), (parent, "deleted"))
+    new_extent = extent._replace(properties=properties | {INCARNATIONS: incarnations})
+    queue.extents.replace(extent, new_extent)
+    state.children.remove(queue, extent)
+    state.children.add(queue, new_extent)
+
+
+def _count_awaited_parents(state: State, child: tuple[int, int], extent: Extent) -> int:
+    """Count the unfinished parents of the batch `child` in existing queues, as often as the batch has listed each."""
+    count = 0
+    for (name, _), ranges in parents_in(extent.properties).items():
+        parent = state.queues.get(name)
+        # `awaited` is keyed by a range of parent jobs and a waiting batch.
+        awaited = parent.dependents.awaited.values if parent else {}
+        for jobs in ranges:
+            if awaited_range := awaited.get((*jobs, *child)):
+                count += awaited_range.unfinished * awaited_range.times
+    return count

@@ -36,50 +36,73 @@ def keep_array(state: State, entry: Entry, command: cmd.KeepArray) -> Body:
     """
     queue = job_queue(state, command.queue)
     user = state.user_in(entry.session)
-    offsets = RangeSet()
-    for first, count in command.jobs:
-        offsets.include(first, first + count)
+    jobs = _merge_ranges(command.jobs)
+    is_imported = command.ended_ms is not None
+    _check_jobs(queue, jobs, is_imported)
 
-    arrays = queue.arrays
-    jobs = tuple(offsets)
-    id = command.array
-    # `jobs[-1][1]` is the end of the last range. An imported array arrives before its jobs.
-    if command.ended_ms is None and jobs[-1][1] > queue.next:
-        raise NotFound(f"there is no job {queue.name}/{jobs[-1][1] - 1}", "submit the jobs first")
-    if command.ended_ms is not None and queue.next:
-        raise InvalidArgument(f"ended_ms is given, but {queue.name} has jobs", "import arrays before their jobs")
+    # Start a new array unless the command names an array of this user. With a very short `result_ttl`, that array may
+    # have expired between two requests.
+    existing = queue.arrays.get(command.array)
+    is_new = existing is None or existing.user != user
+    id = entry.index if is_new else command.array
 
-    # Start a new array unless `id` names an array of this user. With a very short `result_ttl`, that array may have
-    # expired between two requests.
-    if (existing := arrays.get(id)) is None or existing.user != user:
-        id = entry.index
-        if command.ended_ms is None:
-            # If the user already has an array with exactly these jobs, reuse it. It must be among the arrays of the
-            # first job. `[:2]` selects an array's user and jobs.
-            for other_id in next(arrays.along(*jobs[0])).ids:
-                if arrays[other_id][:2] == (user, jobs):
-                    _set_dead_limit(state, queue, other_id, command.max_dead)
-                    return {"array": other_id}
-
-    # Enforce the limits on overlapping arrays. For an imported array, the exporting broker has done that already.
-    if command.ended_ms is None:
-        parts = [*islice((part for job_range in jobs for part in arrays.along(*job_range)), RANGES_MAX + 1)]
-        # Find the parts that are already in the maximum number of arrays. At least one of those arrays must have
-        # finished.
-        crowded_ids = {part.ids for part in parts if len(part.ids) >= ARRAYS_OF_JOB_MAX}
-        if len(parts) > RANGES_MAX or any(all(arrays[other_id].unfinished for other_id in ids) for ids in crowded_ids):
-            raise LimitReached("these jobs belong to too many other arrays", "raise the queue's result_ttl instead")
+    # An imported array is taken as it is. The exporting broker has enforced the limits already.
+    if not is_imported:
+        if is_new and (equal_id := _find_equal_array(queue, user, jobs)) is not None:
+            _set_dead_limit(state, queue, equal_id, command.max_dead)
+            return {"array": equal_id}
+        _check_overlaps(queue, jobs)
 
     if command.ended_ms:
         # Convert the wall-clock time to the broker's log time. An array that has ended has no unfinished jobs.
         # The time must be at least 1 and must not be in the future.
         ended_ms = min(state.stamp_ms, max(1, command.ended_ms - state.clock.offset_ms))
-        arrays.add(id, user, jobs, ended_ms, lambda first, end: 0)
+        queue.arrays.add(id, user, jobs, ended_ms, lambda first, end: 0)
     else:
-        arrays.add(id, user, jobs, state.stamp_ms, queue.groups[""].count_unfinished_between)
+        queue.arrays.add(id, user, jobs, state.stamp_ms, queue.groups[""].count_unfinished_between)
     _set_dead_limit(state, queue, id, command.max_dead)
     state.touched_queues.add(queue.id)
     return {"array": id}
+
+
+def _merge_ranges(ranges: cmd.Ranges) -> tuple[Range, ...]:
+    """Convert (first, count) pairs, which may overlap, to sorted (first, end) ranges."""
+    offsets = RangeSet()
+    for first, count in ranges:
+        offsets.include(first, first + count)
+    return tuple(offsets)
+
+
+def _check_jobs(queue: Queue, jobs: tuple[Range, ...], is_imported: bool) -> None:
+    """Check that an array is declared after its jobs were submitted, or imported before the queue has any jobs."""
+    if is_imported:
+        if queue.next:
+            raise InvalidArgument(f"ended_ms is given, but {queue.name} has jobs", "import arrays before their jobs")
+        return
+
+    _, end = jobs[-1]
+    if end > queue.next:
+        raise NotFound(f"there is no job {queue.name}/{end - 1}", "submit the jobs first")
+
+
+def _find_equal_array(queue: Queue, user: int, jobs: tuple[Range, ...]) -> int | None:
+    """Return the id of the user's array with exactly these jobs, or None. It is among the arrays of the first job."""
+    first_part = next(queue.arrays.along(*jobs[0]))
+    for id in first_part.ids:
+        array = queue.arrays[id]
+        if array.user == user and array.jobs == jobs:
+            return id
+    return None
+
+
+def _check_overlaps(queue: Queue, jobs: tuple[Range, ...]) -> None:
+    """Raise LimitReached if other arrays split the jobs into too many parts, or if a job is in too many arrays."""
+    arrays = queue.arrays
+    parts = [*islice((part for job_range in jobs for part in arrays.along(*job_range)), RANGES_MAX + 1)]
+    # Find the parts that are already in the maximum number of arrays. At least one of those arrays must have finished.
+    crowded_ids = {part.ids for part in parts if len(part.ids) >= ARRAYS_OF_JOB_MAX}
+    if len(parts) > RANGES_MAX or any(all(arrays[id].unfinished for id in ids) for ids in crowded_ids):
+        raise LimitReached("these jobs belong to too many other arrays", "raise the queue's result_ttl instead")
 
 
 def _set_dead_limit(state: State, queue: Queue, id: int, max_dead: int) -> None:

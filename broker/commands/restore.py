@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from itertools import accumulate
-from typing import Any, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 from ...common.errors import AlreadyExists, InvalidArgument
 from ...peers import commands as cmd
@@ -71,6 +71,16 @@ class _Translator:
         return max(1, moment_ms - self._clock.offset_ms) if moment_ms else NEVER
 
 
+class _Details(NamedTuple):
+    """The unpacked field `details` of a `Restore` command."""
+
+    runs: cmd.Runs  # The measurements of finished jobs.
+    attempts: dict[int, list[Any]]  # The earlier attempts of each job record, by its first offset.
+    stored_properties: dict[int, dict[str, Any]]  # The properties that are only stored, by their part's first offset.
+    acked: Iterable[tuple[int, int]]  # The acknowledged jobs, as (first offset, count).
+    incarnation: str  # A string that tells the queue from an earlier queue with the same name.
+
+
 def restore(state: State, entry: Entry, command: cmd.Restore) -> Body:
     """Import one part of a queue or topic. The reply contains the offset at which the next part must start."""
     queue = state.queue(command.queue)
@@ -78,53 +88,22 @@ def restore(state: State, entry: Entry, command: cmd.Restore) -> Body:
     messages = [cmd.StoredMessages(*fields) for fields in command.messages]
     ended_jobs = [cmd.EndedJobs(*fields) for fields in command.ended]
     groups = [cmd.StoredGroup(*fields) for fields in command.groups]
-    parts: list[Part] = [*messages, *ended_jobs]
-    # The payload holds the bodies of the messages, then of the finished jobs, and then the saved values. Pair each part
-    # with the index of its first body, and sort the parts by offset.
-    starts = list(accumulate([*(part.count for part in messages), *(part.bodies for part in ended_jobs)], initial=0))
-    placed = sorted(zip(parts, starts, strict=False), key=lambda placed: placed[0].first)
+    placed, values_start = _place_parts(messages, ended_jobs)
 
     _check_parts(queue, command, [part for part, _ in placed])
     for message_part in messages:
         _check_messages(state, queue, message_part)
     _check_groups(queue, command, groups)
 
-    # Unpack the details: the measurements (`runs`) of finished jobs, the earlier attempts of each job record, the
-    # properties that are only stored, and the acked ranges. The last item is the queue's incarnation, a string that
-    # tells it from an earlier queue with the same name. Older protocol versions send no details, or no incarnation.
-    runs, attempts, stored_properties, acked, *incarnation = command.details or ((),) * 4
-    # In the first part of an import, adopt the exported queue's incarnation, because imported jobs and replies refer to
-    # it.
+    details = _unpack_details(command)
+    # The first part of an import brings the exported queue's incarnation, to which imported jobs and replies refer.
     if not command.first:
-        queue.incarnation = incarnation[0] if incarnation else ""
-    # Index the properties and the attempts by their first offset.
-    stored_properties = dict(stored_properties)
-    attempts = {first: attempt_details for first, *attempt_details in attempts}
+        queue.incarnation = details.incarnation
 
-    # Add the messages and finished jobs. The offsets between them count as finished.
-    for part, start in placed:
-        _skip_to(state, queue, part.first)
-        if isinstance(part, cmd.StoredMessages):
-            bodies = publish.Bodies(entry.index, start, command.total)
-            _add_messages(state, queue, part, bodies, command.plain, translator, stored_properties.get(part.first, {}))
-        else:
-            _add_outcome(state, queue, part, start, translator, runs, stored_properties.get(part.first))
-    _skip_to(state, queue, command.end)
-
-    # Add the job records, acknowledged jobs, saved values, deduplication ids and consumer groups.
-    for fields in command.records:
-        # `fields[0]` is the record's first offset. The default means no time of saving, no runs and no holders.
-        _add_record(queue, fields, translator, *attempts.get(fields[0], (0, (), ())))
-    for first, count in acked:
-        queue.outcomes.record_acked(first, first + count)
-
-    # `starts[-1]` is the index after the last body, where the saved values begin.
-    values = unpack_payload(entry.payload)[0][starts[-1] :] if command.saved else []
-    for (offset, name), value in zip(command.saved, values, strict=True):
-        state.save_value(queue, SavedValues(offset, (name,)), name, value)
-    for id, offset, until_ms in command.ids:
-        until_ms = translator.expires_ms(until_ms)
-        queue.message_ids.put(id, KnownId(offset, until_ms, until_ms))
+    _add_parts(state, queue, entry, command, placed, details, translator)
+    _add_job_history(queue, command, details, translator)
+    _add_saved_values(state, queue, entry, command, values_start)
+    _add_message_ids(queue, command, translator)
     for group in groups:
         _add_group(queue, group, translator)
 
@@ -152,6 +131,35 @@ def restore_answers(state: State, entry: Entry, command: cmd.RestoreAnswers) -> 
         if user_id is not None:
             count += restore_answer(state, f"{user_id}/{idempotency_key}", value, translator.expires_ms(until_ms))
     return {"restored": count}
+
+
+# -- unpacking ---------------------------------------------------------------------------------------------------------
+
+
+def _place_parts(
+    messages: list[cmd.StoredMessages], ended_jobs: list[cmd.EndedJobs]
+) -> tuple[list[tuple[Part, int]], int]:
+    """Return each part with the index of its first body, sorted by offset, and the index of the first saved value.
+
+    The payload holds the bodies of the messages, then those of the finished jobs, and then the saved values.
+    """
+    parts: list[Part] = [*messages, *ended_jobs]
+    body_counts = [part.count for part in messages] + [part.bodies for part in ended_jobs]
+    *starts, values_start = accumulate(body_counts, initial=0)
+    placed = sorted(zip(parts, starts, strict=True), key=lambda placed: placed[0].first)
+    return placed, values_start
+
+
+def _unpack_details(command: cmd.Restore) -> _Details:
+    """Name and index the details of a command. Older protocol versions send no details, or no incarnation."""
+    runs, attempts, stored_properties, acked, *incarnation = command.details or ((),) * 4
+    return _Details(
+        runs=runs,
+        attempts={first: attempt_details for first, *attempt_details in attempts},
+        stored_properties=dict(stored_properties),
+        acked=acked,
+        incarnation=incarnation[0] if incarnation else "",
+    )
 
 
 # -- checks ------------------------------------------------------------------------------------------------------------
@@ -238,6 +246,47 @@ def _check_groups(queue: Queue, command: cmd.Restore, groups: list[cmd.StoredGro
 # -- changes -----------------------------------------------------------------------------------------------------------
 
 
+def _add_parts(
+    state: State, queue: Queue, entry: Entry, command: cmd.Restore, placed: list[tuple[Part, int]], details: _Details,
+    translator: _Translator,
+) -> None:  # fmt: skip
+    """Add the messages and finished jobs. The offsets between them count as finished."""
+    stored_properties = details.stored_properties
+    for part, start in placed:
+        _skip_to(state, queue, part.first)
+        if isinstance(part, cmd.StoredMessages):
+            bodies = publish.Bodies(entry.index, start, command.total)
+            _add_messages(state, queue, part, bodies, command.plain, translator, stored_properties.get(part.first, {}))
+        else:
+            _add_outcome(state, queue, part, start, translator, details.runs, stored_properties.get(part.first))
+    _skip_to(state, queue, command.end)
+
+
+def _add_job_history(queue: Queue, command: cmd.Restore, details: _Details, translator: _Translator) -> None:
+    """Add the job records with their earlier attempts, and record which jobs were acknowledged."""
+    for fields in command.records:
+        first = fields[0]
+        saved_ms, runs, holders = details.attempts.get(first, (0, (), ()))
+        _add_record(queue, fields, translator, saved_ms, runs, holders)
+
+    for first, count in details.acked:
+        queue.outcomes.record_acked(first, first + count)
+
+
+def _add_saved_values(state: State, queue: Queue, entry: Entry, command: cmd.Restore, start: int) -> None:
+    """Store the values that jobs have saved, which are the bodies of the entry's payload from the index `start` on."""
+    values = unpack_payload(entry.payload)[0][start:] if command.saved else []
+    for (offset, name), value in zip(command.saved, values, strict=True):
+        state.save_value(queue, SavedValues(offset, (name,)), name, value)
+
+
+def _add_message_ids(queue: Queue, command: cmd.Restore, translator: _Translator) -> None:
+    """Store the deduplication ids, converting their expiry times to log time."""
+    for id, offset, until_ms in command.ids:
+        expires_ms = translator.expires_ms(until_ms)
+        queue.message_ids.put(id, KnownId(offset, expires_ms, expires_ms))
+
+
 def _skip_to(state: State, queue: Queue, end: int, status: str = JobStatus.DONE) -> None:
     """Advance the queue to offset `end`, treating the skipped offsets as finished messages without bodies."""
     first = queue.next
@@ -277,33 +326,36 @@ def _add_messages(
     first = part.first
     end = part.first + part.count
     properties = part.properties or {}
+    expires_ms = translator.expires_ms(part.expires_ms)  # NEVER means that the messages have no TTL.
+
+    # Choose the properties to store. The extra ones win, because a waiting job may also have parents in a deleted
+    # queue. In older protocol versions they lose.
     stored_properties = extra_properties | publish.select_stored_properties(properties, state)
-    # NEVER means that the messages have no TTL.
-    expires_ms = translator.expires_ms(part.expires_ms)
-    # Merging again lets the extra properties win, because a waiting job may also have parents in a deleted queue. Older
-    # protocol versions keep the precedence above.
     if state.protocol >= LONG_LIFE_PROTOCOL:
         stored_properties |= extra_properties
     if expires_ms != NEVER:
         stored_properties["expires_ms"] = expires_ms
 
+    # Locate the bodies in the log. A dead letter of a topic must point to the same place as its original message.
     stamp_ms = translator.stamp_ms(part.at_ms)
     headers = part.headers or None
     extent = Extent(
         first, part.count, *bodies, part.size, stamp_ms, is_headerless, headers, stored_properties or None, part.keys
     )
-    # Only a dead letter of a topic has the header ORIGIN_GROUP. It must point to the same place in the log as its
-    # original message.
-    if ORIGIN_GROUP in part.headers and (location := _locate_in_topic(state, part)) is not None:
+    is_dead_letter_of_topic = ORIGIN_GROUP in part.headers
+    if is_dead_letter_of_topic and (location := _locate_in_topic(state, part)) is not None:
         extent = extent._replace(**location)
 
-    # An unknown user becomes the user id 0.
-    state.append(queue, extent, submitter_of(part.submitter, translator.users.get(part.user, 0)), part.kinds)
-    if queue.kind == QUEUE:
-        publish.add_to_pending(state, queue, Span(first, end, part.attempt, part.failures), properties, expires_ms)
-        # The messages were delivered before the export.
-        if part.attempt:
-            _claim_keys(queue, queue.groups[""], first, end)
+    # Append the messages.
+    user_id = translator.users.get(part.user, 0)  # An unknown user becomes the user id 0.
+    state.append(queue, extent, submitter_of(part.submitter, user_id), part.kinds)
+    if queue.kind != QUEUE:
+        return
+
+    # Continue their delivery where it was at the export.
+    publish.add_to_pending(state, queue, Span(first, end, part.attempt, part.failures), properties, expires_ms)
+    if part.attempt:
+        _claim_keys(queue, queue.groups[""], first, end)
 
 
 def _locate_in_topic(state: State, part: cmd.StoredMessages) -> dict[str, Any] | None:
@@ -379,23 +431,33 @@ def _add_record(
     run.
     """
     first, count, failures, error, progress, lines, dropped, again, started, saved, interruptions = fields
-    # `progress` is (fraction, text, time), `started` is (attempt, time), and `saved` is (first offset, names).
-    record = JobRecord(
-        first, first + count,
-        tuple([
-            Failure(translator.stamp_ms(at_ms), translator.stamp_ms(since_ms), *details)
-            for at_ms, since_ms, *details in failures
-        ]),
-        error, None if progress is None else (*progress[:2], translator.stamp_ms(progress[2])), lines, dropped, again,
-        None if started is None else (started[0], translator.stamp_ms(started[1])),
-        None if saved is None else SavedValues(saved[0], saved[1], translator.stamp_ms(saved_ms)), interruptions,
-        tuple([
-            StoredRun(attempt, owner, run, translator.stamp_ms(open_ms), saved_us)
-            for run, (attempt, owner, open_ms, saved_us) in zip(runs, holders, strict=True)
-        ]),
-    )  # fmt: skip
+    end = first + count
+    to_log_time = translator.stamp_ms
+
+    # Convert the times in each field that has any.
+    failures = [
+        Failure(to_log_time(at_ms), to_log_time(leased_ms), *details) for at_ms, leased_ms, *details in failures
+    ]
+    if progress is not None:
+        fraction, text, reported_ms = progress
+        progress = (fraction, text, to_log_time(reported_ms))
+    if started is not None:
+        started_attempt, started_ms = started
+        started = (started_attempt, to_log_time(started_ms))
+    if saved is not None:
+        saved_offset, names = saved
+        saved = SavedValues(saved_offset, names, to_log_time(saved_ms))
+    stored_runs = [
+        StoredRun(attempt, owner, run, to_log_time(open_ms), saved_us)
+        for run, (attempt, owner, open_ms, saved_us) in zip(runs, holders, strict=True)
+    ]
+
     # Replace whatever records these jobs have.
-    queue.job_records.change(first, first + count, lambda part: record._replace(first=part.first, end=part.end))
+    record = JobRecord(
+        first, end, tuple(failures), error, progress, lines, dropped, again, started, saved, interruptions,
+        tuple(stored_runs),
+    )  # fmt: skip
+    queue.job_records.change(first, end, lambda part: record._replace(first=part.first, end=part.end))
 
 
 def _add_group(topic: Queue, stored: cmd.StoredGroup, translator: _Translator) -> None:
