@@ -9,7 +9,6 @@ name. It is empty for queues that were created before protocol 6.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import islice
 from typing import Final
 
 from ...peers import commands as cmd
@@ -69,19 +68,33 @@ def _forget_released(state: State) -> Iterator[cmd.Command]:
         # Take the first range of released jobs from the first queue.
         queue_id = next(iter(released))
         jobs = released[queue_id]
-        (first, end), queue = jobs.pop_first(), state.queues.with_id(queue_id)
+        first, end = jobs.pop_first()
+
+        queue = state.queues.with_id(queue_id)
         if queue and not queue.deleted:
-            # Handle only the first retained range within it, so this loop runs at most once.
-            for start, stop in [*islice(queue.outcomes.retained.within(first, end), 1)]:
-                assert queue is not None
-                # Limit the range to CANCEL_MAX jobs, and put the jobs behind it back for later.
-                jobs.include(stop := min(stop, start + CANCEL_MAX), end)
-                # A command is useful only if some of these jobs are no longer needed.
-                needed = state.children.find_needed(queue, start, stop)
-                if needed.total < stop - start:
-                    yield cmd.ForgetJobs(queue.name, start, stop - start, needed.to_count_pairs())
+            yield from _forget_first_retained(state, queue, first, end, jobs)
         if not jobs:
             del released[queue_id]
+
+
+def _forget_first_retained(
+    state: State, queue: Queue, first: int, end: int, released: RangeSet
+) -> Iterator[cmd.Command]:
+    """Yield a command for the first retained range within [first, end), unless children need all of its jobs.
+
+    The range is limited to CANCEL_MAX jobs. The jobs behind it are put back into `released` for later.
+    """
+    retained_range = next(queue.outcomes.retained.within(first, end), None)
+    if retained_range is None:
+        return
+
+    start, stop = retained_range
+    stop = min(stop, start + CANCEL_MAX)
+    released.include(stop, end)
+
+    needed = state.children.find_needed(queue, start, stop)
+    if needed.total < stop - start:
+        yield cmd.ForgetJobs(queue.name, start, stop - start, needed.to_count_pairs())
 
 
 def _end_orphans(context: TurnContext, queue: Queue, batch: Extent) -> Iterator[cmd.Command]:

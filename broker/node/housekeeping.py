@@ -448,6 +448,13 @@ class RetainedOutcomes:
     needed: RangeSet = field(default_factory=RangeSet)  # The jobs to check again at the time `review_ms`.
     to_review: RangeSet = field(default_factory=RangeSet)  # The jobs to check again now.
 
+    def start_review_if_due(self, now_ms: int) -> None:
+        """Check the jobs that were still needed again, if the last review is complete and the next one is due."""
+        if not self.to_review and now_ms >= self.review_ms:
+            self.to_review = self.needed
+            self.needed = RangeSet()
+            self.review_ms = now_ms + REVIEW_MS
+
 
 class RetentionScan:
     """Scans all queues, a few per loop iteration, for expired job outcomes, deduplication ids and topic messages.
@@ -605,37 +612,21 @@ class RetentionScan:
 
     def _review(self, queue: Queue, retained: RetainedOutcomes) -> Generator[Command, None, bool]:
         """Yield commands that forget outcomes which were kept beyond their TTL. Return whether there may be more."""
-        # Stop reviewing this queue once no outcome up to the log entry `retained.index` is left. `steps_after` yields
-        # tuples that start with a log index, oldest first. The default only has to be higher than any index.
-        oldest_index = next(queue.outcomes.steps_after(0), (NEVER_MS,))[0]
-        if oldest_index > retained.index:
+        if not _has_outcomes_up_to(queue, retained.index):
             del self._retained[queue.id]
             return False
 
-        # When the next review is due, all jobs that were still needed last time are checked again.
-        if not retained.to_review and self._start_ms >= retained.review_ms:
-            retained.to_review, retained.needed, retained.review_ms = (
-                retained.needed,
-                RangeSet(),
-                self._start_ms + REVIEW_MS,
-            )
-        ranges = [*islice(retained.to_review, STEPS_MAX)]
-        if not ranges:
+        retained.start_review_if_due(self._start_ms)
+        if not retained.to_review:
             return False
 
-        # Check a limited number of outcomes. Once all the unneeded ones are forgotten, remove the checked jobs from
-        # `to_review`.
-        outcomes = [*islice((outcome for jobs in ranges for outcome in queue.outcomes.between(*jobs)), STEPS_MAX)]
-        unneeded = self._select_unneeded(
-            queue, [outcome for outcome in outcomes if outcome.entry_index <= retained.index], retained
-        )
+        outcomes, checked_end = _list_first_outcomes(queue, retained.to_review)
+        retained_outcomes = [outcome for outcome in outcomes if outcome.entry_index <= retained.index]
+        unneeded = self._select_unneeded(queue, retained_outcomes, retained)
         has_more = yield from self._forget(queue, unneeded)
+        # Move on only when all the unneeded outcomes are forgotten.
         if not has_more:
-            # If the limit on outcomes was reached, the check has ended after the last outcome, and otherwise at the end
-            # of the last range.
-            retained.to_review.cut_below(
-                outcomes[-1].first + outcomes[-1].count if len(outcomes) == STEPS_MAX else ranges[-1][1]
-            )
+            retained.to_review.cut_below(checked_end)
         return True
 
     def _forget(self, queue: Queue, jobs: RangeSet) -> Generator[Command, None, bool]:
@@ -684,3 +675,20 @@ class RetentionScan:
             for offset in offsets
             if not has_dead_letter(self.state, queue, offset, offset + dead_shift)
         )
+
+
+def _has_outcomes_up_to(queue: Queue, index: int) -> bool:
+    """Return whether a queue still has outcomes from the log entry `index` or an earlier one."""
+    # `steps_after` yields tuples that start with a log index, oldest first.
+    oldest_step = next(queue.outcomes.steps_after(0), None)
+    return oldest_step is not None and oldest_step[0] <= index
+
+
+def _list_first_outcomes(queue: Queue, jobs: RangeSet) -> tuple[list[Outcome], int]:
+    """Return a limited number of outcomes from the start of `jobs`, and the offset at which the search has ended."""
+    ranges = [*islice(jobs, STEPS_MAX)]
+    outcomes = [*islice((outcome for job_range in ranges for outcome in queue.outcomes.between(*job_range)), STEPS_MAX)]
+    if len(outcomes) == STEPS_MAX:
+        return outcomes, outcomes[-1].first + outcomes[-1].count
+    _, end = ranges[-1]
+    return outcomes, end

@@ -308,36 +308,46 @@ class Thinning:
         """
         bounds = self._context.payload.get_cached_bounds(index)
         min_gain_bytes = min(GAIN_BYTES, DROPPED_GAIN_BYTES) if index in self._dropping else GAIN_BYTES
-        # Avoid reading the entry if the cached positions of its bodies (`bounds`) show too little gain. The entry may
-        # also have been deleted. Each return value below is an estimate of the work done so far.
-        if (bounds is not None and not _is_sparse(bounds, needed, min_gain_bytes)) or (
-            raw := self._disk.raw_entry(index)
-        ) is None:
+        # Avoid reading the entry if the cached positions of its bodies (`bounds`) show too little gain. Each early
+        # return gives an estimate of the work done so far.
+        if bounds is not None and not _is_sparse(bounds, needed, min_gain_bytes):
+            return ROW_BYTES
+
+        raw = self._disk.raw_entry(index)
+        if raw is None:  # The entry has been deleted.
             return ROW_BYTES
         if needed.total >= body_count(raw, payload_start(raw)):  # All bodies are still needed.
             return len(raw) // 4
-
         try:
             payload = payload_of(index, raw)
         except CorruptEntry:  # A new checksum would hide the damage from the reader that has to report it (rule 24).
             return len(raw)
 
         bounds = bounds or bounds_of(payload)
-        if _is_sparse(bounds, needed, min_gain_bytes):
-            if list_due_bodies(self._context.state, decode(index, raw)):  # A retry needs the entry's command.
-                return len(raw)
-            thinned = encode_thinned(index, raw, thin_payload(payload, bounds, needed), self.applied)
-            if len(raw) - len(thinned) < min_gain_bytes:  # The size was in headers that later results depend on.
-                return len(raw)
+        if not _is_sparse(bounds, needed, min_gain_bytes):
+            return _estimate_full_cost(raw, bounds)
+        if list_due_bodies(self._context.state, decode(index, raw)):  # A retry needs the entry's command.
+            return len(raw)
 
-            if self._disk.can_write(self._turn_bytes + len(thinned)):
-                self._turn_bytes += len(thinned) + ROW_BYTES
-                self._thinned.append((index, thinned))
-                self._context.payload.forget(index)
-            else:
-                self._without_space.add(index)
-        # The cost has one part for the entry's bytes, one for each body, and a fixed part.
-        return len(raw) + 64 * len(bounds.bodies) + 4 * ROW_BYTES
+        thinned = encode_thinned(index, raw, thin_payload(payload, bounds, needed), self.applied)
+        if len(raw) - len(thinned) < min_gain_bytes:  # The size was in headers that later results depend on.
+            return len(raw)
+        self._add_thinned(index, thinned)
+        return _estimate_full_cost(raw, bounds)
+
+    def _add_thinned(self, index: int, thinned: bytes) -> None:
+        """Add the thinned copy of an entry to `_thinned`, or record that it does not fit on the disk."""
+        if self._disk.can_write(self._turn_bytes + len(thinned)):
+            self._turn_bytes += len(thinned) + ROW_BYTES
+            self._thinned.append((index, thinned))
+            self._context.payload.forget(index)
+        else:
+            self._without_space.add(index)
+
+
+def _estimate_full_cost(raw: bytes, bounds: Bounds) -> int:
+    """Return the cost of going through an entry: one part for its bytes, one for each body, and a fixed part."""
+    return len(raw) + 64 * len(bounds.bodies) + 4 * ROW_BYTES
 
 
 def _is_sparse(bounds: Bounds, needed: RangeSet, gain: int) -> bool:
