@@ -9,6 +9,7 @@ results are copied out of the entry without being unpacked. The outcomes of one 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
 from typing import Any, Final
 
 from ...common.errors import TooLarge
@@ -42,6 +43,17 @@ SHARED_MAX: Final = 4 << 20
 # If one log entry finished jobs with more outcomes than this, their long reasons are truncated in the reply.
 WHOLE_REASONS_MAX: Final = 100
 ROW_BYTES: Final = 100  # The estimated size of an outcome and its reason in a reply, without its result.
+
+
+@dataclass(slots=True)
+class _Scan:
+    """What a scan of the outcomes has collected for one reply."""
+
+    cursor: int  # The index of the last log entry that was scanned.
+    rows: list[list[Any]]  # The outcomes in the reply.
+    parts: list[Part]  # Their results or errors, if the client has asked for bodies.
+    sent: list[Outcome]  # The outcomes that `parts` belong to.
+    has_reached_limit: bool
 
 
 def job_result(
@@ -102,6 +114,30 @@ def outcomes(
     waiting request does not repeat its work.
     """
     queue = job_queue(state, args["queue"])
+    scan = _scan_outcomes(state, queue, args, payload, caller)
+
+    # Advance the cursor, so that a request that has to wait does not scan the same outcomes again.
+    args["after"] = scan.cursor
+    if not scan.rows:
+        return ReadResult({"next": scan.cursor, "outcomes": [], "more": True}) if scan.has_reached_limit else None
+
+    # Build the reply, with the versions of the code that ran the jobs, and the jobs that have logs or saved values.
+    body = {"next": scan.cursor, "outcomes": scan.rows}
+    owners = ((outcome.owner, outcome.first, outcome.first + outcome.count) for outcome in scan.sent)
+    body |= group_by_code(queue, owners)
+    if queue.job_records.rows and "jobs" not in args:
+        body |= _list_jobs_with_records(queue, scan.rows)
+
+    if not scan.parts:
+        return ReadResult(body, None)
+    entries = [outcome.entry_index for outcome in scan.sent]
+    return ReadResult(body, payload.inline_values(join_payload(scan.parts), entries, args.get("inline_max")))
+
+
+def _scan_outcomes(
+    state: State, queue: Queue, args: dict[str, Any], payload: PayloadReader, caller: Caller | None
+) -> _Scan:
+    """Collect the requested outcomes one log entry at a time, until a limit on count, size or work is reached."""
     after = args["after"]
     limit = args["limit"]
     size_max = min(args["bytes"], ANSWER_BYTES)
@@ -115,11 +151,10 @@ def outcomes(
     user = only_visible_user(caller, queue.name)
     work_max = state.work + READ_WORK
     skipped_steps = 0
-    rows: list[list[Any]] = []  # The outcomes in the reply.
-    parts: list[Part] = []  # Their results or errors, if the client has asked for bodies.
-    sent: list[Outcome] = []  # The outcomes that `parts` belong to.
+    rows: list[list[Any]] = []
+    parts: list[Part] = []
+    sent: list[Outcome] = []
 
-    # Collect the outcomes one log entry at a time, until a limit on count, size or work is reached.
     for entry_index, step in queue.outcomes.after(after):
         after = entry_index
         state.work += OUTCOME_WORK * len(step)
@@ -132,7 +167,8 @@ def outcomes(
         # Add the results or errors, and subtract their size from the bytes that the reply may still have.
         if step and args["bodies"]:
             sent += step
-            parts += (added := list(_body_parts(step, payload)))
+            added = list(_body_parts(step, payload))
+            parts += added
             size_max -= sum([part.bounds.size(part.start, part.end) for part in added if part.bounds is not None])
             # The bytes MARK show that a body may refer to large values, which are stored separately but count as well.
             if state.values.count and added and MARK in added[0].payload:
@@ -145,23 +181,8 @@ def outcomes(
         size_max -= ROW_BYTES * len(step)
 
         if limit <= 0 or size_max <= 0 or skipped_steps >= SCAN_MAX or state.work >= work_max:
-            limit = 0  # This records that the scan has stopped early.
-            break
-
-    # Advance the cursor, so that a request that has to wait does not scan the same outcomes again.
-    args["after"] = after
-    if not rows:
-        return None if limit > 0 else ReadResult({"next": after, "outcomes": rows, "more": True})
-
-    # Build the reply, with the versions of the code that ran the jobs, and the jobs that have logs or saved values.
-    body = {"next": after, "outcomes": rows}
-    body |= group_by_code(queue, ((outcome.owner, outcome.first, outcome.first + outcome.count) for outcome in sent))
-    if queue.job_records.rows and "jobs" not in args:
-        body |= _list_jobs_with_records(queue, rows)
-    entries = [outcome.entry_index for outcome in sent]
-    return ReadResult(
-        body, payload.inline_values(join_payload(parts), entries, args.get("inline_max")) if parts else None
-    )
+            return _Scan(after, rows, parts, sent, has_reached_limit=True)
+    return _Scan(after, rows, parts, sent, has_reached_limit=limit <= 0)
 
 
 def _list_jobs_with_records(queue: Queue, rows: Iterable[list[Any]]) -> dict[str, list[int]]:

@@ -126,12 +126,12 @@ def with_values(op: str, proposal: Proposal, bounds: Bounds, caller: Caller | No
 
     Raises InvalidArgument, NotFound, PermissionDenied or TooLarge.
     """
-    state = bounds.state
-    (all_bodies, headers) = unpack_payload(proposal.payload)
+    is_import = op == "restore"
+    all_bodies, headers = unpack_payload(proposal.payload)
 
     # Values are named in two ways: by references in stubs, which give their sizes, and by the header VALUES, which
     # lists only ids, so that their sizes are None here. The dictionaries serve as ordered sets.
-    refs = [ref for body in filter(is_stub, all_bodies) for ref in _check_refs(body, bounds, op == "restore")]
+    refs = [ref for body in filter(is_stub, all_bodies) for ref in _check_refs(body, bounds, is_import)]
     id_lists = {header[VALUES]: None for header in headers or () if header and type(header.get(VALUES)) is str}
     listed_sizes: dict[str, int | None] = {id: None for text in id_lists for id in text.split()}
 
@@ -140,26 +140,37 @@ def with_values(op: str, proposal: Proposal, bounds: Bounds, caller: Caller | No
     if caller is not None and op != "job_rerun":  # The broker itself has copied those jobs, whose owner it has checked.
         check_owner(caller, [*listed_sizes, *(ref.id for ref in refs)])
 
-    # Each value must be stored completely, and with the size that its reference gives.
+    value_ids, new_bytes = _check_stored(bounds.state, (*listed_sizes.items(), *refs), is_import)
+
+    command = proposal.command
+    if refs or new_bytes:
+        command = _add_value_sizes(command, all_bodies, headers, bounds, new_bytes)
+    return Proposal(command, proposal.payload), value_ids
+
+
+def _check_stored(
+    state: State, named_values: Sequence[tuple[str, int | None]], is_import: bool
+) -> tuple[dict[str, None], int]:
+    """Check that each value, given as (id, size or None), is stored completely and has that size.
+
+    Returns the ids of the stored values, and how many bytes the values from the header VALUES add to the command.
+    """
     value_ids = dict[str, None]()
     new_bytes = 0
-    for id, size in (*listed_sizes.items(), *refs):
+    for id, size in named_values:
         check_id(id)
         value = state.values.get(id)
-        if value is not None and value.stored == value.size and size in (None, value.size):
-            value_ids[id] = None
-            # A value from the header VALUES is shared by many jobs, so its size counts only while nothing holds it yet.
-            # Code never counts. `_add_value_sizes` takes the sizes of references from the stubs.
-            new_bytes += value.size if size is None and not value.holders and not value.is_code else 0
-        elif op != "restore":  # An import keeps a job whose value was already lost.
+        if value is None or value.stored != value.size or size not in (None, value.size):
+            if is_import:  # An import keeps a job whose value was already lost.
+                continue
             raise make_missing_error(id)
 
-    command = (
-        _add_value_sizes(proposal.command, all_bodies, headers, bounds, new_bytes)
-        if refs or new_bytes
-        else proposal.command
-    )
-    return Proposal(command, proposal.payload), value_ids
+        value_ids[id] = None
+        # A value from the header VALUES is shared by many jobs, so its size counts only while nothing holds it yet.
+        # Code never counts. `_add_value_sizes` takes the sizes of references from the stubs.
+        if size is None and not value.holders and not value.is_code:
+            new_bytes += value.size
+    return value_ids, new_bytes
 
 
 def _check_refs(stub: bytes, bounds: Bounds, is_import: bool) -> list[Ref]:

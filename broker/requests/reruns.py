@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from msgpack import unpackb
 
@@ -31,6 +31,15 @@ from .scheduled_jobs import ScheduledJobs, is_scheduled
 RERUN_BYTES: Final = 4 << 20  # A command takes no further job once its bodies have this many bytes.
 
 
+class _Batch(NamedTuple):
+    """The messages of the jobs in one `Rerun` command, and the properties and parents that all of them share."""
+
+    bodies: list[bytes]
+    headers: list[dict[str, Any] | None]
+    properties: Any
+    parents: Any
+
+
 def rerun(args: Args, bounds: Bounds, payloads: PayloadReader) -> Proposal:
     """Return the command for as many of the requested jobs, from the first on, as fit into one batch.
 
@@ -41,50 +50,64 @@ def rerun(args: Args, bounds: Bounds, payloads: PayloadReader) -> Proposal:
     queue = job_queue(state, args["queue"])
     first = args["offset"]
 
-    # Collect jobs until one has no kept message (None), has other properties or parents than the first, or makes the
-    # batch too large.
-    bodies: list[bytes] = []
-    headers: list[dict[str, Any] | None] = []
-    shared_options: tuple[Any, Any] = None, None  # The (properties, parents) that all jobs of the batch share.
-    size = 0
-    for message in _read_rerun_messages(state, queue, first, min(args["count"], bounds.max_batch), payloads):
-        header = _apply_overrides(unpackb(message.headers, strict_map_key=False) or {}, args) if message else {}
-        properties_and_parents = message and message.properties, client_header(header, AFTER)
-        size += len(message.body) + len(message.headers) if message else 0
-        if message is None or (
-            bodies and (properties_and_parents != shared_options or size > min(RERUN_BYTES, bounds.max_message // 2))
-        ):
-            break
-        shared_options = properties_and_parents
-        bodies.append(message.body)
-        headers.append(header or None)
-
-    if not bodies:
+    batch = _collect_batch(args, bounds, queue, payloads)
+    if not batch.bodies:
         raise InvalidArgument(
             f"the arguments of job {queue.name}/{first} were not kept, so it cannot run again",
             f"submit it again; for future jobs, `penstock queue configure {queue.name} --max-kept-arguments 1MiB` "
             "keeps larger arguments, unless the queue has a result queue",
         )
 
-    # Build an `append` request with the shared properties, `shared_options[0]`, and parents, `shared_options[1]`.
-    append_args = {"queue": queue.name, "count": len(bodies), **(shared_options[0] or {})}
-    if shared_options[1]:  # The jobs have parents. Their queues must still exist, and their latest retries are used.
-        deleted_queues = state.queues.find_deleted_parents(*shared_options) or _find_replacing_queues(
-            state, queue, first, shared_options[1]
-        )
-        for name in deleted_queues:  # Report the first one, if there is any.
-            raise NotFound(
-                f"job {queue.name}/{first} cannot run again, because the queue {name} of its parents was deleted",
-                "submit the jobs again",
-            )
-        append_args["after"] = parents = list_latest_parents(state, shared_options[1])
+    # Build an `append` request. If the jobs have parents, it names the latest retries of those.
+    append_args = {"queue": queue.name, "count": len(batch.bodies), **(batch.properties or {})}
+    headers = batch.headers
+    if batch.parents:
+        _check_parent_queues(state, queue, first, batch)
+        append_args["after"] = parents = list_latest_parents(state, batch.parents)
         headers = [{**(header or {}), AFTER: [*map(list, parents)]} for header in headers]
     else:
         for name in ("after", "on_failure"):  # A job that has replaced a running job has these without having parents.
             append_args.pop(name, None)
 
-    command, raw = append(append_args, pack_payload(bodies, headers if any(headers) else None), bounds)
+    command, raw = append(append_args, pack_payload(batch.bodies, headers if any(headers) else None), bounds)
     return Proposal(cmd.Rerun(tuple(command), first, args["fresh"]), raw)
+
+
+def _collect_batch(args: Args, bounds: Bounds, queue: Queue, payloads: PayloadReader) -> _Batch:
+    """Collect the requested jobs until one has no kept message, differs from the first, or does not fit."""
+    count = min(args["count"], bounds.max_batch)
+    size_max = min(RERUN_BYTES, bounds.max_message // 2)
+    bodies: list[bytes] = []
+    headers: list[dict[str, Any] | None] = []
+    shared_options: tuple[Any, Any] = None, None  # The properties and the parents.
+    size = 0
+
+    for message in _read_rerun_messages(bounds.state, queue, args["offset"], count, payloads):
+        if message is None:
+            break
+        header = _apply_overrides(unpackb(message.headers, strict_map_key=False) or {}, args)
+        options = message.properties, client_header(header, AFTER)
+        size += len(message.body) + len(message.headers)
+        if bodies and (options != shared_options or size > size_max):
+            break
+
+        shared_options = options
+        bodies.append(message.body)
+        headers.append(header or None)
+    return _Batch(bodies, headers, *shared_options)
+
+
+def _check_parent_queues(state: State, queue: Queue, first: int, batch: _Batch) -> None:
+    """Raise NotFound if a queue of the batch's parents was deleted, even if it has been created again."""
+    deleted_queues = state.queues.find_deleted_parents(batch.properties, batch.parents)
+    if not deleted_queues:
+        deleted_queues = _find_replacing_queues(state, queue, first, batch.parents)
+
+    for name in deleted_queues:  # Report the first one, if there is any.
+        raise NotFound(
+            f"job {queue.name}/{first} cannot run again, because the queue {name} of its parents was deleted",
+            "submit the jobs again",
+        )
 
 
 def _find_replacing_queues(state: State, queue: Queue, offset: int, parents: Any) -> list[str]:

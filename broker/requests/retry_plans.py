@@ -51,41 +51,51 @@ def _put_parents_first(state: State, queue: Queue, letters: list[DeadLetters]) -
 
     The dead letters may be in another order, because a parent's retry may have died later than the child.
     """
-    has_changed = cache(partial(_has_changed, state, queue))
-    stale_parents_by_job: dict[
-        int, tuple[Range, ...] | None
-    ] = {}  # The parents of each dead job, if they are out of date.
+    stale_parents_by_job = _find_stale_parents(state, queue, letters)
+    dead_offsets = sorted(stale_parents_by_job)
+    yielded = set[int]()
+    examined = set[tuple[Range, ...]]()  # Many jobs may have the same parents, which are examined only once.
 
-    # Find the jobs whose parents are out of date, because a parent was retried or is dead. `origin` is the offset that
-    # a dead letter had as a job.
+    for origin, stale_parents in stale_parents_by_job.items():
+        if stale_parents is not None and stale_parents not in examined:
+            examined.add(stale_parents)
+            for parent in _list_dead_parents(state, queue, stale_parents, dead_offsets):
+                if parent not in yielded:
+                    yielded.add(parent)
+                    yield parent, 1, True
+
+        if origin not in yielded:
+            yielded.add(origin)
+            yield origin, 1, stale_parents is not None
+
+
+def _find_stale_parents(state: State, queue: Queue, letters: list[DeadLetters]) -> dict[int, tuple[Range, ...] | None]:
+    """Map the offset of each dead job, in the order of the letters, to its parents if they are stale, or else to None.
+
+    Parents are stale if one of them was retried or is dead.
+    """
+    has_changed = cache(partial(_has_changed, state, queue))
+    stale_parents_by_job: dict[int, tuple[Range, ...] | None] = {}
     for letter_range in letters:
         for extent, first, end in letter_range.queue.extents.between(letter_range.first, letter_range.end):
             state.work += 1
             properties = extent.properties or {}
-            origin = letter_range.origin + first - letter_range.first
+            origin = letter_range.origin + first - letter_range.first  # The offset that the letter had as a job.
             parents = tuple(map(tuple, properties.get("after", ())))
             is_stale = not state.queues.find_deleted_parents(properties) and any(
                 has_changed(*parent_range) for parent_range in parents
             )
             stale_parents_by_job |= dict.fromkeys(range(origin, origin + end - first), parents if is_stale else None)
+    return stale_parents_by_job
 
-    # Yield the jobs in the order of their dead letters. Before a job whose parents are out of date, yield the latest
-    # retries of those parents, if they are among the dead jobs. Each distinct list of parents is examined only once,
-    # and None, which stands for parents that are up to date, is never examined.
-    dead_offsets = sorted(stale_parents_by_job)
-    yielded = set[int]()
-    examined = set[tuple[Range, ...] | None]([None])
-    for origin, stale_parents in stale_parents_by_job.items():
-        for name, first, count in () if stale_parents in examined else _list_new_parents(state, stale_parents or ()):
-            # Select the dead jobs within the parent range [first, first + count).
-            candidates = dead_offsets[bisect_left(dead_offsets, first) : bisect_left(dead_offsets, first + count)]
-            for parent in (offset for offset in candidates if name == queue.name and offset not in yielded):
-                yielded.add(parent)
-                yield parent, 1, True
-        examined.add(stale_parents)
-        if origin not in yielded:
-            yielded.add(origin)
-            yield origin, 1, stale_parents is not None
+
+def _list_dead_parents(state: State, queue: Queue, parents: tuple[Range, ...], dead_offsets: list[int]) -> list[int]:
+    """Return those of the sorted `dead_offsets` that are the latest retries of `parents`."""
+    dead_parents: list[int] = []
+    for name, first, count in _list_new_parents(state, parents):
+        if name == queue.name:
+            dead_parents += dead_offsets[bisect_left(dead_offsets, first) : bisect_left(dead_offsets, first + count)]
+    return dead_parents
 
 
 def _list_new_parents(state: State, parents: tuple[Range, ...]) -> tuple[Range, ...]:

@@ -142,8 +142,8 @@ def job_arrays(state: State, args: Args, now_ms: int, payload: PayloadReader, ca
 
     arrays: list[dict[str, Any]] = []
     while end > lowest and len(arrays) < args["limit"] and state.work < work_max:
-        # Walk backwards to the first of the consecutive jobs that have this submitter.
         submitter = queue.submitters.run_at(end - 1)[0].submitter
+        # Walk backwards to the first of the consecutive jobs that have this submitter.
         first = end
         while first > lowest and state.work < work_max and queue.submitters.run_at(first - 1)[0].submitter == submitter:
             first = max(lowest, queue.submitters.start_of_run(first - 1))
@@ -151,18 +151,32 @@ def job_arrays(state: State, args: Args, now_ms: int, payload: PayloadReader, ca
 
         # Retries have the same submitter as their jobs, but do not belong to the array.
         end = _without_retries(jobs, first, end, work_max + WORK_MAX // 2)
+
         # List the range if it is long enough and the caller may see it. `user` is None if it may see all jobs.
-        if end - first >= ARRAY_MIN and user in (None, user_of(submitter)):
-            outcome = queue.outcomes.at(end - 1)
-            if outcome is not None or not jobs.group.has_ended(end - 1):  # The last job has not been forgotten.
-                stamp_ms = queue.extents.at(end - 1).stamp_ms if outcome is None else outcome.submitted_ms
-                arrays.append({
-                    "first": first, "count": end - first, "submitter": jobs.submitter(first),
-                    "task": queue.submitters.run_at(first)[0].task, "submitted_ms": state.clock.at(stamp_ms),
-                    "unfinished": jobs.group.count_unfinished_between(first, end),
-                })  # fmt: skip
+        is_listed = end - first >= ARRAY_MIN and user in (None, user_of(submitter))
+        if is_listed and (array := _describe_array(jobs, first, end)) is not None:
+            arrays.append(array)
         end = first
     return ReadResult({"arrays": arrays})
+
+
+def _describe_array(jobs: Jobs, first: int, end: int) -> dict[str, Any] | None:
+    """Describe the array of the jobs [first, end), or return None if its last job has been forgotten."""
+    queue = jobs.queue
+    last = end - 1
+    outcome = queue.outcomes.at(last)
+    if outcome is None and jobs.group.has_ended(last):
+        return None
+
+    stamp_ms = queue.extents.at(last).stamp_ms if outcome is None else outcome.submitted_ms
+    return {
+        "first": first,
+        "count": end - first,
+        "submitter": jobs.submitter(first),
+        "task": queue.submitters.run_at(first)[0].task,
+        "submitted_ms": jobs.state.clock.at(stamp_ms),
+        "unfinished": jobs.group.count_unfinished_between(first, end),
+    }
 
 
 def _without_retries(jobs: Jobs, first: int, end: int, work_max: int) -> int:

@@ -214,3 +214,11 @@ def test_a_review_continues_behind_the_last_outcome_that_it_has_checked(world, a
     work(ana)
     world.advance(OVER_MS)
     assert kept(world) == []
+
+
+def test_a_listed_array_does_not_include_its_retries(ana):
+    submit(ana, 6)
+    work(ana, 6)
+    assert ana.do("job_rerun", queue="jobs", offset=0, count=2).ok["offset"] == 6
+    (array,) = ana.do("job_arrays", queue="jobs").ok["arrays"]
+    assert (array["first"], array["count"], array["unfinished"]) == (0, 6, 0)
