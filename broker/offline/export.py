@@ -496,26 +496,40 @@ class Reader:
     def _export_history(self, queue: Queue, record: Any) -> Record:
         """Convert a `JobRecord` (failures, progress, log lines) to an export record, whose body is the last error."""
         to_wall_ms = self.to_wall_ms
-        progress = record.progress
-        started = record.start
-        # Convert all times to wall-clock time. A failure starts with its two times, `progress` is (fraction, text,
-        # time), and `started` is (attempt, time). `saved[:2]` is the offset and the names of the saved values. `again`
-        # says where the job was retried.
+
+        # Convert all times to wall-clock time. A failure starts with its two times.
         failures = [
             [to_wall_ms(failure.at_ms), to_wall_ms(failure.leased_ms), *failure[2:]] for failure in record.failures
         ]
-        return {
-            "history": f"{queue.name}/{record.first}",
-            **_non_empty(
-                count=record.end - record.first, failures=failures, body=record.error,
-                progress=None if progress is None else [*progress[:2], to_wall_ms(progress[2])],
-                lines=list(record.lines), dropped=record.dropped, again=record.again,
-                start=None if started is None else [started[0], to_wall_ms(started[1])],
-                saved=record.saved and record.saved[:2], interruptions=record.interruptions,
-                saved_ms=record.saved and to_wall_ms(record.saved.stamp_ms), runs=[run.run for run in record.runs],
-                holders=[[run.attempt, run.owner, to_wall_ms(run.open_ms), run.saved_us] for run in record.runs],
-            ),
-        }  # fmt: skip
+        holders = [[run.attempt, run.owner, to_wall_ms(run.open_ms), run.saved_us] for run in record.runs]
+
+        progress = start = saved = saved_ms = None
+        if record.progress is not None:
+            fraction, text, reported_ms = record.progress
+            progress = [fraction, text, to_wall_ms(reported_ms)]
+        if record.start is not None:
+            attempt, started_ms = record.start
+            start = [attempt, to_wall_ms(started_ms)]
+        if record.saved:
+            saved = record.saved[:2]  # The offset and the names of the saved values.
+            saved_ms = to_wall_ms(record.saved.stamp_ms)
+
+        fields = _non_empty(
+            count=record.end - record.first,
+            failures=failures,
+            body=record.error,
+            progress=progress,
+            lines=list(record.lines),
+            dropped=record.dropped,
+            again=record.again,  # Where the job was retried.
+            start=start,
+            saved=saved,
+            interruptions=record.interruptions,
+            saved_ms=saved_ms,
+            runs=[run.run for run in record.runs],
+            holders=holders,
+        )
+        return {"history": f"{queue.name}/{record.first}", **fields}
 
     # -- tables and schedules ------------------------------------------------------------------------------------------
 

@@ -39,29 +39,40 @@ def attempts_of(jobs: Jobs, first: int, end: int, outcome: Outcome | None, recor
     final_runs = () if outcome is None else slice_runs(outcome.runs, first, end)
 
     # Add the runs from the job record, except for the final attempt if the outcome has its runs.
-    for stored in () if record is None else record.runs:
-        assert record is not None
-        if final_runs and outcome is not None and stored.attempt == outcome.attempt:
-            continue
+    if record is not None:
+        final_attempt = outcome.attempt if outcome is not None and final_runs else None
+        for stored in record.runs:
+            if stored.attempt == final_attempt:
+                continue
 
-        status, end_ms = _find_attempt_end(jobs, first, stored, outcome, record)
-        for run in map(Run._make, slice_runs([stored.run], first, end)):
-            # `open_ms` is when the pool reported a run that was still going, or 0 for a finished run. Extend an
-            # unfinished run by `extra_us`, so that it lasts until `end_ms`, the end of its attempt.
-            extra_us = 1000 * max(0, end_ms - stored.open_ms) if stored.open_ms else 0
-            if stored.open_ms and not end_ms:
-                # The end of the attempt is unknown, so extend the run until its pool stopped or it last saved.
-                extra_us = max(
-                    0, max(stored.saved_us, _duration_at_stop_us(jobs, stored, outcome, record)) - run.took_us
-                )
-            elif extra_us and status != JobStatus.RUNNING and (lost_us := _time_to_loss_us(jobs, stored)) is not None:
-                # The run cannot have lasted beyond the loss of its pool.
-                extra_us = min(extra_us, lost_us)
-            attempts.append(Attempt(stored.attempt, stored.owner, status, _extend_run(run, extra_us)))
+            status, end_ms = _find_attempt_end(jobs, first, stored, outcome, record)
+            for run in map(Run._make, slice_runs([stored.run], first, end)):
+                extra_us = 0
+                if stored.open_ms:  # The pool reported the run at this time, while it was still going.
+                    extra_us = _estimate_extra_us(jobs, stored, run, status, end_ms, outcome, record)
+                attempts.append(Attempt(stored.attempt, stored.owner, status, _extend_run(run, extra_us)))
 
     if outcome is not None:
         attempts += [Attempt(outcome.attempt, outcome.owner, outcome.status, Run._make(run)) for run in final_runs]
     return attempts
+
+
+def _estimate_extra_us(
+    jobs: Jobs, stored: StoredRun, run: Run, status: str, end_ms: int, outcome: Outcome | None, record: JobRecord
+) -> int:
+    """Return how long an unfinished run went on after its report. Its attempt ended at `end_ms`, unless that is 0."""
+    if not end_ms:
+        # The end of the attempt is unknown, so the run lasts until its pool stopped or it last saved.
+        took_us = max(stored.saved_us, _duration_at_stop_us(jobs, stored, outcome, record))
+        return max(0, took_us - run.took_us)
+
+    extra_us = 1000 * max(0, end_ms - stored.open_ms)
+    if not extra_us or status == JobStatus.RUNNING:
+        return extra_us
+
+    # The run cannot have lasted beyond the loss of its pool.
+    lost_us = _time_to_loss_us(jobs, stored)
+    return extra_us if lost_us is None else min(extra_us, lost_us)
 
 
 def _extend_run(run: Run, extra_us: int) -> Run:

@@ -21,6 +21,8 @@ from .state import State
 
 # The most ranges of retried, delayed or prioritized messages that are searched when counting the jobs ahead of a job.
 AHEAD_MAX = 20_000
+# How the key from `delivery_order` starts for jobs that are delivered in offset order, as fresh jobs are.
+IN_OFFSET_ORDER = (0, 2)
 
 
 def job_queue(state: State, name: str) -> Queue:
@@ -214,27 +216,34 @@ class Jobs:
         first_fresh = next(group.fresh(self.queue.next, 0, numbers), (self.queue.next, 0))[0]
         # Pending jobs are not delivered in offset order, for example because they have a priority or were returned.
         pending_range = group.pending.at(offset)
-        # Compute the job's sort key. For a fresh job, it is the key that `delivery_order` gives jobs in offset order.
-        job_order = (
-            (0, 2, 0, offset) if pending_range is None else delivery_order(pending_range, first_fresh, self.clock)
-        )
-        # The jobs before this one in its own pending range are ahead of it.
-        count = 0 if pending_range is None else offset - pending_range.first
+        if pending_range is None:
+            job_order = (*IN_OFFSET_ORDER, 0, offset)
+            count = 0
+        else:
+            job_order = delivery_order(pending_range, first_fresh, self.clock)
+            count = offset - pending_range.first  # The jobs before this one in its own range.
 
-        # Count the pending jobs that are sorted before this job.
         ready = group.pending.ready_ranges(self.now_ms)
-        for item in islice(ready, AHEAD_MAX):
+        count += self._count_sorted_before(job_order, islice(ready, AHEAD_MAX), first_fresh, numbers)
+
+        # If the job is delivered in offset order, the fresh jobs with lower offsets are ahead of it too.
+        if job_order[:2] == IN_OFFSET_ORDER:
+            count += sum(stop - start for start, stop in group.fresh(offset, 0, numbers))
+
+        is_complete = next(ready, None) is None  # No ready ranges are left beyond AHEAD_MAX.
+        return count, is_complete
+
+    def _count_sorted_before(
+        self, job_order: tuple[int, ...], ranges: Iterator[PendingRange], first_fresh: int, numbers: Numbers | None
+    ) -> int:
+        """Count the jobs in `ranges` that have one of the kinds `numbers` and a `delivery_order` below `job_order`."""
+        count = 0
+        for item in ranges:
             self.state.work += 1
-            is_counted = numbers is None or group.kinds.number_at(item.first) in numbers
+            is_counted = numbers is None or self.group.kinds.number_at(item.first) in numbers
             if is_counted and delivery_order(item, first_fresh, self.clock) < job_order:
                 count += item.end - item.first
-
-        # A sort key that starts with (0, 2) means that the job is delivered in offset order, like a fresh job. So the
-        # fresh jobs with lower offsets are ahead of it too.
-        if job_order[:2] == (0, 2):
-            count += sum(stop - start for start, stop in group.fresh(offset, 0, numbers))
-        # The count is complete unless ready ranges are left over beyond AHEAD_MAX.
-        return count, next(ready, None) is None
+        return count
 
     def _status(self, item: PendingRange) -> JobStatus:
         if item.due_ms == AWAITING_PARENTS:

@@ -144,36 +144,37 @@ class Parents:
         previous_count = -1
         while previous_count != len(cancelled):
             previous_count = len(cancelled)
-            remaining = list[tuple[str, Outcome]]()
-            # The retries of each range of parents, or None if that range does not stall its children.
-            retries: dict[Range, list[Range] | None] = {}
-            for name, outcome in cancelled:
-                # The last field of `message` holds the job's properties, in which "after" lists its parents.
-                parents = [(*parent,) for parent in ((outcome.message or NO_MESSAGE)[2] or {}).get("after", ())]
-                # Look up each range of parents once per pass. Jobs without a stalling parent are left for the next
-                # pass.
-                for jobs in parents:
-                    if jobs not in retries:
-                        retries[jobs] = yield from self._find_stalling_retries(jobs)
-                if all(retries[jobs] is None for jobs in parents):
-                    remaining.append((name, outcome))
-                    continue
+            cancelled = yield from self._keep_stalled_once(cancelled)
 
-                # The jobs are stalled. Keep the retries of all their parents, including the parents that do not stall
-                # them.
-                self._stalled[name].include(outcome.first, outcome.first + outcome.count)
-                self._keep([(name, outcome.first, outcome.count), *parents])
-                for jobs in parents:
-                    # A range that does not stall has None above, so search it again, with True to get its retries
-                    # regardless.
-                    retry_ranges = (
-                        retries[jobs]
-                        if retries[jobs] is not None
-                        else (yield from self._find_stalling_retries(jobs, True))
-                    )
-                    self._keep(retry_ranges or ())
-                yield
-            cancelled = remaining
+    def _keep_stalled_once(
+        self, cancelled: list[tuple[str, Outcome]]
+    ) -> Generator[None, None, list[tuple[str, Outcome]]]:
+        """Make one pass of `_keep_stalled`, and return the cancelled jobs for which it has found no stalling parent."""
+        remaining = list[tuple[str, Outcome]]()
+        # The retries of each range of parents, or None if that range does not stall its children.
+        retries: dict[Range, list[Range] | None] = {}
+        for name, outcome in cancelled:
+            _, _, properties = outcome.message or NO_MESSAGE
+            parents = [(*parent,) for parent in (properties or {}).get("after", ())]
+
+            # Look up each range of parents only once.
+            for jobs in parents:
+                if jobs not in retries:
+                    retries[jobs] = yield from self._find_stalling_retries(jobs)
+            if all(retries[jobs] is None for jobs in parents):
+                remaining.append((name, outcome))
+                continue
+
+            # The jobs are stalled. Keep the retries of all their parents, even of those that do not stall them.
+            self._stalled[name].include(outcome.first, outcome.first + outcome.count)
+            self._keep([(name, outcome.first, outcome.count), *parents])
+            for jobs in parents:
+                retry_ranges = retries[jobs]
+                if retry_ranges is None:
+                    retry_ranges = yield from self._find_stalling_retries(jobs, is_stalling=True)
+                self._keep(retry_ranges or ())
+            yield
+        return remaining
 
     def _find_stalling_retries(
         self, jobs: Range, is_stalling: bool = False
@@ -183,29 +184,30 @@ class Parents:
         Retries of retries are included. If `is_stalling` is true, the retries are always returned. This generator
         yields only to allow a pause.
         """
-        (name, first, count), retries = jobs, list[Range]()
+        name, first, count = jobs
         queue = self._state.queues.get(name)
+        if queue is None:
+            return [] if is_stalling else None
+
         # Every final status except DONE counts as a failure here.
-        failed_statuses = (
-            [status for status in queue.outcomes.counts.totals if status != JobStatus.DONE] if queue is not None else []
-        )
-        if queue is not None:
-            for outcome in _iter_outcomes(queue, failed_statuses, first, first + count):
-                assert queue is not None
-                # Follow each chain of retries to its end, because only the latest retry can stall the children. The
-                # stack holds (first, end, whether these jobs are retries).
-                stack = [(outcome.first, outcome.first + outcome.count, False)]
-                while stack and not queue.deleted:
-                    start, stop, is_retry = stack.pop()
-                    for low, high, record in [*queue.job_records.along(start, stop)]:
-                        # `again` is set for a retried job. It is (queue of the retry or None for the same queue, new
-                        # offset minus old offset).
-                        if record is not None and record.again is not None and record.again[0] in (None, name):
-                            retries.append((name, low + record.again[1], high - low))
-                            stack.append((low + record.again[1], high + record.again[1], True))
-                        else:
-                            is_stalling = is_stalling or self._stalls_children(queue, low, high, is_retry)
-                    yield
+        failed_statuses = [status for status in queue.outcomes.counts.totals if status != JobStatus.DONE]
+        retries = list[Range]()
+        for outcome in _iter_outcomes(queue, failed_statuses, first, first + count):
+            # Follow each chain of retries to its end, because only the latest retry can stall the children. The stack
+            # holds (first, end, whether these jobs are retries).
+            stack = [(outcome.first, outcome.first + outcome.count, False)]
+            while stack and not queue.deleted:
+                start, stop, is_retry = stack.pop()
+                for low, high, record in [*queue.job_records.along(start, stop)]:
+                    # For a retried job, `again` is (queue of the retry or None for the same queue, distance to it).
+                    again = None if record is None else record.again
+                    if again is not None and again[0] in (None, name):
+                        distance = again[1]
+                        retries.append((name, low + distance, high - low))
+                        stack.append((low + distance, high + distance, True))
+                    elif not is_stalling:
+                        is_stalling = self._stalls_children(queue, low, high, is_retry)
+                yield
         return retries if is_stalling else None
 
     def _stalls_children(self, queue: Queue, first: int, end: int, is_retry: bool) -> bool:

@@ -132,51 +132,42 @@ class FolderLock:
         self._descriptors: list[int] = []
         self.host = HostRecord(directory)
         try:
-            # Lock the directory itself first, and then the lock file in it.
-            is_new = not os.path.exists(directory)
-            make_folder(directory)
-            _check_owner(directory)
-            with contextlib.suppress(NoLock):  # NFS can lock files, but not directories.
-                self._lock(directory, os.O_RDONLY | os.O_DIRECTORY)
-
-            _check_contents(directory)
-            _make_private(directory)
-            file = self._lock(directory / LOCK, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW)
-            refuse_other_host(directory, is_locked_by_us=True)
-
-            try:
-                self._record_holder(file)
-            except OSError as error:
-                # If the disk is full, delete the file that reserves spare space, and try once more.
-                if error.errno not in FULL_ERRNOS or not DiskReserve(directory).release():
-                    raise
-                sync_folder(directory)  # btrfs frees a deleted file's space only with its next commit.
-                self._record_holder(file)
-
-            if is_new and directory.name == DEFAULT_NAME:  # This directory is usually inside the user's project.
-                (directory / ".gitignore").touch(0o600)
-                (directory / ".gitignore").write_text("*\n", encoding="utf-8")
+            self._acquire(directory)
         except BlockingIOError as error:
-            # Another process holds the lock. Find out which kind of process, for the error message.
             self.close()
-            if _has_only_readers(directory):
-                raise InUse(
-                    f"the data directory {directory} is being read by `penstock look`",
-                    "end that command, or leave its shell with `exit`",
-                ) from error
-            refuse_other_host(directory)
-            raise InUse(
-                f"the data directory {directory} is in use by another broker (pid {_read_holder_pid(directory)})",
-                "stop that broker, or give another directory with --data",
-            ) from error
+            raise _make_in_use_error(directory) from error
         except OSError as error:
             self.close()
-            reason = "it is a file" if directory.is_file() else f"{error.strerror}: {error.filename or directory}"
-            hint = free_space_hint(directory) if error.errno in FULL_ERRNOS else "give another with --data"
-            raise StartError(f"the data directory {directory} cannot be used: {reason}", hint) from error
+            raise _make_unusable_error(directory, error) from error
         except StartError:
             self.close()
             raise
+
+    def _acquire(self, directory: Path) -> None:
+        """Create and check the directory, and lock first the directory itself and then the lock file in it."""
+        is_new = not os.path.exists(directory)
+        make_folder(directory)
+        _check_owner(directory)
+        with contextlib.suppress(NoLock):  # NFS can lock files, but not directories.
+            self._lock(directory, os.O_RDONLY | os.O_DIRECTORY)
+
+        _check_contents(directory)
+        _make_private(directory)
+        file = self._lock(directory / LOCK, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW)
+        refuse_other_host(directory, is_locked_by_us=True)
+
+        try:
+            self._record_holder(file)
+        except OSError as error:
+            # If the disk is full, delete the file that reserves spare space, and try once more.
+            if error.errno not in FULL_ERRNOS or not DiskReserve(directory).release():
+                raise
+            sync_folder(directory)  # btrfs frees a deleted file's space only with its next commit.
+            self._record_holder(file)
+
+        if is_new and directory.name == DEFAULT_NAME:  # This directory is usually inside the user's project.
+            (directory / ".gitignore").touch(0o600)
+            (directory / ".gitignore").write_text("*\n", encoding="utf-8")
 
     def _record_holder(self, lock_file: int) -> None:
         """Record which host and process hold the lock."""
@@ -214,6 +205,27 @@ class FolderLock:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.close()
+
+
+def _make_in_use_error(directory: Path) -> InUse:
+    """Return the error that says which kind of process holds the lock. Raises at once if it is on another host."""
+    if _has_only_readers(directory):
+        return InUse(
+            f"the data directory {directory} is being read by `penstock look`",
+            "end that command, or leave its shell with `exit`",
+        )
+    refuse_other_host(directory)
+    return InUse(
+        f"the data directory {directory} is in use by another broker (pid {_read_holder_pid(directory)})",
+        "stop that broker, or give another directory with --data",
+    )
+
+
+def _make_unusable_error(directory: Path, error: OSError) -> StartError:
+    """Return the error that says why the operating system has refused to create or lock the directory."""
+    reason = "it is a file" if directory.is_file() else f"{error.strerror}: {error.filename or directory}"
+    hint = free_space_hint(directory) if error.errno in FULL_ERRNOS else "give another with --data"
+    return StartError(f"the data directory {directory} cannot be used: {reason}", hint)
 
 
 def _has_only_readers(directory: Path) -> bool:

@@ -4,6 +4,7 @@ import pytest
 from kit.world import FIRST_QUEUE, Client, World
 
 from penstock.broker.node.turn_context import Limits
+from penstock.broker.state.parents import Parents
 from penstock.protocol import wire
 from penstock.protocol.headers import AFTER, PARENT_QUEUES
 
@@ -86,3 +87,23 @@ def test_a_dead_job_and_its_retry_keep_the_results_of_their_parents(broken):
     finish(client, "fit")
     world.advance(LATER_MS)
     assert statuses(client, prepare=3)[2] == "expired"
+
+
+def test_a_finished_retry_keeps_the_pipeline_although_its_dead_letter_is_gone(broken):
+    world, client = broken
+    client.do("job_retry", queue="prepare", offset=1)
+    finish(client, "prepare")
+    parents = Parents(world.node.context.state, 0, lambda *_: False)
+    while not parents.continue_search(0):
+        pass
+    kept = {name: [*ranges.within(0, 9)] for name, ranges in parents.ranges.items()}
+    assert kept == {"prepare": [(0, 3)], "fit": [(0, 1)], "total": [(0, 1)]}
+
+
+def test_jobs_with_different_parents_do_not_run_again_in_one_batch(broken):
+    _, client = broken
+    submit(client, "prepare"), finish(client, "prepare")
+    for parent in (0, 2):
+        submit(client, "total", ("prepare", parent))
+    client.do("job_cancel", queue="total", offset=1, count=2)
+    assert client.do("job_rerun", queue="total", offset=1, count=2).ok["count"] == 1
