@@ -137,37 +137,44 @@ def _record_retry(
 
     The retry is stored in the records of the original dead jobs. If `target` is their original queue and `is_fresh` is
     false, the new jobs inherit the dead jobs' saved values. `letter_extent` holds the dead letters.
+
+    The offsets belong to three queues. `first` and `end` are in the dead-letter queue, the offsets that start with
+    `origin_` are in the original queue, and `new_offset` is in `target`.
     """
     headers = letter_extent.extra_headers or {}
     origin_queue = state.queues.get(headers.get(ORIGIN_QUEUE, ""))
     if origin_queue is None or origin_queue.kind != QUEUE:
         return
 
-    # The offset of the first dead job in its original queue. Adding `new_offset - origin_offset` to the offset of a
+    # The offset of the first dead job in its original queue. Adding `new_offset - origin_first` to the offset of a
     # dead job gives the offset of its new job.
-    origin_offset = headers[ORIGIN_OFFSET] + first - letter_extent.first
-    for outcome in origin_queue.outcomes.between(origin_offset):
-        start = max(origin_offset, outcome.first)
-        stop = min(origin_offset + end - first, outcome.first + outcome.count)
-        if start >= stop:
+    origin_first = headers[ORIGIN_OFFSET] + first - letter_extent.first
+    for outcome in origin_queue.outcomes.between(origin_first):
+        origin_start = max(origin_first, outcome.first)
+        origin_stop = min(origin_first + end - first, outcome.first + outcome.count)
+        if origin_start >= origin_stop:
             return
         # The dead letters may come from a deleted queue with the same name, in which case they belong to other jobs.
-        # The test checks that the outcome names exactly these offsets in the dead-letter queue.
-        if outcome.dead_offset >= 0 and outcome.dead_offset - outcome.first == first - origin_offset:
-            # If `inherited` is a dictionary, `with_retry` moves the saved values into it, keyed by the dead job's
-            # offset.
-            inherited: dict[int, SavedValues] | None = {} if target is origin_queue and not is_fresh else None
-            origin_queue.job_records.change(start, stop, with_retry(target.name, new_offset - origin_offset, inherited))
+        # `dead_offset` is the offset of the outcome's first dead letter, or -1 if its jobs have none. The letters
+        # belong to these jobs only if the distance from a job to its letter is the same on both sides of the `==`.
+        if outcome.dead_offset >= 0 and outcome.dead_offset - outcome.first == first - origin_first:
+            # This argument of `with_retry` is both a switch and an output. None leaves the saved values with the dead
+            # jobs. A dictionary receives them during `change`, keyed by the dead job's offset, for the loop below.
+            moved_values: dict[int, SavedValues] | None = {} if target is origin_queue and not is_fresh else None
+            origin_queue.job_records.change(
+                origin_start, origin_stop, with_retry(target.name, new_offset - origin_first, moved_values)
+            )
             if target is origin_queue:
-                # The new jobs join the job arrays of the dead jobs.
+                # The new jobs join the job arrays of the dead jobs. `add_retries` calls its last argument on the
+                # ranges of new jobs, to raise each array's count of unfinished jobs.
                 origin_queue.arrays.add_retries(
-                    start,
-                    stop,
-                    new_offset - origin_offset,
+                    origin_start,
+                    origin_stop,
+                    new_offset - origin_first,
                     state.stamp_ms,
                     origin_queue.groups[""].count_unfinished_between,
                 )
-            for offset, saved in (inherited or {}).items():
-                offset += new_offset - origin_offset
+            for offset, saved in (moved_values or {}).items():
+                offset += new_offset - origin_first  # This turns the dead job's offset into that of its new job.
                 origin_queue.job_records.change(offset, offset + 1, with_saved(saved))
             state.touched_queues.add(origin_queue.id)

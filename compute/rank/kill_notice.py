@@ -105,6 +105,9 @@ def _interrupt_coroutine(call: Running, frame: FrameType | None) -> bool:
     """Ask the event loop to cancel a call's coroutine.
 
     Return True if the coroutine is blocking the loop in this thread, so that the caller must raise `Killed` instead.
+
+    `call.coroutine` is the asyncio task that runs the coroutine. Each try queues another `cancel` on the loop, and
+    setting `call.coroutine` to None makes all of the queued ones do nothing.
     """
     from asyncio import _get_running_loop, current_task
 
@@ -114,18 +117,23 @@ def _interrupt_coroutine(call: Running, frame: FrameType | None) -> bool:
             call.coroutine.cancel()
             call.coroutine = None
 
-    if (coroutine := call.coroutine) is None or coroutine.done():
+    if (asyncio_task := call.coroutine) is None or asyncio_task.done():
         return False
-    loop = coroutine.get_loop()
+    loop = asyncio_task.get_loop()
     loop.call_soon_threadsafe(cancel)
 
-    # The loop cannot run `cancel` while the call blocks it.
+    # The loop cannot run `cancel` while the call blocks it. `running_call()` reads a context variable, so it also
+    # matches in the child tasks and callbacks that have inherited the call's context.
     is_blocking = call.notices > BLOCKED_TRIES and running_call() is call and _get_running_loop() is loop
+    # Raise only if the call is blocking the loop and an exception is safe at `frame`. Even then, a call that was
+    # cancelled less than CLEANUP_S ago is left to finish its clean-up.
     if _is_cleaning_up(call) or not (is_blocking and _may_raise(call, frame)):
         return False
     call.is_killed = True
-    if current_task() is coroutine:
-        call.coroutine = None  # A cancellation would interrupt its clean-up.
+    # If the call's own task gets `Killed`, disable the queued `cancel`, which would interrupt its clean-up. If a child
+    # task or a callback gets it, the call's own task still has to be cancelled.
+    if current_task() is asyncio_task:
+        call.coroutine = None
     return True
 
 

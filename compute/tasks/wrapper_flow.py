@@ -196,25 +196,37 @@ class Flow:
     def _compute_result(self, step: Step, operands: Sequence[Value]) -> Value:
         """Return what is known about the result of a step that is not a call.
 
-        Building a collection or a string passes the variables on to the result. Any other step counts as a use of its
-        operands, and its result is unknown.
+        Building a collection or a string passes the variables on to the result. So does every BINARY_OP, whatever its
+        operator is. Any other step counts as a use of its operands, and its result is unknown. A subscript is such a
+        step, because it arrives as BINARY_SUBSCR in all versions of Python.
+
+        `operands` are in the order in which they were pushed, so a BINARY_OP has its left operand first. Three branches
+        handle BINARY_OP. The two special cases must come before the general one, which accepts any operands.
         """
         op = step.op
         result = merge_values(operands)
         first = operands[0]
         if op in ("BUILD_LIST", "BUILD_TUPLE", "BUILD_MAP", "BUILD_CONST_KEY_MAP"):
+            # The operands are the items. BUILD_MAP alternates keys and values, and BUILD_CONST_KEY_MAP has the values
+            # followed by one tuple of keys.
             return result._replace(items=(*operands,))
         if op in ("LIST_EXTEND", "DICT_MERGE"):  # [db, *args] or {**kwargs}
+            # The operands are the collection that is being built and the one that is unpacked into it.
             # The result is still a whole variable if exactly one operand holds anything, and that operand is whole.
             return result._replace(
                 is_whole=[operand.is_whole for operand in operands if operand.holds] == [True], items=first.items
             )
         if op.startswith("FORMAT") or (op == "BINARY_OP" and type(first.constant) is str):  # f"{args}" or "%s" % args
+            # FORMAT has the value and perhaps a format specification. In the first special case of BINARY_OP, the left
+            # operand is a known string.
             return result._replace(is_text=True)
         if op == "BINARY_OP" and not first.holds and (first.items or type(first.constant) is tuple):  # (db,) + args
-            # The result is `args` with known items in front. A constant tuple supplies these items as plain values.
+            # In the second special case, the left operand is a known collection that holds neither variable. The result
+            # is the right operand with those items in front. A constant tuple supplies the items as plain values.
             return operands[1]._replace(constant=None, items=first.items or (*map(Value, first.constant),))
         if op.startswith(("BUILD", "CONVERT")) or op in ("BINARY_OP", "DICT_UPDATE"):
+            # This is the general case, as in `args + (db,)`. The result holds whatever any operand holds, but it is not
+            # whole. No use is recorded here, so the steps that take the result decide whether there is a need.
             return result
 
         # The key is the first operand in `key in cache`, and the second in `cache[key]`.
