@@ -79,7 +79,7 @@ class Agent:
             if listing.error:
                 errors[name] = listing.error
 
-        # Log only the errors that differ from those of the last report, which are the first item of `_reported`.
+        # Log only the errors that differ from the last report's errors, which are the first item of `_reported`.
         for name, message in errors.items():
             if self._reported[0].get(name) != message:
                 log.warning("%s: %s", name, message)

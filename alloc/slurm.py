@@ -269,7 +269,7 @@ def _gpus_by_host(run: Run, environment: Mapping[str, str], hosts: Sequence[str]
             counts = re.findall(r"\bgpu(?::[^:,(]+)?(?::|\(CNT:)(\d+)(?=[(),]|$)", gres)
             gpus |= dict.fromkeys(_expand_hosts(run, host_list), sum(map(int, counts)))
 
-    # If scontrol has shown no GPUs, assume that every host has as many as this one.
+    # If scontrol has shown no GPUs, assume that every host has as many GPUs as this host.
     if any(gpus.values()):
         return gpus
     if local_gpus.isdecimal():

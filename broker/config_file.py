@@ -99,7 +99,7 @@ def with_cluster(config: Config, generated: Config) -> Config:
     user_cluster = config.cluster
     (generated_endpoint,) = generated.node.listen
     listen = config.node.listen
-    # Listen on the generated endpoint, and on those of the user's endpoints that have another port.
+    # Listen on the generated endpoint, and on each of the user's endpoints that has another port.
     if not _listens_everywhere(listen, generated_endpoint):
         listen = (
             generated_endpoint,

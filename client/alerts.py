@@ -117,7 +117,7 @@ def describe_risk(cluster: ClusterInfo) -> str:
     else:
         reason = f"only {_format_nodes(voters)} {'has' if len(voters) == 1 else 'have'} a vote"
 
-    # Suggest a remedy. A learner is a node that copies the log, but has no vote yet. In the texts below, "get one"
+    # Suggest a remedy. A learner is a node that copies the log, but has no vote yet. In the strings below, "get one"
     # means "get a vote", because they follow the reason.
     learners = [member for member in cluster.members if not member.voter]
     silent = [member for member in learners if not cluster.answers(member)]

@@ -194,8 +194,8 @@ class Executor(futures.Executor):
             LOCAL if self._broker else EXECUTOR, queue, PICKLED if call_options.is_pickled else FUNCTION, spec_options
         )
         spec.pack(b"")  # reject invalid options early
-        # `Specs` derives the spec of each call from this one. If the user has passed `reuse=False`, it also makes tasks
-        # run although their results are stored.
+        # `Specs` derives the spec of each call from this spec. If the user has passed `reuse=False`, it also makes
+        # tasks run although their results are stored.
         spec = spec._replace(reuse=None if reuse_age_ms is None else Reuse(reuse_age_ms, False, version))
         self._specs = Specs(spec, job_options, self._broker, reuse is False, is_isolated)
 

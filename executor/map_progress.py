@@ -45,7 +45,7 @@ class CountedCalls(deque[JobFuture | StoredResult]):
         A `BlockFuture` stands for a block, which is one job that runs several calls. Each of these calls is counted.
         """
         count = call.count if isinstance(call, BlockFuture) else 1
-        # Use the methods of `Future` itself here, because those of the subclass would count as reading the result.
+        # Use the methods of `Future` itself here, because the subclass's methods would count as reading the result.
         if call.cancelled() or Future.exception(call) is not None:
             self._count(JobStatus.CANCELLED if call.cancelled() else FAILED, count)
         elif isinstance(call, BlockFuture):

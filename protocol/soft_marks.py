@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 # A msgpack item starts with a byte, its *code*, which gives its type and the size of its header. A list, dictionary or
 # extension has a short header, one of *middle* length (16 bits) or the longest (32 bits).
 ARRAY16, ARRAY32, MAP16, MAP32, EXT16, EXT32, STR16, BIN16, UINT64 = b"\xdc\xdd\xde\xdf\xc8\xc9\xda\xc5\xcf"
-_NEGATIVE_FIXINT: Final = 0xE0  # Each code from this one on is a whole item: a small negative integer.
+_NEGATIVE_FIXINT: Final = 0xE0  # Each code from this code on is a whole item: a small negative integer.
 SKIPPED_MAX: Final = 64  # The most items at the start of a list that are searched for a header.
 
 # The sizes of the items that have no longer form here: None, booleans, floats and negative numbers.
@@ -122,7 +122,7 @@ def _read_header(data: bytes, start: int) -> _Header | None:
         return _Header(start, start + 1, code, 1 << (code - 0xD4), EXT32)
 
     # The other short forms have their number in the code.
-    # The ranges of codes are those of small integers, short dictionaries, short lists and short strings.
+    # The ranges of codes are the ranges for small integers, short dictionaries, short lists and short strings.
     for first, end, longer_code in (0, 0x80, UINT64), (0x80, 0x90, MAP32), (0x90, 0xA0, ARRAY32), (0xA0, 0xC0, STR16):
         if first <= code < end:
             return _Header(start, start + 1, code, code - first, longer_code)

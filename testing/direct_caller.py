@@ -92,7 +92,7 @@ class DirectCaller(TaskCaller):
             # Check whether a job that ran alone has failed as a culprit. Item 1 of the unpacked results has the faults.
             if end - first == 1 and any(fault.is_culprit for fault in unpack_results(self._results[-1].payload)[1]):
                 culprits.append(next(jobs.metadata.cut(first, end).iter_jobs()))
-                # Expect the next culprit after as many good jobs as came before this one.
+                # Expect the next culprit after as many good jobs as came before this culprit.
                 call_size = min(call_size_max, max(1, first - after_culprit))
                 after_culprit = end
             else:  # The call has succeeded, so try a larger one next.

@@ -106,7 +106,7 @@ class Attempts:
         """
         self._check_pause(user, host)
         async with self._line.turn(host), AsyncExitStack() as stack:
-            # Check again, because an earlier attempt of this host may have failed while this one was waiting.
+            # Check again, because an earlier attempt of this host may have failed while this attempt was waiting.
             failure_count = self._check_pause(user, host)
             # An untrusted host also waits in the user's line, and pauses if somebody seems to be guessing the password.
             if (user, host) not in self._trusted_pairs:

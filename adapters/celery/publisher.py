@@ -69,7 +69,7 @@ class Publisher:
             receipt = producer_of(self._client, queue).send(values.pack(message), **options)
 
         self._unconfirmed.append(Sent(receipt, queue, message, options))
-        # Unless the confirmation can wait for the end of the group, confirm the earlier tasks, and then this one.
+        # Unless the confirmation can wait for the end of the group, confirm the earlier tasks, and then this task.
         if not (message["headers"].get("group") and self._confirms_at_release()):
             last = self._unconfirmed.pop()
             self.confirm_group()  # kombu's retry would cover only the last task, so it must not see these errors.

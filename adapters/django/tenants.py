@@ -53,7 +53,7 @@ def with_tenants(function: Callable[[], T], outer_tenants: Mapping[str, Any], lo
             warn_of_outer_schema()
 
         # Warn if a connection ends up in another schema than the caller has chosen. The coroutine's choice counts
-        # over that of the code around it.
+        # over the choice of the code around it.
         for alias, tenant in {**outer_tenants, **loop_tenants}.items():
             if (schema := connections[alias].schema_name) != tenant.schema_name:
                 warn_once(

@@ -175,6 +175,6 @@ def _record_retry(
                     origin_queue.groups[""].count_unfinished_between,
                 )
             for offset, saved in (moved_values or {}).items():
-                offset += new_offset - origin_first  # This turns the dead job's offset into that of its new job.
+                offset += new_offset - origin_first  # This turns the dead job's offset into its new job's offset.
                 origin_queue.job_records.change(offset, offset + 1, with_saved(saved))
             state.touched_queues.add(origin_queue.id)

@@ -34,7 +34,7 @@ def reclaim(state: State, entry: Entry, command: cmd.Reclaim) -> Body:
 
 
 def _restore(state: State, entry: Entry, queue: Queue, command: cmd.Reclaim) -> Lease | None:
-    """Recreate an ended lease with those of its jobs that no other consumer has had since.
+    """Recreate an ended lease with only the jobs that no other consumer has had since it ended.
 
     Returns the lease, or None if no job can be reclaimed.
     """

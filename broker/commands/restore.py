@@ -141,7 +141,7 @@ def _place_parts(
 ) -> tuple[list[tuple[Part, int]], int]:
     """Return each part with the index of its first body, sorted by offset, and the index of the first saved value.
 
-    The payload holds the bodies of the messages, then those of the finished jobs, and then the saved values.
+    The payload holds the bodies of the messages, then the bodies of the finished jobs, and then the saved values.
     """
     parts: list[Part] = [*messages, *ended_jobs]
     body_counts = [part.count for part in messages] + [part.bodies for part in ended_jobs]

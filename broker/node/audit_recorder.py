@@ -127,7 +127,7 @@ class AuditRecorder:
         The combined audit record keeps the arguments of the first refused request.
         """
         sender: tuple[Any, ...] = act.user, act.kind, act.key, act.address, act.fingerprint
-        # There are too many senders, so count this one under OTHERS, without its key and arguments.
+        # There are too many senders, so count this sender under OTHERS, without its key and arguments.
         if sender not in self._sums and len(self._sums) >= SENDERS_MAX:
             act = Act(act.user, None, "", OTHERS, act.op, {}, act.outcome, act.count)
             args = {}

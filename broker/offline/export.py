@@ -411,7 +411,7 @@ class Reader:
                 "message": f"{queue.name}/{start + index}", "body": body, **shared_fields, **submitter,
                 **_non_empty(
                     headers=_filter_client_headers(headers[index] if headers else None),
-                    # `added` has the headers that the broker has added, such as those of a dead letter.
+                    # `added` has the headers that the broker has added, such as the headers of a dead letter.
                     added=headers_at(extent.extra_headers or {}, shift + index),
                     id=ids[shift + index] if len(ids) == extent.count else None,
                 ),

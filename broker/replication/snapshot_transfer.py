@@ -218,7 +218,8 @@ class SnapshotReceiver:
             self.discard()  # The sender has exported the snapshot again, and the pieces have changed.
         # Switch to another snapshot only if it may replace the current one, and only from its first piece.
         if stream != self._stream:
-            # `_is_replaced_by` is true if there is no current snapshot, or if it is older than this one or has stalled.
+            # `_is_replaced_by` is true if there is no current snapshot, or if it is older than the chunk's snapshot or
+            # has stalled.
             if not self._is_replaced_by(chunk, now_ms):
                 return None
             if chunk.number:

@@ -53,7 +53,7 @@ def find_drains(state: State, op: str, args: Args) -> list[Drain]:
 
 
 def _select(target: str, drains: list[Drain]) -> list[Drain]:
-    """Return the drains of the host `target`, or else those of the pool with that name.
+    """Return the drains of the host `target`, or else the drains of the pool with that name.
 
     An exact host name takes precedence. Raises InvalidArgument if the matches are on several hosts.
     """

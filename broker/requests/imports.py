@@ -68,7 +68,7 @@ def _propose_restore(args: Args, payload: bytes | None, bounds: Bounds) -> Propo
     if headers is not None:
         _check_payload_headers(args["queue"], headers, message_count, ended)
 
-    # Limit the number of ranges: those of parent jobs, and the finished and tried ranges of consumer groups.
+    # Limit the number of ranges: the ranges of parent jobs, and the finished and tried ranges of consumer groups.
     messages, parent_count = _build_stored_messages(args, bodies, headers, bounds.state)
     range_count = parent_count + sum([len(done) + len(tried) for *_, done, tried in args["groups"]])
     if range_count > PARENTS_MAX:
@@ -140,7 +140,7 @@ def _build_stored_messages(
                 f"{min(relative_times)} is given for a stored message", "use absolute times: expires_ms, due_ms"
             )
 
-        # Validate the properties in the same way as those of a newly published batch.
+        # Validate the properties in the same way as the properties of a newly published batch.
         checked_properties = None
         if properties:
             checked_properties = properties_of(batch_args(args["queue"], count, properties), count, is_stored=True)

@@ -297,7 +297,8 @@ def _locate_dead_letter(state: State, queue: Queue, offset: int, dead_offset: in
     if location is None:
         return None
 
-    # Check that the dead letter at this offset comes from this job. ORIGIN_OFFSET is that of the batch's first letter.
+    # Check that the dead letter at this offset comes from this job. ORIGIN_OFFSET is the origin offset of the batch's
+    # first letter.
     extent, body_index = location
     headers = extent.extra_headers or {}
     is_from_job = (

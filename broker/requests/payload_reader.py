@@ -169,7 +169,7 @@ class PayloadReader:
             self._weight -= bounds.weight + ENTRY_WEIGHT
 
     def has_body(self, index: int, position: int) -> bool:
-        """Return whether an entry still has the body at `position`. Thinning drops those of finished messages."""
+        """Return whether an entry still has the body at `position`. Thinning drops finished messages' bodies."""
         if index > self._raft.log.floor:
             return True
         payload = self(index)
@@ -353,7 +353,7 @@ def _append_fitting(
         size = bounds.size(start, start + count) + added_bytes * count
         part = part._replace(end=start + count)
 
-    # Only headers that are stored with the extent, such as those of dead letters, can differ between its messages.
+    # Only headers that are stored with the extent, such as dead-letter headers, can differ between its messages.
     if extent.extra_headers is None or extra is None:
         parts.append(part)
     else:

@@ -90,7 +90,7 @@ def _find_stale_parents(state: State, queue: Queue, letters: list[DeadLetters]) 
 
 
 def _list_dead_parents(state: State, queue: Queue, parents: tuple[Range, ...], dead_offsets: list[int]) -> list[int]:
-    """Return those of the sorted `dead_offsets` that are the latest retries of `parents`."""
+    """Return the offsets in the sorted `dead_offsets` that are the latest retries of `parents`."""
     dead_parents: list[int] = []
     for name, first, count in _list_new_parents(state, parents):
         if name == queue.name:

@@ -221,7 +221,7 @@ class Jobs:
             count = 0
         else:
             job_order = delivery_order(pending_range, first_fresh, self.clock)
-            count = offset - pending_range.first  # The jobs before this one in its own range.
+            count = offset - pending_range.first  # The jobs before this job in its own range.
 
         ready = group.pending.ready_ranges(self.now_ms)
         count += self._count_sorted_before(job_order, islice(ready, AHEAD_MAX), first_fresh, numbers)

@@ -78,7 +78,8 @@ def find_command_inputs(event: str, event_args: tuple[Any, ...]) -> tuple[list[s
             paths += (new_names := [path for path in referenced if path not in seen])
             seen.update(new_names)
 
-    # Collect the variables that the texts mention. The place of each program in PATH counts as a variable too.
+    # Collect the variables that the arguments and scripts mention. The place of each program in PATH counts as a
+    # variable too.
     variables = {"".join(groups) for text in texts for groups in _VARIABLE.findall(text)}
     variables.update(IN_PATH + name for name in programs)
     if _UNSIZED_LAUNCHER.search("\n".join([" ".join(argv), *texts[len(argv) :]]).replace("\\\n", " ")):
@@ -112,7 +113,7 @@ def _library_directories(environment: Mapping[Any, Any], texts: Sequence[str], d
     inherited = next((environment[key] for key in environment if os.fsdecode(key) == "LD_LIBRARY_PATH"), "")
     entries = [*filter(None, os.fsdecode(inherited).split(":"))]
 
-    # Also take the words of each assignment in the texts, both with their variables expanded and without them.
+    # Also take the words of each assignment in `texts`, both with their variables expanded and without them.
     for value in re.findall(r"\bLD_LIBRARY_PATH=(.*)", "\n".join(texts)):
         without_variables = re.sub(r"\$\w+", " ", value)
         for word in [".", *re.findall(r"[\w.~/+-]+", f"{os.path.expandvars(value)} {without_variables}")]:

@@ -127,7 +127,7 @@ class Footprint:
             ):
                 continue
 
-            # List the files below the directory, except those of a study.
+            # List the files below the directory, except Penstock's own files in a study.
             levels = (level for level in os.walk(directory) if not is_of_study(level[0]))
             all_paths = (os.path.join(parent, name) for parent, _, names in levels for name in names)
             if len(paths := [*islice(all_paths, TREE_MAX + 1)]) > TREE_MAX:

@@ -219,7 +219,7 @@ class Observer:
         elif "glob" in event:  # This is `Path.glob` or `Path.rglob`, whose arguments are the path and the pattern.
             directory = event_args[0]
             pattern = ("**/" if event.endswith("rglob") else "") + os.fspath(event_args[1]).rstrip("/")
-            # Patterns are checked with their case later, so widen this one to match all names.
+            # Patterns are checked with their case later, so widen this pattern to match all names.
             if frame.f_locals.get("case_sensitive") is False:
                 pattern = "/".join(part if part in ("**", ".", "..") else "*" for part in pattern.split("/"))
         elif _is_globbing(frame):  # The pattern that causes this listing has been recorded already.
@@ -457,7 +457,7 @@ def _record_database(footprint: Footprint, name: str, is_inheritable: bool) -> N
 def _find_hdf5_links(name: str) -> list[str]:
     """Return the files behind the external links and virtual datasets near the start of an HDF5 file."""
     with suppress(OSError), open(name, "rb", buffering=0) as file:
-        # Instead of parsing the format, look for null-terminated strings that name existing files next to this one.
+        # Instead of parsing the format, look for null-terminated strings that name existing files next to this file.
         strings = (
             string
             for string in file.read(HDF5_BYTES).split(b"\0")

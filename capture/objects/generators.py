@@ -22,8 +22,8 @@ def is_unseeded(generator: Any) -> bool:
             bit_generator = getattr(generator, "bit_generator", None)
             if bit_generator is None:  # Only a Generator shows whether some function has given it another stream.
                 return not is_passed
-            # Compare the stream ("inc") with that of a fresh generator from the same seed sequence. The two different
-            # defaults make the result False if this kind of generator has no stream.
+            # Compare the stream ("inc") with the stream of a fresh generator from the same seed sequence. The two
+            # different defaults make the result False if this kind of generator has no stream.
             return bool(
                 bit_generator.state["state"].get("inc")
                 == type(bit_generator)(bit_generator._seed_seq).state["state"].get("inc", -1)

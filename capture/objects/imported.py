@@ -42,7 +42,7 @@ def own_or_copy(arguments: tuple[Any, Key, bytes | None, bytes]) -> Any:
     # Without a copy, the worker must have the object: in its module, or among the `orphans`, which are the program's
     # imported objects that their modules do not hold here.
     if digest is None:
-        # `import_module` is called only to load the module, so the value that is tested is that of `value_at`.
+        # `import_module` is called only to load the module, so the value that is tested is the result of `value_at`.
         if key not in namespace.orphans and (import_module(key[0]) and value_at(key, True)) is MISSING:
             raise LookupError(f"the call uses {'.'.join(key)}, which the worker lacks")
         return namespace.orphans[key] if key in namespace.orphans else value_at(key)

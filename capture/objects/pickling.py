@@ -132,7 +132,8 @@ class Findings:
         The result has the globals in `used`. It also has globals that are nested inside them, whose identity must be
         preserved, and globals that are named in a string, as in `frame.query("x > @LIMIT")`.
         """
-        # Add the globals that cloudpickle misses: those of class bodies, of strings and of computed names.
+        # Add the globals that cloudpickle misses: the globals used in class bodies, in strings and through computed
+        # names.
         variables = dict(used) | {
             name: self.main[name] for name in _names_in_classes(function.__code__) if name in self.main
         }
@@ -202,7 +203,7 @@ class Findings:
 
         # Take the public globals that a copy can replace, and that pass a trial pickling.
         variables = {}
-        # The trial has findings of its own, so that it leaves no trace in those of the call.
+        # The trial has findings of its own, so that it leaves no trace in the findings of the call.
         trial = Findings(sends_state=True)
         trial._is_trying = True
         for name, value in self.main.copy().items():
@@ -245,7 +246,7 @@ def as_view(value: Any, candidates: Iterable[Any]) -> Any:
         return value
     if type(base := value.base) is not numpy.ndarray or base.dtype.hasobject or not base.flags.c_contiguous:
         return value
-    # The arguments are those of `numpy.ndarray`: shape, dtype, buffer, offset in bytes, and strides.
+    # The tuple has the arguments of `numpy.ndarray`: shape, dtype, buffer, offset in bytes, and strides.
     return Reduced(numpy.ndarray, (value.shape, value.dtype, base, value.ctypes.data - base.ctypes.data, value.strides))
 
 
@@ -429,7 +430,7 @@ class _Pickler(reducers.Pickler):
     def reducer_override(self, obj: Any) -> Any:
         """Return how to pickle `obj`, as `__reduce__` does, and record in the findings what the call refers to.
 
-        The pickler calls this for each object, except for those of basic types. NotImplemented means the usual way.
+        The pickler calls this for each object, except for objects of basic types. NotImplemented means the usual way.
         """
         kind = type(obj)
         findings = self._findings

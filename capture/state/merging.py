@@ -51,7 +51,7 @@ class Filler:
             local_items = local if type(local) is tuple and len(local) == len(copy) else [MISSING] * len(copy)
             return tuple(map(self.fill, local_items, copy))
 
-        # Visit each other object once, and fill its parts from those of `local` if both have the same type.
+        # Visit each other object once, and fill its parts from the parts of `local` if both have the same type.
         if id(copy) not in self._seen and not isinstance(copy, type | ModuleType | str | int | float):
             self._seen.add(id(copy))
             local_parts = _list_parts(local) if type(local).__qualname__ == type(copy).__qualname__ else {}

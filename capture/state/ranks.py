@@ -243,7 +243,7 @@ def _analyze_module(module: str) -> _RankAnalysis:
         analysis = _analyses[cache_key] = _RankAnalysis(module)  # Modules may import each other.
         sources = sources_of({module: loaded}).values() if loaded is not None and is_own_module(module) else ()
         # The second pass finds the functions that use a later definition.
-        # The list of texts is repeated, so that each one is read twice.
+        # The list of sources is repeated, so that each source is read twice.
         for text in 2 * (script_texts() if module == "__main__" else [source.text for source in sources]):
             with suppress(SyntaxError, ValueError):
                 analysis.read((tree := ast.parse(text)).body)

@@ -119,7 +119,7 @@ def read_description(data: Any) -> dict[str, Any]:
 
 
 def _split_values(description: Mapping[str, Any]) -> tuple[dict[Key, _Value], list[tuple[_Value, bool]]]:
-    """Return the described values that this process takes, and those of which an MPI rank keeps its own version.
+    """Return the described values this process takes, and the values of which an MPI rank keeps its own version.
 
     Each value that a rank keeps comes with whether that is certainly right.
     """
@@ -261,7 +261,7 @@ class Receiver:
                 self._import(name, early_values)
 
     def _take_pending_values(self, values: Mapping[Key, _Value]) -> None:
-        """Take the pending values, and then take again those of `values` that refer to a replaced object."""
+        """Take the pending values, and then take again each value in `values` that refers to a replaced object."""
         # Taking a value again can replace further objects, so there are several rounds.
         for _ in range(3):
             self._replaced = {}

@@ -99,6 +99,6 @@ def _run(
     except BrokenBarrierError:
         writer.send((False, None))
     except Exception as error:  # Send any error to the parent, which raises it as Refused.
-        # Release the processes that are waiting for this one.
+        # Release the processes that are waiting for this process.
         barrier.abort()
         writer.send((False, f"{type(error).__name__}: {error}"))

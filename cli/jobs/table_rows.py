@@ -18,7 +18,7 @@ from ...common.spreadsheets.table_file import INDEX, Lines, TableFile, is_summar
 LAYOUT_HINT: Final = "; if the header or the delimiter is wrong, give --header-line or --delimiter"
 SAMPLE_ROWS: Final = 1_000  # The number of rows that show what a table's rows look like.
 TAIL_ROWS: Final = 8  # The number of last rows that may be totals or footnotes.
-_PAST_LAST_LINE: Final = 2**62  # A line number that is larger than that of any real line.
+_PAST_LAST_LINE: Final = 2**62  # A line number that is larger than the number of any real line.
 MEAN_WORDS: Final = ("mean", "average", "mittel")
 # If a column has such words, "mean" or "sum" in its last row is one more method.
 METHOD: Final = re.compile(r"max(imum)?|min(imum)?|median|mode|avg|std|count|first|last|none|prod(uct)?|concat", re.I)

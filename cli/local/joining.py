@@ -139,7 +139,7 @@ def _set_up_again(source: str | None, config: Config, name: str, has_explicit_na
     # A name that differs counts as new if the user gave it with --host, or if the old name no longer leads here.
     is_new_name = name != current_name and (has_explicit_name or not is_local_host(current_name))
     if is_new_name:
-        # On a shared file system, the old name may be that of another host, which still uses the directory.
+        # On a shared file system, the old name may be the name of another host, which still uses the directory.
         if join is not None or (file_system_of(data).is_shared and not is_local_host(current_name)):
             raise _refuse_name(data, current_name, name)
         return _rename_node(source, config, name)

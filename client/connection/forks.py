@@ -25,7 +25,7 @@ def notice_fork() -> None:
     pid = getpid()
     if pid != _pid:
         with _locks.setdefault(pid, threading.Lock()):
-            if pid != _pid:  # Another thread may have run the handlers while this one waited for the lock.
+            if pid != _pid:  # Another thread may have run the handlers while this thread waited for the lock.
                 for handler in _handlers:
                     handler()
                 _pid = pid

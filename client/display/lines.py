@@ -96,7 +96,7 @@ def compute_widths(columns: Sequence[Column[Any]], width: int) -> dict[int, int]
     width_by_index = {index: columns[index].min_width for index in indexes}
     spare_count = spare_cells()
     for index, min_width in width_by_index.items():
-        if spare_count < 0:  # Even the essential columns do not fit, so shrink this one, down to one cell.
+        if spare_count < 0:  # Even the essential columns do not fit, so shrink this column, down to one cell.
             adjustment = max(spare_count, 1 - min_width)
         else:
             adjustment = min(spare_count, max(0, columns[index].max_width - min_width))

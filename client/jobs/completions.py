@@ -227,7 +227,7 @@ class Completions(Generic[J]):
         terms = self._connection.session.terms  # A restore shows as a change of the broker's Raft term.
         count = terms.count
         for queue, stream in self._streams.items():
-            # `rewind` returns a lower log position if a restore since the last check has taken this one back.
+            # `rewind` returns a lower log position if a restore since the last check has taken the cursor back.
             if terms.rewind(self._terms, stream.cursor) < stream.cursor:
                 self._rewound.add(queue)
         yield from check_handles(

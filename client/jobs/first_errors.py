@@ -66,7 +66,7 @@ def find_first_error(info: dict[str, Any] | None, parent: str, cache: dict[str, 
 
     path: dict[str, None] = {}  # the ids of the visited jobs
     while parent not in cache:
-        # Record the visit, and move up: `info` had the details of the child, and now gets those of `parent`.
+        # Record the visit, and move up: `info` had the details of the child, and now gets the details of `parent`.
         path[parent], info = None, (yield from fetch_details(parent, info))
         if info is None or not (info["reason"] or info["status"] == JobStatus.DEAD):
             # The job cannot be read, or the cause of its failure is no longer kept.

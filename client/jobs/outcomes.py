@@ -144,9 +144,9 @@ class JobOutcome:
 def explain_cancelled(outcomes: Iterable[JobOutcome], shared_cache: dict[str, FirstError] | None = None) -> Steps[None]:
     """Find the first error of each job that a parent's failure has cancelled, and store it in the job's outcome.
 
-    The first error is that of the job with which the pipeline began to fail. `shared_cache` keeps the first errors by
-    job id across calls. Without it, only the first EXPLAINED_MAX different parents are looked up, and the outcome also
-    records whether the job takes its parents' results as arguments.
+    The first error is the error of the job with which the pipeline began to fail. `shared_cache` keeps the first errors
+    by job id across calls. Without it, only the first EXPLAINED_MAX different parents are looked up, and the outcome
+    also records whether the job takes its parents' results as arguments.
     """
     # By (queue, failed parent): the first error, and whether the cancelled job takes results as arguments.
     first_errors: dict[tuple[str, str], tuple[FirstError, bool]] = {}

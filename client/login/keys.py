@@ -144,8 +144,8 @@ def resolve(
 ) -> tuple[list[str], Credentials | None]:
     """Return the endpoints to connect to, and the credentials, or None if the broker needs none.
 
-    The arguments are those of `connect`. `endpoint` gives either plain endpoints or an address, which lists a broker's
-    nodes with their public keys. Raises InvalidArgument, and the errors of `log_in`.
+    This function takes the arguments of `connect`. `endpoint` gives either plain endpoints or an address, which lists a
+    broker's nodes with their public keys. Raises InvalidArgument, and the errors of `log_in`.
     """
     if (key_file := _find_key_file(endpoint)) is not None:
         return _read_key_file(key_file)

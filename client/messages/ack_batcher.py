@@ -61,7 +61,7 @@ class Settlement:
         self.done = False
         self.error: PenstockError | None = None
         self.error_seen = False  # a receipt has raised the error, so `flush` does not raise it again
-        self.parent: Settlement | None = None  # the settlement of which this one is a half
+        self.parent: Settlement | None = None  # the settlement of which this settlement is a half
         self.open_halves = 0  # after a split, the number of halves that have not ended
         self.spans: SettleSpans | None = None  # the tracing spans, or None if tracing is off
 

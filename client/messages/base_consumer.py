@@ -331,7 +331,7 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
             yield from self._held_acks.finish(error)
 
         # Deal with the messages that the application has left unsettled. They may have caused `error`. Consumers
-        # without a tracker, such as those of pools, have their own rules for this.
+        # without a tracker, such as the consumers of pools, have their own rules for this.
         if self._connection.dead is None and self._prefetcher.tracker is not None:
             yield from self._settle_until(lambda: self._held_acks.is_answered, None)
             with self._lock:

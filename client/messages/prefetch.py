@@ -268,7 +268,7 @@ class Prefetcher:
     def find_oldest(self, trail: Trail | None) -> int | None:
         """Return the tracker's clock at the oldest receive whose message is still in hand, or None if there is none.
 
-        Only the receives of `trail` count, or those of all threads and tasks if it is None.
+        Only the receives of `trail` count, or the receives of all threads and tasks if it is None.
         """
         # A receive whose lease has ended still counts until its receiver asks for more messages.
         clocks = [

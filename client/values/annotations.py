@@ -24,7 +24,7 @@ def hints_of(owner: Any, include_extras: bool = False) -> dict[str, Any]:
     hints: dict[str, Any] = {}
     sources = reversed(owner.__mro__) if isinstance(owner, type) else [inspect.unwrap(owner)]
     for source in sources:
-        # A function has its own globals, and a class uses those of its module. `types` is only a harmless fallback.
+        # A function has its own globals, and a class uses its module's globals. `types` is only a harmless fallback.
         namespace = getattr(source, "__globals__", None) or vars(sys.modules.get(source.__module__, types))
         for name, annotation in _read_annotations(source).items():
             holder = types.SimpleNamespace(__annotations__={name: annotation})
@@ -136,8 +136,8 @@ def find_required_keys(typed_dict: Any) -> frozenset[str]:
         if origin is typing.NotRequired:
             required_keys.discard(name)
         elif origin is typing.Required and not typing.is_typeddict(typed_dict):
-            # This applies only to the TypedDicts of `typing_extensions`. Earlier releases have checked those of
-            # `typing`, and their checks must not get stricter.
+            # This applies only to the TypedDicts of `typing_extensions`. Earlier releases have checked the TypedDicts
+            # of `typing`, and their checks must not get stricter.
             required_keys.add(name)
     return frozenset(required_keys)
 

@@ -92,8 +92,8 @@ def _resolve_bind_address(endpoint: Endpoint, is_member: bool) -> Endpoint:
             f"cannot listen on {endpoint}: this machine knows no host {endpoint.host}", "give one of its addresses"
         ) from error
 
-    # Sort the IPv4 addresses first. The first item of an info is its family, and that of a socket address is the IP
-    # address.
+    # Sort the IPv4 addresses first. The first item of an info is its family, and the first item of a socket address is
+    # the IP address.
     addresses = [
         str(socket_address[0])
         for family, *_, socket_address in sorted(infos, key=lambda info: info[0] != socket.AF_INET)

@@ -253,9 +253,9 @@ def _check_rows(
 ) -> tuple[list[int], list[int], list[int]]:
     """Check the width of each row, and find the rows and columns to leave out.
 
-    Returns the indexes of the columns in use, the line numbers of repeated headers, and those of comments. A row that
-    equals the header is normally a repeat. In a single column of words it is kept, because the name can be one of the
-    words. `name` and `hint` are for the error about a row that is too long or too short.
+    Returns the indexes of the columns in use, the line numbers of repeated headers, and the line numbers of comments. A
+    row that equals the header is normally a repeat. In a single column of words it is kept, because the name can be one
+    of the words. `name` and `hint` are for the error about a row that is too long or too short.
     """
     column_names = header.cells
     name_set = {*column_names}

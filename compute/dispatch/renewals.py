@@ -92,7 +92,7 @@ class Renewals:
         if is_after_sharing and rank not in account.excused:
             account.excused.add(rank)
             return
-        # Replacements are repaid one after another, so this one starts after the previous one is repaid.
+        # Replacements are repaid one after another, so this replacement starts after the previous one is repaid.
         account.repaid_s.append(max(now_s, account.repaid_s[-1]) + COST_MIN_S / TIME_SHARE)
         self._by_rank[rank] = _Replacement(group.queue, account, now_s, now_s)
 

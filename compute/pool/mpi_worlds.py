@@ -155,7 +155,7 @@ class MpiWorlds:
 
     def check(self) -> None:
         """Start, replace and remove worlds. Raises NoMpi if MPI does not work."""
-        # If the last check was too recent, skip this one, and ask to be called again soon.
+        # If the last check was too recent, skip this check, and ask to be called again soon.
         self._is_check_due = time.monotonic() < self._checked_s + CHECK_MIN_S
         if self._is_check_due:
             return

@@ -202,7 +202,7 @@ class JobMeter:
         shared_pids = [pid for pid in pids if pid in previous_children] + ([] if runner else [os.getpid()])
         if len(shared_pids) > 1:
             sizes.append(sum([system.proportional_bytes(pid) for pid in shared_pids]))
-        # Last, this process's own peak, or its current size if the peak is still that of an earlier job.
+        # Last, this process's own peak, or its current size if the peak is still the peak of an earlier job.
         if not runner:
             peak = system.peak_bytes()
             sizes.append(peak if peak > self._old_peak else system.resident_bytes(os.getpid()))

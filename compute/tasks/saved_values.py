@@ -101,7 +101,7 @@ class JobOrigin:
             if self._client is None or self._pid != os.getpid():  # a task may fork
                 self._client = connect(self.endpoints, name=TASK_CLIENT, retry_for=timeout_s)
                 if timeout_s < RETRY_FOR_S:
-                    # Later requests wait through an outage, as those of `client` always do.
+                    # Later requests wait through an outage, as the requests of `client` always do.
                     self._client._connection.retry_for(RETRY_FOR_S * 1000)
                 self._pid = os.getpid()
             return self._client

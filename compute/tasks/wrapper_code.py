@@ -176,7 +176,7 @@ class WrapperCode:
         flow.makes_key |= bool(tested_variables)
 
     def _follow_helper(self, helper: FunctionType, arguments: Sequence[Value], is_spread: bool) -> Value | None:
-        """Analyze a helper that gets both variables, and add its findings to those of this wrapper.
+        """Analyze a helper that gets both variables, and add its findings to the findings of this wrapper.
 
         `is_spread` means that the helper is called with `*args` and `**kwargs`, instead of getting the variables as two
         ordinary arguments. Return the helper's result, or None if the helper cannot be followed.

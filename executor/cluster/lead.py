@@ -164,7 +164,7 @@ class Lead:
         nodes = [self._job_nodes[number] for number in numbers]
         cpus = nodes[0].cpus if len(nodes) == 1 else self._nodes.room.cores
         hosts = ",".join(f"{node.name}:{run.settings.ranks or node.cpus}" for node in nodes) if len(nodes) > 1 else ""
-        # Run the module `node_pool` as a script. Its last five arguments are those of `run_node_pool`.
+        # Run the module `node_pool` as a script. Its last five arguments are the arguments of `run_node_pool`.
         command = [
             *python_command(),
             "-P",

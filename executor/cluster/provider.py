@@ -385,7 +385,7 @@ class Allocations:
                 self._reporter.send_note(text + "; trying again" * is_temporary)
             return
 
-        # Give up, and start counting anew for later calls, which may submit again after QUIET_MS.
+        # Give up, and start counting from zero again for later calls, which may submit again after QUIET_MS.
         self._failures[size], self._next_ms[size] = 0, time.time_ns() // 1_000_000 + QUIET_MS
         # If the default size has failed, all calls fail. Otherwise only those fail that need this many nodes.
         self._reporter.send_error(text.strip(), hint, 1 if size == self._run.settings.nodes else size)

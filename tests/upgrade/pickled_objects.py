@@ -1,4 +1,4 @@
-"""A script that pickles tasks and errors with `dump FILE`, or uses those of another release with `load FILE`."""
+"""A script that pickles tasks and errors with `dump FILE`, or uses another release's pickles with `load FILE`."""
 
 import pickle
 import sys
