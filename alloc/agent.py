@@ -305,7 +305,8 @@ class Listing:
         try:
             listed_jobs = manager.query_jobs(run_program, jobs) if jobs else {}
         except ManagerFailed as error:
-            self.jobs, self.error = None, str(error)
+            self.jobs = None
+            self.error = str(error)
         else:
             self.jobs = {name.removeprefix(PREFIX): job for name, job in listed_jobs.items()}
 

@@ -128,8 +128,10 @@ class Fingerprint:
         self._written = walker.written  # the names that occur in the user's code
         self.digest = digest_of_parts(self.parts)
         self.function = function
+        self._scope = scope
+        self._sentinels = walker.sentinels
         # `_unread` has the globals that a query could read, but that are not among the parts.
-        self._scope, self._sentinels, self._unread = scope, walker.sentinels, walker.unread_globals()
+        self._unread = walker.unread_globals()
         self._argument_digests: dict[object, bytes] = {}  # the digests of the classes and functions in arguments
         self.argument_code: dict[object, bytes] = {}  # the same for the arguments of the latest call
 

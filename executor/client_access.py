@@ -37,8 +37,11 @@ class QueueAccess:
     """One queue of a client. The caller ensures that only one thread at a time calls `send`."""
 
     def __init__(self, client: Client, queue: str) -> None:
-        self._client, self._shape = client, Shape({})  # The shape has the options of the latest job.
-        self.name, self.connection, self.producer = queue, connection_of(client), client.producer(queue)
+        self._client = client
+        self._shape = Shape({})  # The shape has the options of the latest job.
+        self.name = queue
+        self.connection = connection_of(client)
+        self.producer = client.producer(queue)
         self.wait_if_crowded = self.producer._wait_if_crowded
 
     def send(self, job: PackedJob) -> Receipt:

@@ -20,7 +20,8 @@ class CountedCalls(deque[JobFuture | StoredResult]):
 
     def __init__(self, name: str, total: int) -> None:
         super().__init__()
-        self._stack, self._lock = ExitStack(), threading.RLock()
+        self._stack = ExitStack()
+        self._lock = threading.RLock()
         self._display = self._stack.enter_context(show_progress_in_python(name, total))
         self._added_count = 0
         self._is_complete = False

@@ -258,7 +258,8 @@ class JobId(Kind):
 class OneOf(Kind):
     def __init__(self, *choices: str) -> None:
         *others, last = [f'"{choice}"' for choice in choices]
-        self.choices, self.words = choices, f"{', '.join(others)} or {last}" if others else last
+        self.choices = choices
+        self.words = f"{', '.join(others)} or {last}" if others else last
 
     def fits(self, value: Any) -> bool:
         return type(value) is str and value in self.choices
@@ -317,7 +318,8 @@ class Row(Kind):
     """A validator for a fixed-length list in which each position has its own name and validator."""
 
     def __init__(self, **fields: Kind) -> None:
-        self.places, self.words = fields, f"[{', '.join(fields).replace('_', ' ')}]"
+        self.places = fields
+        self.words = f"[{', '.join(fields).replace('_', ' ')}]"
         self._checks = [kind.fits for kind in fields.values()]
 
     def fits(self, value: Any) -> bool:

@@ -41,7 +41,8 @@ class _Decompressor:
                 message = await self._receive()
                 if message["type"] != "http.request":
                     return message
-                self._pending_input, self._has_more = message.get("body", b""), message.get("more_body", False)
+                self._pending_input = message.get("body", b"")
+                self._has_more = message.get("more_body", False)
 
             chunk = self._decompress_chunk()
             # After a full chunk, zlib may have more output even without new input.

@@ -135,7 +135,8 @@ def run_in(loop: asyncio.AbstractEventLoop, awaitable: Awaitable[Any]) -> Any:
     # pretend that `loop` is that caller, in asgiref's thread-local state.
     caller = SyncToAsync.threadlocal
     saved_state = {**vars(SyncToAsync.threadlocal)}
-    caller.main_event_loop, caller.main_event_loop_pid = loop, os.getpid()
+    caller.main_event_loop = loop
+    caller.main_event_loop_pid = os.getpid()
 
     # If nobody is running the loop, run it in a helper thread, and wait until it has started.
     if thread is not None:

@@ -24,7 +24,8 @@ def replace(state: State, entry: Entry, command: cmd.Replace) -> Body:
     job = cmd.AppendMessages(*command.append)
     queue = job_queue(state, job.queue)
     properties = dict(job.properties or {})
-    (id,), user = properties["ids"], state.user_in(entry.session)  # The job has exactly one deduplication id.
+    (id,) = properties["ids"]  # The job has exactly one deduplication id.
+    user = state.user_in(entry.session)
 
     # Run all checks before changing anything. The id is left out of `publish.check`, because it may be in use.
     old_offset = _find_unfinished_holder(queue, id)

@@ -114,8 +114,9 @@ class ClientSocket:
 
         self.signalled = False  # Whether the file descriptor passed to `watch` became readable.
         self._fd = -1  # The file descriptor passed to `watch`, or -1.
+        self._poller = zmq.Poller()
         # The second poller leaves out the client socket. It is used while the node reads no requests.
-        self._poller, self._without_clients = zmq.Poller(), zmq.Poller()
+        self._without_clients = zmq.Poller()
         self._poller.register(self._socket, zmq.POLLIN)
         # Polling this list is faster than reading the socket's EVENTS option, which goes through an enum.
         self._socket_poll_list = [(self._socket, POLLIN)]

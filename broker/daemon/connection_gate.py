@@ -124,7 +124,8 @@ class ConnectionGate:
         # Protects `_log_lines` and the counters, because the broker's loop also closes connections.
         self._lock = threading.Lock()
 
-        self._zap, self._monitor = context.socket(zmq.ROUTER), context.socket(zmq.PAIR)
+        self._zap = context.socket(zmq.ROUTER)
+        self._monitor = context.socket(zmq.PAIR)
         self._zap.bind(ZAP_ENDPOINT)
         # Do not limit the queue of monitor events, because libzmq would stop serving clients while it is full.
         self._monitor.setsockopt(zmq.RCVHWM, 0)

@@ -123,7 +123,8 @@ class FlowControl:
             connection.arrived_bytes = acked
         connection.allowed_bytes = connection.arrived_bytes + self.unread_bytes + connection.announced_bytes
         if send_counters != connection.send_counters:
-            connection.send_counters, connection.progress_s = send_counters, time.monotonic()
+            connection.send_counters = send_counters
+            connection.progress_s = time.monotonic()
         return connection.sent_bytes <= connection.allowed_bytes
 
     def slow_down(self, connections: Iterable[Connection]) -> None:

@@ -109,7 +109,9 @@ def take(state_machine: StateMachine, consensus: Consensus) -> Checkpoint:
     )  # fmt: skip
 
     # Start tracking the changes for the next checkpoint.
-    state.unsaved_queues, state.touched_tables, state.touched_sessions = set(), set(), set()
+    state.unsaved_queues = set()
+    state.touched_tables = set()
+    state.touched_sessions = set()
     state.changes = 0
     return checkpoint
 

@@ -71,7 +71,8 @@ class ClusterRoom:
             node for node, shortage in self._shortages.items() if now_ms - shortage.since_ms >= FULL_TIMEOUT_MS
         }
         with_room = {node: free_bytes for node, free_bytes in free_by_node.items() if node not in timed_out}
-        self.successor, self.passed_over = 0, set()
+        self.successor = 0
+        self.passed_over = set()
         # If the other voters form a majority, continue without the full nodes. A full primary hands over its role
         # instead.
         if timed_out and len(with_room) >= quorum.size(voters):

@@ -56,7 +56,8 @@ class Thinning:
         self._now_ms = now_ms
         self._bodies = NeededBodies(self._disk)
         consensus = self._disk.row("state", b"consensus")
-        self.applied, self.floor = context.state.applied, unpack_consensus(consensus).floor if consensus else 0
+        self.applied = context.state.applied
+        self.floor = unpack_consensus(consensus).floor if consensus else 0
         # For each entry with several references in the checkpoint, the number of references beyond the first.
         self._shared = dict(context.state.references.shared)
         self._is_on = context.state.protocol >= LONG_LIFE_PROTOCOL  # Older protocols do not allow thinning.
@@ -71,7 +72,9 @@ class Thinning:
 
         # The unfinished work of each kind: scanning all rows, following changed rows, and examining the entries in
         # `_due`.
-        self._scanning, self._tracking, self._examining = deque[Work](), deque[Work](), deque[Work]()
+        self._scanning = deque[Work]()
+        self._tracking = deque[Work]()
+        self._examining = deque[Work]()
         self._examined = 0  # The entry that is being examined, as long as it gains no reference.
         self._thinned: list[tuple[int, bytes]] = []  # The result of the current `step`.
         # The rows that checkpoints have changed since the last `step`, the bytes that this turn writes, and the time at

@@ -88,4 +88,6 @@ class MessageSizes:
 
     def restore(self, fields: Sequence[Any]) -> None:
         if fields:
-            self.bytes, self.end, self.measured = fields[0], fields[1], RangeSet.unpack(fields[2])
+            self.bytes = fields[0]
+            self.end = fields[1]
+            self.measured = RangeSet.unpack(fields[2])

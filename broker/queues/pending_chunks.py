@@ -187,7 +187,8 @@ class PendingChunks:
                 cells[key + REMOVED_SUFFIX] = None
                 del self._removed[number]
 
-        self._changed, self._shrunk = set(), set()
+        self._changed = set()
+        self._shrunk = set()
 
     def restore(self) -> None:
         """Load the chunks from the last checkpoint into this empty object."""

@@ -176,13 +176,15 @@ def queue_of(row: QueueRow, store: RowStore, clock: WallClock) -> Queue:
 
     queue.outcomes.restore(row.outcomes)
     queue.sizes.restore(row.sizes)
-    queue.incarnation, queue.outcomes.retained = row.incarnation, RangeSet(row.held)
+    queue.incarnation = row.incarnation
+    queue.outcomes.retained = RangeSet(row.held)
     queue.arrays.restore(row.arrays)
     queue.job_records.restore(row.job_records)
     queue.message_ids.count = row.message_ids
     queue.next_group_id = row.next_group_id
     queue.user = row.user
-    queue.task_options, queue.set_options = dict(row.task_options), dict(row.set_options)
+    queue.task_options = dict(row.task_options)
+    queue.set_options = dict(row.set_options)
 
     for fields in row.groups:
         group = _group_of(GroupRow(*fields), queue)
@@ -197,7 +199,8 @@ def _group_of(row: GroupRow, queue: Queue) -> Group:
     group.cursor = row.cursor
     group.done = row.done
     group.dead = row.dead
-    group.ended, group.skipped = RangeSet.unpack(row.ended), RangeSet.unpack(row.skipped)
+    group.ended = RangeSet.unpack(row.ended)
+    group.skipped = RangeSet.unpack(row.skipped)
     group.suspects = Suspects(row.suspects) if row.suspects else None
     group.kinds.names = list(row.kinds)
     group.kinds.users = list(row.kind_users) or [0] * len(row.kinds)

@@ -229,7 +229,8 @@ class SnapshotService:
         if self._export is not None:
             self._export.close()
             self._export = None
-        self._senders, self._finished = {}, set()
+        self._senders = {}
+        self._finished = set()
 
     # -- receiving ----------------------------------------------------------------------------------------------------
 

@@ -302,7 +302,8 @@ class SnapshotReceiver:
         self._stream = stream
         self._first_checksum = chunk.checksum
         self._version = (chunk.term, chunk.index)
-        self._record_count, self._digest = 0, chain(b"", chunk.payload)
+        self._record_count = 0
+        self._digest = chain(b"", chunk.payload)
 
 
 def _unpack(payload: bytes) -> tuple[Any, Any]:

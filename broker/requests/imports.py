@@ -254,7 +254,8 @@ def _propose_restore_other(args: Args, payload: bytes | None, bounds: Bounds) ->
 
     if "watch" in args:
         # Build the command as for a new watch of the user `name`, but store the exported fields as its value.
-        (name, fields), queue = args["watch"], job_queue(state, args["queue"])
+        name, fields = args["watch"]
+        queue = job_queue(state, args["queue"])
         watch_args = {"queue": queue.name, **{key: fields[key] for key in ("to", "jobs") if key in fields}}
         watch_args = OPERATIONS["job_notify" if "jobs" in fields else "queue_notify"].check(watch_args)
         user = next((id for id, user in state.access.users.items() if user.name == name), 0)

@@ -61,8 +61,10 @@ class Parents:
         if self._search is None:
             if now_ms < self._next_ms:
                 return True
-            self._collected, self._stalled = defaultdict(RangeSet), defaultdict(RangeSet)
-            self._started_ms, self._search = now_ms, self._search_queues()
+            self._collected = defaultdict(RangeSet)
+            self._stalled = defaultdict(RangeSet)
+            self._started_ms = now_ms
+            self._search = self._search_queues()
 
         # Run up to SEARCH_STEP_MAX steps. If there were fewer, the search has finished.
         steps_taken = sum(1 for _ in islice(self._search, SEARCH_STEP_MAX))

@@ -61,7 +61,8 @@ class Values:
         self.deleted: list[str] | None = None
         self._store = store
         self._references = references
-        self._values, self._holds = Rows(store, VALUES), Rows(store, HOLDS)
+        self._values = Rows(store, VALUES)
+        self._holds = Rows(store, HOLDS)
         self._parts = Rows(store, PARTS)  # The log index of each part, by the value's id and the part's end.
 
     def get(self, id: str) -> Value | None:

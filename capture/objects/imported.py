@@ -37,7 +37,8 @@ def own_or_copy(arguments: tuple[Any, Key, bytes | None, bytes]) -> Any:
     returned if the worker's object has another digest. If the digest is None, no copy was sent. The version is not used
     here. It only changes the fingerprint of the global, so that the worker looks the object up again.
     """
-    (copy, key, digest, _), namespace = arguments, current_namespace()
+    copy, key, digest, _ = arguments
+    namespace = current_namespace()
 
     # Without a copy, the worker must have the object: in its module, or among the `orphans`, which are the program's
     # imported objects that their modules do not hold here.

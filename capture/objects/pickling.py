@@ -323,7 +323,8 @@ def dump_atoms(args: Sequence[Any], kwargs: Mapping[str, Any]) -> Pickled | None
 
 def dump_arguments(args: Sequence[Any], kwargs: Mapping[str, Any], findings: Findings) -> Pickled:
     """Pickle the arguments of a call. Each large argument is pickled separately."""
-    findings.is_of_arguments, findings.given = True, [*map(id, (*args, *kwargs.values()))]
+    findings.is_of_arguments = True
+    findings.given = [*map(id, (*args, *kwargs.values()))]
     try:
         return _dump_with_hints((args, kwargs), findings, [*args, *kwargs.values()])
     finally:

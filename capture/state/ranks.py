@@ -58,7 +58,9 @@ class _RankAnalysis:
     """The `values` of one module that depend on the rank, and the `functions` and classes whose results may."""
 
     def __init__(self, module: str) -> None:
-        self._module, self.values, self.functions = module, set[Key](), set[str]()
+        self._module = module
+        self.values = set[Key]()
+        self.functions = set[str]()
         self.suspects: set[str] = set()  # This stays empty unless the top-level code uses a communicator.
         self.variables: set[str] = set()  # The environment variables that the module derives from the rank.
         self.example = ""  # The first expressions at the top level that may use a communicator.

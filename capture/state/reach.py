@@ -106,7 +106,8 @@ class Reach:
         self.subclasses: list[type] = []  # the subclasses of the reached classes, if the code uses `__subclasses__`
         self._homes = homes_in(homes)
         self._is_rough = is_rough
-        self._pending, self._seen = deque(roots), dict[object, object]()
+        self._pending = deque(roots)
+        self._seen = dict[object, object]()
         self._module_objects: set[str] = set()  # the modules whose attributes the code may read
         self._whole_modules: set[str] = set()  # the modules of which the code may read any attribute
         self._classes: list[type] = []  # the user's classes that were reached

@@ -112,7 +112,8 @@ def _send_stdin(send_all: Callable[..., Sent], once: str | None, size_max: int, 
 
     source = ArrivingInput(sys.stdin.buffer)
     # A signal stops the input, which makes the reading raise Interrupted.
-    source.signals, stdin = stop_by_signal(source.stop), io.BufferedReader(source, READ_BYTES)
+    source.signals = stop_by_signal(source.stop)
+    stdin = io.BufferedReader(source, READ_BYTES)
     try:
         # After an error, the hint shows a pipeline that sends the remaining lines. UTF-16 input needs iconv in it.
         iconv_prefix = "iconv -f UTF-16 -t UTF-8 | " if is_utf16(stdin) else ""

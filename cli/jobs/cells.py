@@ -167,7 +167,8 @@ class Cells:
         self, table: TableFile, columns: Sequence[int], declared: Mapping[str, str | None], mark: str | None
     ) -> None:
         """Read the table once to choose the kind of each column and the decimal separator, and collect the `notes`."""
-        self._table, self.notes = table, list[str]()
+        self._table = table
+        self.notes = list[str]()
         # For each column, the first cell with each trait.
         self._first_cell_by_trait: dict[int, dict[str, Cell]] = {column: {} for column in columns}
         declared_kinds = {column: declared.get(table.header.cells[column]) for column in columns}

@@ -98,7 +98,8 @@ def timeline(options: Options, id: str, out: str) -> None:
     from ...client.types.job_ids import parse_array_id
     from ...web.study_html import study_file
 
-    (queue, spans), chart = parse_array_id(id), Timeline()
+    queue, spans = parse_array_id(id)
+    chart = Timeline()
     with options.connect_for_reading() as client:
         # Reading the summary passes the jobs to the chart as well.
         study = client._run(Summary(queue, spans).read(spans, chart.add))

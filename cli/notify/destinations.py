@@ -92,7 +92,8 @@ def _send_mail(notice: Notice, destination: Destination, directory: Path, recipi
     """Send a notice as an e-mail to one recipient. The To header still names all addresses of the destination."""
     sender = destination.sender or destination.email[0]
     message = EmailMessage(SMTP)
-    message["From"], message["To"] = sender, ", ".join(destination.email)
+    message["From"] = sender
+    message["To"] = ", ".join(destination.email)
     message["Subject"] = notice.subject.replace("=?", "= ?")  # Otherwise it could be read as an encoded word.
     message["Date"] = formatdate(notice.written_s, localtime=True)
     message["Message-ID"] = f"<{notice.id}@{sender.rpartition('@')[2]}>"

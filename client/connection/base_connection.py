@@ -83,7 +83,8 @@ class BaseConnection(ABC):
         self.credentials = credentials
         self.tracing: Tracing | None = None  # None if tracing is off
         self.tracker: object = None  # None until the client has a consumer; `find_tracker` gives it its type
-        self._endpoints, self._hello = list(endpoints), dict(hello)  # `hello` has the arguments that open a session
+        self._endpoints = list(endpoints)
+        self._hello = dict(hello)  # `hello` has the arguments that open a session
         self.name: str = self._hello.get("client", "")
         self._local: Self | None = None  # the second connection, for reads with `consistency="local"`
 

@@ -73,7 +73,8 @@ class Connection(BaseConnection):
         self._io_check_ms = 0  # when the background thread next checks whether it must take over the I/O
 
         # These interrupt the poll of an application thread and of the background thread, respectively.
-        self._wake_app, self._wake_io = new_wakeup(), new_wakeup()
+        self._wake_app = new_wakeup()
+        self._wake_io = new_wakeup()
         self._polls: dict[Wakeup, Poll] = {}  # cached, since creating a poll object costs as much as using it
         self._io_thread = threading.Thread(target=self._run_io_thread, name="penstock-io", daemon=True)
         self._io_ident: int | None = None

@@ -61,9 +61,10 @@ OPTIONS = {
     zmq.MAXMSGSIZE: 2**30,
 }
 # These flags are plain integers, because combining zmq's enums takes longer than the socket calls that use them.
-NOBLOCK, SEND_MORE, POLL_IN, SOCKET_EVENTS = (
-    int(zmq.NOBLOCK), int(zmq.NOBLOCK | zmq.SNDMORE), int(zmq.POLLIN), int(zmq.EVENTS)
-)  # fmt: skip
+NOBLOCK = int(zmq.NOBLOCK)
+SEND_MORE = int(zmq.NOBLOCK | zmq.SNDMORE)
+POLL_IN = int(zmq.POLLIN)
+SOCKET_EVENTS = int(zmq.EVENTS)
 COPY_MAX = 2**18  # frames above this size in bytes are sent without copying; for smaller frames, copying is faster
 
 _monitor_numbers = itertools.count()

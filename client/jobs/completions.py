@@ -67,7 +67,8 @@ class OutcomeStream:
         args = {"queue": self._queue, "after": self.cursor, "limit": OUTCOMES_MAX, "wait_ms": wait_ms, **extra_args}
         reply = yield Request("outcomes", args, wait_ms=wait_ms)
         outcomes = yield from decode_outcomes(self._queue, reply)
-        self.cursor, self.logged = int(reply.body["next"]), reply.body.get("logged", ())
+        self.cursor = int(reply.body["next"])
+        self.logged = reply.body.get("logged", ())
         self.saved = reply.body.get("saved", ())
         return outcomes
 

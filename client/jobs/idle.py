@@ -103,7 +103,8 @@ class IdleCheck:
         # `_next` is restarted whenever a job finishes. `_next_if_busy` expires even while jobs keep finishing.
         self._pause_s: float = WARN_AFTER_S
         self._busy_pause_s: float = WARN_AFTER_S
-        self._next, self._next_if_busy = Deadline(self._pause_s), Deadline(self._pause_s)
+        self._next = Deadline(self._pause_s)
+        self._next_if_busy = Deadline(self._pause_s)
         self._warnings: dict[str, str] = {}  # the latest warning about each queue
 
     @property

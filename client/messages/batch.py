@@ -40,7 +40,8 @@ class Sender:
     __slots__ = ("batch", "ident", "number", "refused")
 
     def __init__(self, ident: int) -> None:
-        self.ident, self.number = ident, next(_numbers)  # Unlike the identity, the number is never reused.
+        self.ident = ident
+        self.number = next(_numbers)  # Unlike the identity, the number is never reused.
         self.batch: Batch | None = None  # The latest batch to which the sender has added a message.
         # The refusals that the sender has not been given, each with the `Refusals` of its producer.
         self.refused: dict[Batch, tuple[object, PenstockError]] = {}

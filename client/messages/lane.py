@@ -405,7 +405,8 @@ class Lane:
 
         if tracked.is_owed and not tracked.has_receipt():
             # No receipt can report the error, so send the batch in halves.
-            tracked.is_atomic, self._request_size = False, tracked.remaining // 2
+            tracked.is_atomic = False
+            self._request_size = tracked.remaining // 2
             self._repeat([tracked])
         elif tracked.is_owed or not self._may_be_owed(tracked):
             # Either a receipt reports the error, or no ack can depend on the batch.

@@ -441,7 +441,8 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
             batch.span = None if self._tracing is None else self._tracing.send(self.queue)
             receipt = self.RECEIPT(self, batch, 0)
             # `is_one_send` says that this one receipt stands for all messages of the batch.
-            batch.is_one_send, tracker = True, find_tracker(self._connection)
+            batch.is_one_send = True
+            tracker = find_tracker(self._connection)
 
             # A *checked* batch comes from Penstock itself, which looks at its receipt. For any other batch, record its
             # sender, and let later acks wait for it.

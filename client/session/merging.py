@@ -51,7 +51,9 @@ class Merged(Request):
         Request.__init__(self, "append", first.args, deadline_ms=first.deadline_ms)
         self.last_ms = first.last_ms
         self.patience_ms = first.patience_ms
-        self.members, self.asked_ms, self._bytes = [first], first.asked_ms, len(first.payload or b"")
+        self.members = [first]
+        self.asked_ms = first.asked_ms
+        self._bytes = len(first.payload or b"")
 
     def add(self, job: Submission, max_batch: int, max_message: int) -> bool:
         """Add a job if it fits the other jobs and the broker's limits, and return whether it does."""

@@ -110,7 +110,8 @@ class Summary:
     """
 
     def __init__(self, queue: str, spans: Sequence[Span]) -> None:
-        self.queue, self.id = queue, array_id(queue, spans)
+        self.queue = queue
+        self.id = array_id(queue, spans)
         self.counts: Counter[str] = Counter()
         self.retries: list[tuple[int, int, int]] = []  # (first, count, first retry), for the jobs that were retried
         self.submitted_ms: float = inf
@@ -120,10 +121,13 @@ class Summary:
         self.last_began_us = 0  # The start of the last run of the study's own jobs, as opposed to their retries.
         self._generations: dict[int, tuple[float, float]] = {}  # The first start and the last end of each, in ms.
 
-        self.seconds, self.memory = Distribution(), Distribution()
+        self.seconds = Distribution()
+        self.memory = Distribution()
         self.is_memory_shared = False
         self.memory_by_request: dict[int, Distribution] = {}  # The peaks of all attempts, by the memory asked for.
-        self.slowest, self.largest, self.over_memory = TopTen(), TopTen(), TopTen()
+        self.slowest = TopTen()
+        self.largest = TopTen()
+        self.over_memory = TopTen()
         self.over_memory_count = 0
 
         self.errors: Counter[str] = Counter()

@@ -106,7 +106,8 @@ class RowStream(Stream[RowChange]):
         previous_count = self._terms
         if previous_count == terms.count:  # Only a new term, that is a new primary, can reveal a restore.
             return False
-        self._terms, last_seen = terms.count, max([self.position, *self._reported.values()])
+        self._terms = terms.count
+        last_seen = max([self.position, *self._reported.values()])
         # `rewind` returns the highest log index up to `last_seen` that no restore has taken back.
         last_valid = terms.rewind(previous_count, last_seen)
         if last_valid == last_seen:

@@ -58,7 +58,8 @@ class CsvRows:
         self._name = name
         self.empty_lines: set[int] = set()
         self._encoding = "utf-16" if data.startswith(UTF16_BOMS) else "utf-8"
-        self.bom_lines, self.quoted_lines = set[int](), set[int]()
+        self.bom_lines = set[int]()
+        self.quoted_lines = set[int]()
         csv.field_size_limit(max(CELL_CHARS_MAX, csv.field_size_limit()))
 
         sample = self._check_text().removeprefix(BOM)

@@ -68,10 +68,8 @@ def is_same_disk(path: str, other_disk: Sequence[Any]) -> bool:
     `other_disk` is that description. Equal inode numbers do not prove that the disk is the same, because hosts that
     were made from one image have them too.
     """
-    (host, kernel, device, is_shared), (our_host, our_kernel, our_device, is_ours_shared) = (
-        other_disk,
-        identify_disk(path),
-    )
+    host, kernel, device, is_shared = other_disk
+    our_host, our_kernel, our_device, is_ours_shared = identify_disk(path)
 
     # Device numbers can be compared only within one running kernel.
     if kernel == our_kernel and device == our_device:

@@ -42,7 +42,9 @@ class CallLoader:
     is_of_program = True
 
     def __init__(self, name: str, load_fields: Callable[..., LoadedCall], is_pickled: bool) -> None:
-        self.is_pickled, self._load_fields, self._signature = is_pickled, load_fields, Signature(name, load_fields, 0)
+        self.is_pickled = is_pickled
+        self._load_fields = load_fields
+        self._signature = Signature(name, load_fields, 0)
 
     def check_submitter(self, running: Running) -> None:
         """Do nothing, because the function is not known before the call is loaded."""

@@ -131,7 +131,8 @@ class _Blocks(Sequence[bytes]):
     """The contents of a file, which are read block by block."""
 
     def __init__(self, file: IO[bytes], size: int) -> None:
-        self._descriptor, self._starts = file.fileno(), range(0, size, PART_BYTES)
+        self._descriptor = file.fileno()
+        self._starts = range(0, size, PART_BYTES)
 
     def __len__(self) -> int:
         return len(self._starts)

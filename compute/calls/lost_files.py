@@ -20,7 +20,9 @@ class LostFiles:
     """Watches the directory `tree`, into which `count` files of a bundle were unpacked."""
 
     def __init__(self, tree: Path, count: int) -> None:
-        self._tree, self._count, self._unpacked_ns = tree, count, tree.stat().st_ctime_ns
+        self._tree = tree
+        self._count = count
+        self._unpacked_ns = tree.stat().st_ctime_ns
         self._clean: dict[str, int] = {}  # The change time of each path at the last search that found nothing.
         self._warned: set[str] = set()
 

@@ -42,9 +42,10 @@ class ParentValues:
 
     def __init__(self, origin: JobOrigin, headers: Headers, references: list[ParentValue]) -> None:
         """Fetch the outcomes of all parents that the `references` in the job's arguments stand for."""
+        self._origin = origin
         # `_parents` has (queue, first offset, count) ranges. In the flat list of all parents, `_starts` has the
         # position at which each range starts, followed by the total number.
-        self._origin, self._parents = origin, client_header(headers, AFTER) or ()
+        self._parents = client_header(headers, AFTER) or ()
         self._starts = [*accumulate((count for _, _, count in self._parents), initial=0)]
         self._outcomes: dict[Job, JobOutcome] = {}
         self._values: dict[int, Any] = {}  # by the `id` of their references

@@ -167,7 +167,9 @@ class ProgramStates:
     def _load_description(self, header: str, read: Callable[[], Any]) -> dict[str, Any]:
         if header not in self._descriptions:
             if len(self._descriptions) >= DESCRIPTIONS_MAX:
-                self._descriptions, self._comparisons, self._warned = {}, {}, set()
+                self._descriptions = {}
+                self._comparisons = {}
+                self._warned = set()
             self._descriptions[header] = read_description(read())
         return self._descriptions[header]
 

@@ -180,11 +180,9 @@ class KeepingSender(AckSender):
                 self._split(settlement)
                 return
             log.error("the broker refused %d results of %r: %s", settlement.count, delivery.queue, error)
-            settlement.op, settlement.args, settlement.bodies = (
-                "reject",
-                reject_args("", make_unstorable_error(error)),
-                None,  # A rejection has no results.
-            )
+            settlement.op = "reject"
+            settlement.args = reject_args("", make_unstorable_error(error))
+            settlement.bodies = None  # A rejection has no results.
             self._send(settlement)
         elif error.message.startswith(MISSING) and settlement.op == "complete":
             # The broker lacks a large value that a result refers to. Find that job by halving, and let it run again.

@@ -142,7 +142,8 @@ class MpiWorlds:
 
         # Otherwise the call gets a world of its own. The team maps each rank in that world to a rank of the pool.
         world = self._find_world(ranks, bundle) or self._add_world(ranks, bundle)
-        world.ranks, world.used_s = ranks, time.monotonic()
+        world.ranks = ranks
+        world.used_s = time.monotonic()
         is_ready = world.is_verified and world.processes.ready
         return Team(world.processes, dict(enumerate(self._sort_ranks(ranks)))) if is_ready else None
 

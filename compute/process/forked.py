@@ -34,7 +34,10 @@ class ForkedProcess:
     returncode: int
 
     def __init__(self, title: str, pid: int, stream: socket.socket) -> None:
-        self.title, self.pid, self.stream, self.inherited = title, pid, stream, _get_inheritable_state()
+        self.title = title
+        self.pid = pid
+        self.stream = stream
+        self.inherited = _get_inheritable_state()
         self._has_exited = False
 
     def poll(self, flags: int = os.WNOHANG) -> int | None:
@@ -97,7 +100,8 @@ def fork_ahead(title: str, load: Callable[[], Main], closes: Iterable[int] = ())
     # Hide the existing objects from the garbage collector, so that the child can keep sharing their memory.
     gc.freeze()
     try:
-        (parent_socket, child_socket), parent = socket.socketpair(), os.getpid()
+        parent_socket, child_socket = socket.socketpair()
+        parent = os.getpid()
         pid = os.fork()
     except OSError:  # A limit has been reached. The usual start reports it.
         return

@@ -56,10 +56,8 @@ class Garbage:
         if started_s >= self._next_s or system.resident_bytes(os.getpid()) > self._resident_bytes + GROWTH_BYTES:
             self.has_garbage = False
             gc.collect()
-            self._next_s, self._resident_bytes = (
-                started_s + PAUSE_FACTOR * (time.monotonic() - started_s),
-                system.resident_bytes(os.getpid()),
-            )
+            self._next_s = started_s + PAUSE_FACTOR * (time.monotonic() - started_s)
+            self._resident_bytes = system.resident_bytes(os.getpid())
 
 
 garbage: Final = Garbage()

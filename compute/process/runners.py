@@ -68,7 +68,8 @@ class Runner:
             hiding,
         ))  # fmt: skip
 
-        (stdout, child_stdout), (stderr, child_stderr) = os.pipe(), os.pipe()
+        stdout, child_stdout = os.pipe()
+        stderr, child_stderr = os.pipe()
         meter.record_command_start(self._process.pid, self._cpu_us)
         try:
             with suppress(ConnectionError):  # `finish` reports how the runner died.

@@ -86,7 +86,9 @@ class CountedCalls:
 
     def start(self, comm: Any) -> CommUse:
         """Start counting the calls of a task that gets `comm`."""
-        self.balance, self._comm, self._use = 0, comm, CommUse()
+        self.balance = 0
+        self._comm = comm
+        self._use = CommUse()
         return self._use
 
     def stop(self) -> None:

@@ -24,7 +24,9 @@ class WorldGuard:
     def __init__(self, mpi: Any, reason: str) -> None:
         """Wrap every way in which the module `mpi` can use COMM_WORLD, so that each use is recorded."""
         self.first_use = ""
-        self._world, self._size, self._reason = mpi.COMM_WORLD, mpi.COMM_WORLD.Get_size(), reason
+        self._world = mpi.COMM_WORLD
+        self._size = mpi.COMM_WORLD.Get_size()
+        self._reason = reason
         self._use_at_import = ""  # The first line that has used the world while the tasks were imported, or "".
         self._job_size: int | None = None  # The ranks of the running job, or None while no code of the user is running.
 

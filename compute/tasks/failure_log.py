@@ -70,7 +70,9 @@ class FailureLog:
         with self._lock:
             now_s = time.monotonic()
             if now_s >= self._window_end_s:  # Start a new time window.
-                self._window_end_s, self._logged_count, self._kinds = now_s + FLOOD_S, 0, set()
+                self._window_end_s = now_s + FLOOD_S
+                self._logged_count = 0
+                self._kinds = set()
 
             if self._logged_count < FLOOD_MAX or (
                 kind not in self._kinds and self._logged_count < FLOOD_MAX + KINDS_MAX

@@ -138,7 +138,8 @@ class Parameters:
             return parameters
 
         try:
-            parameters, inherited = self._read_parameters(inner), signature_of(inner)
+            parameters = self._read_parameters(inner)
+            inherited = signature_of(inner)
         except ValueError:  # A compiled function has no signature, but its wrapper may declare one.
             return [*signature_of(function).parameters.values()]
 

@@ -39,7 +39,8 @@ class SubprocessWatch:
         """Start watching for new subprocesses, and poll them whenever the meter's thread takes a sample."""
         self._is_in_batch_job = "SLURM_JOB_ID" in os.environ or "PBS_JOBID" in os.environ
         # The last value of `_read_child_usage`, and the ids of the known `multiprocessing` process objects.
-        self._usage, self._processes = _read_child_usage(), set[int]()
+        self._usage = _read_child_usage()
+        self._processes = set[int]()
         self._orphans: dict[int, int] = {}  # the start times of the processes that subprocesses have left running
         self._searched_s = time.monotonic()  # No search is needed until a subprocess has exited.
         # The latest times at which a subprocess was started, was known to exist, and was found to have exited.

@@ -71,7 +71,9 @@ class Flow:
         self.passed: set[str] | None = None  # The variables that `inner` gets unchanged, if a call of it was found.
         self.in_order: list[bool] = []  # For each call of `inner`, whether it gets all of `args` in order.
         self.replaced: set[str] = set()  # The names of `args` and `kwargs` if they are given other contents.
-        self._inner, self._follow, self._is_library = inner, follow, library_of(body) in _LIBRARIES
+        self._inner = inner
+        self._follow = follow
+        self._is_library = library_of(body) in _LIBRARIES
         self._stack: list[Value] = []  # A model of the interpreter's stack, with the top at the end.
         self._variables: dict[str, Value] = {}  # The values that were assigned to local names.
 
@@ -169,7 +171,8 @@ class Flow:
     def _consume(self, step: Step, operands: Sequence[Value]) -> None:
         """Record the effect of a step that leaves no result, such as an assignment, a return or a jump."""
         if step.op == "STORE":
-            (new_value,), old_value = operands, self._variables.get(step.name)
+            (new_value,) = operands
+            old_value = self._variables.get(step.name)
             # Jumps are not followed, so either assignment may be the one that counts. If the new value lacks a variable
             # that the old one holds, merge them. Both count as used, unless the new value holds nothing.
             if old_value is not None and old_value.holds - new_value.holds:

@@ -63,7 +63,8 @@ class Lead:
         self._client = client
         self._tag = tag
         self._job_nodes = job_nodes
-        self._table, self._log = client.table(TABLE), run.log_of(tag)
+        self._table = client.table(TABLE)
+        self._log = run.log_of(tag)
         self._children: list[_Child] = []
         self._usable_nodes = [*range(len(job_nodes))]  # The indexes of the nodes that may still get a pool.
         self.error = ""  # why the latest node was given up

@@ -182,7 +182,8 @@ class Allocations:
         self._state: object = None  # a summary of the allocations, which shows whether they have changed
         self._next_ms: dict[int, int] = {}  # for each size of allocations, the earliest time for the next submission
         # The consecutive failures of each size, and the sizes that are known to be possible.
-        self._failures, self._proven_sizes = Counter[int](), set[int]()
+        self._failures = Counter[int]()
+        self._proven_sizes = set[int]()
         self._last_note = self._listing_error = self._timeout_error = ""
 
     def turn(self) -> None:
@@ -386,7 +387,8 @@ class Allocations:
             return
 
         # Give up, and start counting from zero again for later calls, which may submit again after QUIET_MS.
-        self._failures[size], self._next_ms[size] = 0, time.time_ns() // 1_000_000 + QUIET_MS
+        self._failures[size] = 0
+        self._next_ms[size] = time.time_ns() // 1_000_000 + QUIET_MS
         # If the default size has failed, all calls fail. Otherwise only those fail that need this many nodes.
         self._reporter.send_error(text.strip(), hint, 1 if size == self._run.settings.nodes else size)
 

@@ -186,7 +186,9 @@ class Keys:
     """The key pairs of the broker, of the pools, and of `penstock look` on other hosts."""
 
     def __init__(self) -> None:
-        self.broker, self.pools, self.readers = new_keys(), new_keys(), new_keys()
+        self.broker = new_keys()
+        self.pools = new_keys()
+        self.readers = new_keys()
 
 
 def _count_gpus_per_node(nodes: list[Node]) -> int:

@@ -40,7 +40,8 @@ class TurnThread:
         self._end_count = 0
         # Both locks start out held, and act as signals. The scheduler releases `_resume_lock` to let the thread run,
         # and the thread releases `_pause_lock` to hand control back.
-        self._resume_lock, self._pause_lock = allocate_lock(), allocate_lock()
+        self._resume_lock = allocate_lock()
+        self._pause_lock = allocate_lock()
         self._resume_lock.acquire()
         self._pause_lock.acquire()
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
