@@ -81,6 +81,7 @@ class Checks:
                     "earlier term committed", f"primary {host.node} of term {raft.term} commits {tail.commit} (rule 4)"
                 )
         host.term, host.commit = raft.term, tail.commit
+        self._check_change_is_in_log(host)
         self._one_change(host, turn)
         self._time(host, turn)
 
@@ -111,14 +112,20 @@ class Checks:
                 f"node {host.node} received only {received} of {voters} in {silence_ms} ms (rule 5)",
             )
 
-    def _one_change(self, host: Any, turn: Turn) -> None:
-        """One change at a time, begun after a commit in the own term; truncated, it is undone (rule 6)."""
+    def _check_change_is_in_log(self, host: Any) -> None:
+        """Check that a change of the members is undone when its entry is truncated or replaced (rule 6)."""
         raft = host.machine.raft
-        if raft.member_history[-1][0] > raft.log.last:
-            raise Broken(
-                "change not undone",
-                f"node {host.node} goes by one at {raft.member_history[-1][0]}, its log ends at {raft.log.last}",
-            )
+        for index, _ in raft.member_history[1:]:  # The first item has the members at the start of the log.
+            problem = f"node {host.node} applies a change at index {index}"
+            if index > raft.log.last:
+                raise Broken("change not undone", f"{problem}, but its log ends at {raft.log.last}")
+            entry, _ = self.known.get((index, raft.log.term_at(index)), (None, None))
+            if entry is not None and type(entry.command) is not SetMembers:
+                raise Broken("change not undone", f"{problem}, but its log has {show(entry)} there")
+
+    def _one_change(self, host: Any, turn: Turn) -> None:
+        """Check that the primary makes one change at a time, and only after a commit in its own term (rule 6)."""
+        raft = host.machine.raft
         changes = any(type(entry.command) is SetMembers and entry.term == raft.term for entry in turn.writes.entries)
         if not changes or not raft.is_primary:
             return

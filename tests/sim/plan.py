@@ -19,7 +19,7 @@ from penstock.broker.storage import damaged_entries
 from penstock.broker.tables import changes, table
 from penstock.peers.raft import core
 
-from . import slow_disks, slow_links
+from . import slow_disks, slow_links, transfers
 from .checks import Broken
 from .consumers import Sender
 from .disk import File
@@ -70,6 +70,9 @@ def run(seed: int, feature: str = "") -> Outcome:
             recovery_ms = _play(world, feature)
         slow_disks.check_stalls(playing := slow_disks.make_world(seed, size, ELECTIONS_MS[seed % len(ELECTIONS_MS)]))
         slow_disks.check_election(playing)
+        if size > 1:
+            playing = slow_disks.make_world(seed, size)
+            transfers.check_abandoned_transfer(playing)
     except Exception as problem:
         fault, story = f"{type(problem).__name__}: {problem}", playing.story()
         check = problem.check if isinstance(problem, Broken) else type(problem).__name__
@@ -277,12 +280,21 @@ def _events(world: World, sentence: str) -> list[str]:
     ]
 
 
+def _disconnect_one_replica(world: World) -> None:
+    """Break one replica's connection to the primary, so that this replica alone believes that the primary is gone."""
+    for primary in world.primaries():
+        replicas = [world.hosts[node] for node in primary.machine.raft.members.voters if node != primary.node]
+        for replica in replicas[:1]:
+            world.lose(replica, replica.life, primary.node)
+
+
 def _stay_calm(world: World) -> None:
-    """Nothing is wrong any more: nobody may disturb the primary, a removed node least of all (rule 5)."""
+    """Check that no node disturbs a working primary, not even a removed node or a mistaken replica (rule 5)."""
     if world.transfer_arrival_ms >= world.now_ms:  # A transfer from the storm may still cause its election (rule 8).
         world.run_until(world.transfer_arrival_ms + CALM_MS)
     terms = max(host.term for host in world.primaries()) if world.primaries() else 0
     world.is_calm = True
+    world.at(world.now_ms + CALM_MS // 2, _disconnect_one_replica, world)
     world.run_until(world.now_ms + CALM_MS)
     primaries = world.primaries()
     if [host.term for host in primaries] != [terms]:

@@ -58,7 +58,7 @@ def make_world(seed: int, size: int, election_ms: int = 1000) -> World:
 
 def check_stalls(world: World) -> None:
     """Stall some of the disks a few times. Each client notices by itself if it loses its lease."""
-    _await_leases(world)
+    await_leases(world)
     random, hosts = world.random, [*world.hosts.values()]
     for _ in range(3):
         stall_ms = random.choice(STALLS_MS)
@@ -73,7 +73,7 @@ def check_stalls(world: World) -> None:
 
 def check_election(world: World, flush_ms: int = FLUSH_MS) -> None:
     """Slow down all disks and end the primary. The other nodes must elect a primary that serves a client."""
-    _await_leases(world)
+    await_leases(world)
     for host in world.hosts.values():
         host.flush_ms = flush_ms
     (primary,) = world.primaries()
@@ -83,7 +83,7 @@ def check_election(world: World, flush_ms: int = FLUSH_MS) -> None:
     _wait(world, "no primary on slow disks", lambda: any(each.renewed_ms > since_ms for each in world.clients))
 
 
-def _await_leases(world: World) -> None:
+def await_leases(world: World) -> None:
     _wait(world, "no start", lambda: all(client.lease for client in world.clients))
 
 
