@@ -234,12 +234,19 @@ class StateFile:
             return False
         return True
 
-    def read_requested_ranks(self) -> int | None:
-        """Return the number of ranks that was requested with SIGUSR1, which is 0 for `retire_pool`, or None."""
+    def take_requested_ranks(self) -> int | None:
+        """Return the number of ranks that was requested with SIGUSR1, which is 0 for `retire_pool`, or None.
+
+        The request is removed, so that a later SIGUSR1 from Slurm is not mistaken for it.
+        """
+        request = self.path.with_suffix(".taken-ranks")
         try:
-            return int(_ranks_file(self.path).read_text())
+            os.replace(_ranks_file(self.path), request)  # A request that arrives meanwhile must not be removed unread.
+            return int(request.read_text())
         except FileNotFoundError:
             return None
+        finally:
+            request.unlink(missing_ok=True)
 
     def hide_token(self) -> None:
         """Move this process's token from the environment to a file that only this user can read.

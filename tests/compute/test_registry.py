@@ -19,6 +19,7 @@ from penstock.compute.pool.registry import (
     StateFile,
     ensure_state_directory,
     pool_status,
+    scale_pool,
     stop_pool,
 )
 from penstock.compute.process.process_table import started_ticks
@@ -59,6 +60,21 @@ def test_a_file_of_a_pid_that_belongs_to_another_process_by_now_is_cleared_away(
     file.write(replace(state_of(os.getpid()), pid_started=1))
     assert pool_status(tmp_path) == []
     assert not file.path.exists()
+
+
+def test_a_request_for_ranks_counts_for_only_one_signal(tmp_path: Path) -> None:
+    """A later SIGUSR1 is Slurm's warning before the time limit."""
+    file = StateFile(tmp_path, os.getpid())
+    file.write(state_of(os.getpid()))
+    requests = []
+    previous_handler = signal.signal(signal.SIGUSR1, lambda *_: requests.append(file.take_requested_ranks()))
+    try:
+        scale_pool("work", 2, tmp_path)
+        signal.raise_signal(signal.SIGUSR1)
+    finally:
+        signal.signal(signal.SIGUSR1, previous_handler)
+    assert requests == [2, None]
+    assert [*tmp_path.iterdir()] == [file.path]
 
 
 def test_a_pool_goes_on_when_somebody_cleans_the_temporary_folder(tmp_path: Path) -> None:
