@@ -29,6 +29,12 @@ def test_the_other_form_of_wait_gets_the_remedy(desk):
     assert "--wait --timeout 5s" in desk.penstock("job", "run", "--wait", "5s", "--", "true", code=2).stderr
 
 
+@pytest.mark.parametrize("destination", ["me", ""])
+def test_a_notice_of_a_local_run_is_refused_with_its_cause(desk, destination):
+    done = desk.penstock("job", "run", "--local", "--notify", destination, "--", "true", code=2)
+    assert "--notify needs a broker" in done.stderr
+
+
 def test_the_output_ends_with_the_failed_commands(desk):
     desk.write("north", "END")
     desk.write("far south", "cut")
