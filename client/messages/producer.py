@@ -638,8 +638,8 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
         The call blocks only while 16 batches or 16 MiB are in flight. A message with an `id` or `once` is sent in a
         batch of its own, and messages share a batch only if their options are equal apart from `delay` or `due`.
 
-        Messages keep their order. A service repeats refused messages, so a full disk, or a limit that you add while
-        the service runs, can reorder its messages once.
+        Messages keep their order. A service repeats refused messages, so a full disk, a limit that you add while the
+        service runs, or a failure beside a full queue can reorder its messages once.
 
         Args:
             body: The content of the message, as bytes.
@@ -691,11 +691,11 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
         """Send a value as JSON, with the header `content-type`, and return a receipt. `Message.json` reads it.
 
         The value may contain dataclasses, pydantic models, enums, sets, UUIDs, decimals, paths, dates and times. A
-        model becomes its own JSON, with aliases, and a `timedelta` outside a model becomes seconds. A warning says once
-        if an event's own class would read it differently, as with a `SecretStr`.
+        `timedelta` outside a model becomes seconds. A warning says once if an event's own class would read it
+        differently, as with a `SecretStr`.
 
-        A model's computed fields are left out, and a warning names them once. To send them, write
-        `send_json(model.model_dump(mode="json"))`.
+        A model is written as pydantic writes it, with aliases, but without its computed fields. A warning names those
+        fields once. To send them, write `send_json(model.model_dump(mode="json"))`.
 
         `headers`, `key` and `options` are as for `send`. Raises `InvalidArgument` if JSON cannot represent `value`.
         """
@@ -731,9 +731,10 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
             headers: A dictionary or `None` for each message.
             key: The ordering key of all the messages.
             **options: The `SendOptions` for all messages, except `id`. `ids`, `delays` and `dues` take one value for
-                each message. One id that is taken refuses the whole batch. But if an ack waits for the batch, and you
-                have neither kept its receipt nor been given the refusal, the other messages are stored. Later
-                messages may overtake them if you ack more than a second after the refusal.
+                each message. One id that is taken refuses the whole batch, and does not stop a service's ack, so wait
+                for the receipt before you ack. But if an ack waits for the batch, and you have neither kept its
+                receipt nor been given the refusal, the other messages are stored. Later messages may overtake them if
+                you ack more than a second after the refusal.
 
         Raises:
             InvalidArgument: The batch is empty, or an option is invalid.
@@ -798,6 +799,11 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
 
     def flush(self, timeout: Duration | None = None) -> None:
         """Wait until all messages sent so far are durable.
+
+        An ack waits by itself for what its thread or task has sent through the same client. Call `flush` before the ack
+        if you send through a second client, or from a thread or task that neither receives nor acks. On Python 3.11,
+        also call it if `asyncio.wait_for` wraps both the receive and the send. Call it before a transaction or a job
+        that must follow your messages, because those can overtake single sends and refused batches.
 
         Args:
             timeout: How long to wait. `None` waits as long as the client keeps retrying.
