@@ -498,8 +498,8 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
 
         Args:
             queue: The name of the queue or topic.
-            linger: How long a batch waits for more messages before it is sent. By default, no message waits for a
-                timer: the next batch fills while the previous one is in flight.
+            linger: How long a batch waits for more messages before it is sent. The default is 0. Even then, the next
+                batch fills while the previous one is in flight.
             batch_max: The maximum number of messages in a batch.
             batch_bytes: The size at which a batch is full, in bytes or as a string such as `"1MiB"`.
 
@@ -533,9 +533,9 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
                 jobs that name no task. A dictionary gives a separate list for each queue.
             room: Receive only jobs whose needs fit into this `Room`.
             lease: How long a message is reserved for this consumer without a renewal.
-            prefetch: How many messages to lease in advance; 0 leases only what you ask for. By default, the consumer
-                leases as many as your code handles in 0.2 seconds, at most 2,000, so that consumers share slow work.
-                Prefetched messages that are stuck behind a slow message go back to the queue.
+            prefetch: How many messages to lease in advance. The default is as many as your code handles in 0.2 seconds,
+                up to 2,000. With 0, the consumer leases only what you ask for. Prefetched messages that are stuck
+                behind a slow message go back to the queue, so that consumers share slow work.
             renew: Whether the client renews the leases in the background.
 
         Raises:

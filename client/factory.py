@@ -64,16 +64,15 @@ def connect(
     Args:
         endpoint: The address of a node, such as `"tcp://host:port"` or `"ipc:///path"`. `"ssh://user@host"` reaches a
             broker through SSH, and `"penstock1:..."` is the address of a broker with users. For several nodes, give a
-            list or a comma-separated string. The default is the environment variable `PENSTOCK_ENDPOINT`, or else
-            `tcp://127.0.0.1:7470`.
+            list or a comma-separated string. The default is the environment variable `PENSTOCK_ENDPOINT`, then the
+            address in the token or the saved login, and then `tcp://127.0.0.1:7470`.
         user: The name of the user. Without a password, the client uses the key that `penstock login` has stored for
             this user.
         password: The user's password.
         token: A token (`"pstk1_..."`), which contains both the broker's address and a key.
-        retry_for: How long each request keeps looking for a node that can serve it, in seconds, as a `timedelta` or as
-            a string such as `"1m"`. The default is 25 seconds. An SSH prompt extends this time. If no node answers at
-            first, a warning is logged after 2 seconds. `None` waits through any outage, with a warning each minute,
-            which suits a service.
+        retry_for: How long each request keeps looking for a node that can serve it. The default is 25 seconds. `None`
+            waits through any outage, with a warning each minute. Give seconds, a `timedelta` or a string such as
+            `"1m"`. An SSH prompt extends this time. If no node answers at first, a warning is logged after 2 seconds.
         read_only: If true, any node answers reads from its own copy, which may be out of date (see `Client.staleness`),
             and writes are refused.
         name: The name under which the client appears as the submitter or owner of jobs. The default has the program,

@@ -171,12 +171,11 @@ class JobOptions(SendOptions, WorkOptions, total=False):
         on_failure: If a parent does not succeed, `"cancel"` (the default) cancels this job, and `"release"` runs it
             anyway.
         id: A deduplication id of 1 to 200 characters. It stays taken while the job is unfinished, and for the queue's
-            `unique` period (one day by default) after submission.
+            `unique` period.
         if_exists: What happens if the `id` is taken. `"error"` (the default) raises `AlreadyExists`. `"return"` returns
-            the existing job. `"join"` returns the existing job only if it is unfinished, and otherwise submits a new
-            job. `"replace"` cancels the existing job if it is waiting; if it is leased or running, the new job runs
-            after it. `"replace"` cannot be combined with `after`, and raises `AlreadyExists` for another user's
-            unfinished job.
+            the existing job. `"join"` returns it if it is unfinished, and otherwise submits a new job. `"replace"`
+            cancels it if it is waiting; if it is leased or running, the new job runs after it. `"replace"` cannot be
+            combined with `after`, and raises `AlreadyExists` for another user's unfinished job.
         max_failures: The number of failures after which the job is dead. `None` means no limit. The default of a queue
             is 5.
         retry_delay: The delay before a retry.
@@ -208,8 +207,8 @@ class ArrayOptions(BatchOptions, WorkOptions, total=False):
         afters: The parents of each job, in the form of `after`, or `None` for a job without parents.
         needs: A dictionary or `None` for each job, with any of `ranks`, `cores`, `gpus`, `memory` and `time_limit`.
             Missing keys fall back to the options for all jobs.
-        labels: A dictionary for each job, or a data frame with a row for each job. The task does not get these values,
-            but tables of results show them beside the arguments.
+        labels: A dictionary or a data frame's row for each job. Tables of results show these values, but the task does
+            not get them.
         once: An idempotency key of up to 90 characters. If the same user repeats the call with this key within 24
             hours, only the missing jobs are submitted. It cannot be combined with `ids`.
     """

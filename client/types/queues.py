@@ -63,18 +63,16 @@ class QueueOptions(ChangeableQueueOptions, total=False):
     """The options of a queue. A limit of `None` means no limit, which is the default unless stated otherwise.
 
     Attributes:
-        max_failures: The number of failures after which a message moves to the dead-letter queue `NAME.dead`. The
-            default is 5.
+        max_failures: The number of failures after which a message moves to the queue `NAME.dead`. The default is 5.
         retry_delay: The delay before a retry. The default is 0.
         retry_backoff: `"constant"` (the default), or `"exponential"` to double the delay after each failure.
             Exponential backoff starts at `retry_delay`, or at 1 second if that is 0.
         retry_delay_max: The longest delay with exponential backoff. The default is 1 hour.
-        retry_jitter: Shorten each delay by up to this many percent, so that messages that failed together do not return
-            together. The default is 0.
+        retry_jitter: Shorten each delay by up to this many percent, to spread out the retries. The default is 0.
         rate: The rate limit for deliveries, such as `"100/s"` or `"10/m"`. Deliveries are spread evenly.
         max_leased: The maximum number of messages that all consumers together may hold at once.
         max_messages: The maximum number of unfinished messages.
-        max_bytes: The maximum total size of the unfinished messages, in bytes or as a string such as `"1GiB"`.
+        max_bytes: The maximum total size of the unfinished messages, such as `"1GiB"`.
         overflow: What happens at those two limits. `"reject"` (the default) refuses the whole batch with `QueueFull`.
             `"drop_oldest"` expires the messages that have waited longest.
         max_message: The maximum size of one message body.
@@ -88,11 +86,10 @@ class QueueOptions(ChangeableQueueOptions, total=False):
             again.
         result_queue: A queue to which each result is also appended, with the job's id in the header `penstock-job`.
             Give that queue no limits, because completions are refused while it is full.
-        fair_by: Share the workers' time equally. With `"tenant"`, the jobs take turns by their `tenant` option. With
-            `"user"`, they take turns by the user who submitted them, which needs a broker with users. Priorities then
-            order only the jobs of one user or tenant. It cannot be combined with `ordered_by`.
-        max_leased_per_tenant: The maximum number of messages of one user or tenant that consumers may hold at once. It
-            needs `fair_by`.
+        fair_by: `"tenant"` or `"user"`, to share the workers' time equally among tenants or submitters. Tenants are
+            named by the jobs' `tenant` option, and `"user"` needs a broker with users. Priorities then order only the
+            jobs of one user or tenant. It cannot be combined with `ordered_by`.
+        max_leased_per_tenant: Like `max_leased`, but for each user or tenant. It needs `fair_by`.
         ordered_by: With `"key"`, only one message of each key is leased at a time, oldest first. A failed message
             blocks its key until it is done or dead. The queue then has no priorities. This option cannot be changed
             later.
@@ -130,7 +127,7 @@ class TableOptions(TypedDict, total=False):
     Attributes:
         max_rows: The maximum number of rows. Changes beyond it are refused with `QueueFull`.
         max_bytes: The maximum total size of the rows, such as `"1GiB"`. Changes beyond it are refused with `QueueFull`.
-        max_value: The maximum size of one value. The default is 1 MiB, and the highest allowed value is 16 MiB.
+        max_value: The maximum size of one value, up to 16 MiB. The default is 1 MiB.
         ttl: Delete each row that has not been written for this duration.
     """
 

@@ -20,11 +20,26 @@ import penstock
 import penstock.testing
 from penstock.cli.main import COMMANDS, cli
 from penstock.client.types.message_options import ArrayOptions, JobOptions
-from penstock.client.types.queues import QueueOptions
+from penstock.client.types.queues import QueueOptions, TableOptions, TopicOptions
 
 OPTIONS_PAGE: Final = Path(__file__).parents[1] / "reference" / "options.md"
 RETRY_DELAYS: Final = "retry_delay", "retry_backoff", "retry_delay_max", "retry_jitter"
 OF_TASKS: Final = "priority", "time_limit", "max_failures", *RETRY_DELAYS, "cores", "gpus", "memory"
+OF_QUEUES: Final = "max_message", "max_failures", *RETRY_DELAYS
+# For these options, the page has only this many sentences of the docstring. Keep every warning about a loss.
+SENTENCES: Final = {
+    "Tasks": {
+        "queue": 2, "time_limit": 1, "ranks": 2, "concurrency": 1, "validate": 1, "bundle": 1, "typed": 1,
+        "rate": 2, "positional": 2, "retry_on": 2, "max_failures": 2, "cores": 1,
+    },
+    "Jobs": {"due": 1, "tenant": 1, "after": 1, "if_exists": 5, "create": 1},
+    "Job arrays": {"needs": 1},
+    "Queues": {"retry_backoff": 1, "rate": 1, "result_ttl": 2, "unique": 2, "fair_by": 1},
+    "Tables": {"max_rows": 1, "max_bytes": 1},
+    "Producers": {"linger": 2},
+    "Consumers": {"queue": 1, "start": 1, "tasks": 1, "prefetch": 2},
+    "Clients": {"user": 1, "retry_for": 3, "name": 1, "tracing": 1},
+}  # fmt: skip
 HELP_WIDTH: Final = 88
 FIRST: Final = ("task", "Task", "connect", "Client", "Job", "JobArray", "Table", "Broker")  # these open their pages
 
@@ -120,27 +135,47 @@ def read_options(documented: object) -> dict[str, str]:
     return {name: " ".join(text.split()) for name, text in found if name != "function"}
 
 
-def options_page() -> str:
-    """Return the page of options, whose tables come from the docstrings. Shared options are explained once."""
-    tasks, jobs, queues, arrays = map(read_options, (penstock.task, JobOptions, QueueOptions, ArrayOptions))
-    jobs |= {name: arrays[name] for name in ("once", "labels")}
+def _shorten(text: str, count: int | None) -> str:
+    """Return the first `count` sentences of a string, or all of them if `count` is None."""
+    return " ".join(re.split(r"(?<=\.) ", text)[:count])
+
+
+def _option_sections() -> Iterator[tuple[str, str, dict[str, str]]]:
+    """Yield the title, the introduction and the options of each section. Shared options are explained once."""
+    tasks = read_options(penstock.task) | dict.fromkeys(
+        RETRY_DELAYS, "As for [a queue](#queues), whose value is the default."
+    )
+    tasks["batch"] = (
+        "`True`, or the most jobs in one call. The function takes a list with the arguments of many jobs, and returns "
+        "a list with a result or an exception for each job."
+    )
     tasks["reuse"] = '`True`, or the greatest age of a result, such as `"30d"`, to [reuse results](reuse.md).'
-    as_queues = dict.fromkeys(RETRY_DELAYS, "As for [a queue](#queues), whose value is the default.")
-    as_tasks = dict.fromkeys(OF_TASKS, "As for [a task](#tasks).")
-    sections = (
-        ("Tasks", "Pass these options to `@penstock.task(...)`.", tasks | as_queues),
-        ("Jobs", "Pass these options to `task.options(...)` or `client.submit(...)`.", jobs | as_tasks),
-        ("Queues", "Pass these options to `client.create_queue(...)` or `client.configure(...)`.", queues),
-        ("Clients", "Pass these options to `penstock.connect(...)`.", read_options(penstock.connect)),
-    )
-    page = (
-        "# Options of tasks, jobs, queues and clients\n\n`make docs-options` generates this page from the docstrings.\n"
-    )
-    for title, introduction, options in sections:
+    yield "Tasks", "Pass these to `@penstock.task(...)`.", tasks
+
+    jobs = read_options(JobOptions) | dict.fromkeys(OF_TASKS, "As for [a task](#tasks).")
+    yield "Jobs", "Pass these to `task.options(...)` or `client.submit(...)`.", jobs
+    yield "Job arrays", "`submit_many` takes the options of jobs except `id`, and these.", read_options(ArrayOptions)
+    yield "Queues", "Pass these to `client.create_queue(...)` or `client.configure(...)`.", read_options(QueueOptions)
+
+    topics = read_options(TopicOptions) | dict.fromkeys((*OF_QUEUES, "ordered_by"), "As for [a queue](#queues).")
+    yield "Topics", "Pass these to `client.create_topic(...)`. Retention does not wait for slow groups.", topics
+    yield "Tables", "Pass these to `client.create_table(...)`.", read_options(TableOptions)
+
+    introduction = "Pass these to `client.producer(...)`. `help(penstock.Producer.send)` has the options of a message."
+    yield "Producers", introduction, read_options(penstock.Client.producer)
+    yield "Consumers", "Pass these to `client.consumer(...)`.", read_options(penstock.Client.consumer)
+    yield "Clients", "Pass these to `penstock.connect(...)`.", read_options(penstock.connect)
+
+
+def options_page() -> str:
+    """Return the page of options, whose tables come from the docstrings."""
+    page = "# Options\n\n`make docs-options` generates this page from the docstrings. `help()` shows further details.\n"
+    for title, introduction, options in _option_sections():
         page += f"\n## {title}\n\n{introduction}\n\n| option | meaning |\n|---|---|\n"
         for text in dict.fromkeys(options.values()):
-            names = ", ".join(f"`{name}`" for name in options if options[name] == text)
-            page += f"| {names} | {text} |\n"
+            names = [name for name in options if options[name] == text]
+            meaning = _shorten(text, SENTENCES.get(title, {}).get(names[0]))
+            page += f"| `{'`, `'.join(names)}` | {meaning} |\n"
     return page
 
 

@@ -12,8 +12,8 @@ from kit.examples import DOCS
 import penstock
 import penstock.testing
 from penstock.cli.main import cli
-from penstock.client.types.message_options import JobOptions
-from penstock.client.types.queues import QueueOptions
+from penstock.client.types.message_options import ArrayOptions, JobOptions
+from penstock.client.types.queues import QueueOptions, TableOptions, TopicOptions
 
 
 @pytest.fixture(scope="module")
@@ -59,11 +59,26 @@ def test_every_command_is_in_the_reference(reference):
     assert sorted(found) == sorted(names_of(cli, "penstock"))
 
 
+def parameters_of(function):
+    return inspect.signature(function).parameters.keys() - {"self", "function", "unknown"}
+
+
 def test_the_page_of_options_is_complete_and_up_to_date(reference):
     page = reference["OPTIONS_PAGE"].read_text()
     assert page == reference["options_page"](), "run `make docs-options`"
-    columns = ("".join(re.findall(r"^\| (`.*?) \|", part, re.M)) for part in page.split("\n## ")[1:])
-    tasks, jobs, queues, clients = (set(re.findall(r"\w+", column)) for column in columns)
-    assert tasks == inspect.signature(penstock.task).parameters.keys() - {"function", "unknown"}
-    assert (jobs, queues) == ({*JobOptions.__annotations__, "once", "labels"}, QueueOptions.__annotations__.keys())
-    assert clients == inspect.signature(penstock.connect).parameters.keys()
+
+    sections = dict(part.split("\n", 1) for part in page.split("\n## ")[1:])
+    columns = {title: "".join(re.findall(r"^\| (`.*?) \|", text, re.M)) for title, text in sections.items()}
+    listed = {title: set(re.findall(r"\w+", column)) for title, column in columns.items()}
+    assert listed == {
+        "Tasks": parameters_of(penstock.task),
+        "Jobs": JobOptions.__annotations__.keys(),
+        "Job arrays": ArrayOptions.__annotations__.keys() - JobOptions.__annotations__.keys(),
+        "Queues": QueueOptions.__annotations__.keys(),
+        "Topics": TopicOptions.__annotations__.keys(),
+        "Tables": TableOptions.__annotations__.keys(),
+        "Producers": parameters_of(penstock.Client.producer),
+        "Consumers": parameters_of(penstock.Client.consumer),
+        "Clients": parameters_of(penstock.connect),
+    }
+    assert all(counts.keys() <= listed[title] for title, counts in reference["SENTENCES"].items())
