@@ -47,7 +47,12 @@ async def call(
     """Run a job, and return only its result, with arrays as lists. The request body holds the job's arguments.
 
     The job has one attempt unless you set `max_failures`, and `wait_ms` is 30,000 by default. If you disconnect or the
-    time is up, a waiting job is cancelled, and a running job finishes. The result is not kept.
+    time is up, a waiting job is cancelled, and a running job finishes, so that its worker keeps its loaded model. The
+    result is not kept.
+
+    The broker counts a call with refused arguments as done. During a deploy, a refused call goes to a running pool with
+    another version of the task, if that version may accept it. A pool before 0.10.0 does not check the arguments of a
+    batch task, and its refusals give status 500.
     """
     arguments = await _read_arguments(request, name)
     wait_s = options.pop("wait", WAIT_MAX_MS / 1000)
