@@ -96,7 +96,9 @@ class Executor(futures.Executor):
     stored only once. Each call gets its own, writable copy of an argument. A `numpy.memmap` argument that is read-only
     or larger than 256 MiB is mapped from its file; above that size, the pool must be able to see the file. A
     `numpy.memmap` that is a global writes to its file, or is read-only if the pool cannot see the file. Changes to an
-    argument never reach its file.
+    argument never reach its file. A call sees an array as it was at `submit`. `Executor.local()` passes large values
+    through files in `TMPDIR`, so choose a directory on a large disk. The results of `map` wait in memory until you read
+    them. With `buffersize`, a stream of any length needs constant memory and disk space.
 
     **Output.** What a call prints, logs or warns appears in your program about once a second, up to the latest 1,000
     lines each time. The output of C code and subprocesses goes only to the pool's stderr.
@@ -120,7 +122,8 @@ class Executor(futures.Executor):
         env: The names of environment variables to send. No other variables are sent. The worker process is already
             running when it gets them, so `LD_LIBRARY_PATH` has no effect.
         files: Paths or glob patterns of data files to send, for pools that do not share your disk. A directory stands
-            for its files. Hidden files match only if the pattern has the dot.
+            for its files. Hidden files match only if the pattern has the dot. Calls open the files by a relative path,
+            or relative to `__file__`. A pool that shares your disk reads the originals.
         bundle: `None` sends your modules, and `False` sends only the calls. `True` also gives the executor worker
             processes of its own.
         state: Send the values that your program has changed in its own modules, the settings of libraries, and
