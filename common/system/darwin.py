@@ -2,6 +2,13 @@
 
 This module has never run on a Mac. It uses calls that Linux has too wherever possible, so that the tests run the same
 lines. Only F_FULLFSYNC and the two clocks are replaced in the tests.
+
+Pools can supervise their processes less closely than on Linux:
+
+- When a job's command exits, its process group is killed. A process that has left that group survives.
+- If a pool is killed with SIGKILL, a task that holds the global interpreter lock runs until it releases the lock.
+- If several MPI ranks exit at nearly the same time, the error may name the wrong rank.
+- A job's peak memory is sampled, so a short peak can be missed.
 """
 
 from __future__ import annotations
