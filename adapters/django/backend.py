@@ -85,7 +85,13 @@ class Task(base.Task):
 
 
 class Backend(BaseTaskBackend):
-    """Submits tasks through the default client. Inside a transaction, they go through the outbox."""
+    """Submits tasks through the default client. Inside a transaction, they go through the outbox.
+
+    Priorities are rounded down to one of ten levels: -100, -50, -10, -1, 0, 1, 2, 10, 50 and 100.
+
+    A result's `id` differs from the id that `penstock job list` shows. Only the last entry in a result's `errors` has a
+    traceback.
+    """
 
     task_class = Task
     supports_defer = supports_async_task = supports_get_result = supports_priority = True
