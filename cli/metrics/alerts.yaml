@@ -14,7 +14,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} has no primary: nothing can be published or consumed"
-          description: "More than half of the nodes must be running and connected to each other. Check with: penstock node list --local"
+          description: "More than half of the nodes must be running and connected to each other. Check with: penstock node list"
 
       # If a whole machine dies, so does its exporter, and only Prometheus's own series `up` is left.
       - alert: PenstockDown
@@ -68,7 +68,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Jobs of {{ $labels.queue }} wait for {{ $value | humanizeDuration }}, and none has ended for 15 min"
-          description: "penstock job explain shows why a job is not running. If such long jobs are normal, raise both thresholds."
+          description: "penstock job explain {{ $labels.queue }} shows why a job is not running. If such long jobs are normal, raise both thresholds."
 
       - alert: PenstockNoConsumer
         expr: >-
@@ -112,7 +112,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} dead letters of {{ $labels.job }} need attention"
-          description: "penstock health --all shows in which queues. Retry them with penstock job retry, or purge them."
+          description: "penstock health --all shows in which queues. Retry them with penstock job retry QUEUE --all, or purge them."
 
       - alert: PenstockOldMessages
         expr: >-
@@ -170,4 +170,4 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The broker at {{ $labels.instance }} had an internal error"
-          description: "Its log has the traceback. Please report the bug. The manual's section on monitoring explains what it means for your data."
+          description: "Please report the traceback in its log. A request that hits a bug changes nothing, but if penstock status shows skipped_entries, some changes are missing."
