@@ -102,8 +102,8 @@ def import_(options: Options, users: bool) -> None:
     """Import the output of `penstock export` from stdin.
 
     If any of the queues, topics, tables or schedules already exists, nothing is imported. Jobs keep their ids. If the
-    import is interrupted, run it again with the same input within a day. Do not publish to the queues until the import
-    has finished.
+    import is interrupted, run it again within a day, as the same user and with the same input. Do not publish to the
+    queues until the import has finished.
 
     \b
     Example:
