@@ -25,9 +25,9 @@ from penstock.cli.local.ports import ReservedPorts
 
 PAGE = "../README.md"
 README = (ROOT / "README.md").read_text()
-*INSTALL, SERVE = next(block.text for block in blocks(PAGE) if block.language == "sh").splitlines()
-(ACTIVATE,) = re.findall(r"`(\. .*?)`", README)
-TOP, WEB, UP, JOB_RUN = re.findall(r"`(penstock .*?)`", README)
+INSTALL = next(block.text for block in blocks(PAGE) if block.language == "sh").splitlines()
+(ACTIVATE,) = re.findall(r"`(\. \S+)`", README)
+UP_BILLING, TOP, WEB, SERVE, UP_MODEL, JOB_RUN = re.findall(r"`(penstock .*?)`", README)
 OURS = ("PENSTOCK", "PYTHON", "VIRTUAL_ENV", "CONDA")
 
 
@@ -49,7 +49,8 @@ def run(command: str, environment: Mapping[str, str], place: Path) -> str:
 
 def play(environment: Mapping[str, str], place: Path) -> None:
     write_files(PAGE, place)
-    messages, jobs, executor = (each for it in blocks(PAGE) if it.language == "console" for each in transcript(it))
+    consoles = [block for block in blocks(PAGE) if block.language == "console"]
+    study, table, service, jobs = (command for console in consoles for command in transcript(console))
 
     def follow(line, shown):
         assert missing_line(shown, printed := run(f"{line} 2>&1", environment, place)) is None, printed
@@ -67,11 +68,15 @@ def play(environment: Mapping[str, str], place: Path) -> None:
     with closing(ReservedPorts()) as ports:
         endpoint = ports.endpoint()
         environment = {**environment, "PENSTOCK_ENDPOINT": endpoint, "TERM": "xterm"}
-        with running(f"{SERVE} --listen {endpoint}", " started "):
-            follow(*messages)
-            with running(TOP, "work"), running(f"{WEB} --listen {ports.endpoint().removeprefix('tcp://')}", "http://"):
+        follow(*study)
+        follow(*table)
+        with running(f"{UP_BILLING} --listen {endpoint}", "Ctrl-C stops"):
+            follow(*service)
+            web_address = ports.endpoint().removeprefix("tcp://")
+            with running(TOP, "orders"), running(f"{WEB} --listen {web_address}", "http://"):
                 pass
-        with running(f"{UP} --listen {endpoint}", "Ctrl-C stops"):
+        with running(f"{SERVE} --listen {endpoint}", " started "):
+            pass
+        with running(f"{UP_MODEL} --listen {endpoint}", "Ctrl-C stops"):
             follow(*jobs)
-        follow(*executor)
         assert run(f"{JOB_RUN} --local -- echo {{}} ::: hello", environment, place) == "hello\n"
