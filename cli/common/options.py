@@ -24,6 +24,7 @@ from ...common.text.ssh_addresses import is_ssh
 from ...common.units import duration_ms, normalize_text, size_bytes
 from ...protocol.kinds import Memory
 from .exit_codes import PipeClosed
+from .option_variables import name_variables_after_options
 from .other_words import resolve_aliases
 from .output import print_note, warn
 from .placed_arguments import check_order, move_options_to_positions
@@ -330,7 +331,8 @@ class Command(click.Command):
 
         argv = move_options_to_positions(self, ctx, args)
         try:
-            remaining_args = super().parse_args(ctx, [*argv])
+            with name_variables_after_options(ctx):
+                remaining_args = super().parse_args(ctx, [*argv])
             # In `--wait 10s`, where --wait is a flag, click takes the duration for a positional argument. The hint then
             # ends with that duration. Refuse it, unless it is the name of the queue. The handler below adds the hint.
             hint = _hint_for_wait(self.params, args) if ctx.params.get("wait") is True else ""
@@ -377,6 +379,10 @@ def _hint_for_wait(params: Sequence[click.Parameter], argv: Sequence[str]) -> st
 
 def _use_option_names(error: InvalidArgument, params: Sequence[click.Parameter]) -> InvalidArgument:
     """Replace Python parameter names in an error with option names, such as `retry_delay` with `--retry-delay`."""
+    subject, separator, _ = error.message.partition(": ")
+    if separator and os.path.isfile(subject):  # The names in an error about a file are that file's keys or columns.
+        return InvalidArgument(error.message, error.hint)
+
     # Map each parameter to the longest spelling of its option.
     options = {param.name: max(param.opts, key=len) for param in params if isinstance(param, click.Option)}
 

@@ -35,6 +35,14 @@ def test_a_notice_of_a_local_run_is_refused_with_its_cause(desk, destination):
     assert "--notify needs a broker" in done.stderr
 
 
+@pytest.mark.parametrize("settings", ["log_level = 'info'", "[node]\nlog_levl = 'info'", "[node]\nunknown = 1"])
+def test_an_error_in_a_file_names_the_setting_and_not_the_option(desk, settings):
+    desk.write("wrong.toml", settings)
+    errors = desk.penstock("up", "--config", "wrong.toml", code=2).stderr
+    assert "log_level" in errors
+    assert "--log-level" not in errors
+
+
 def test_the_output_ends_with_the_failed_commands(desk):
     desk.write("north", "END")
     desk.write("far south", "cut")

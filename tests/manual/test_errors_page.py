@@ -13,6 +13,7 @@ import penstock
 import penstock.testing
 from penstock.cli import main
 from penstock.cli.common import exit_codes
+from penstock.cli.common.option_variables import name_variables_after_options
 from penstock.common.errors import ERRORS
 from penstock.compute.process.resources import GPU_VARIABLES
 
@@ -125,16 +126,22 @@ def test_the_shared_options_have_the_short_variables_that_the_page_lists():
 
 
 @pytest.mark.slow
-def test_the_rule_for_options_holds_for_all_but_the_listed_options(monkeypatch):
-    irregular = set()
+def test_the_rule_holds_for_every_option_and_names_no_other_option(monkeypatch):
     for context, option in list_options():
-        long_name = find_long_name(option)
-        with monkeypatch.context() as patch:
-            patch.setenv(option.envvar or to_variable(f"{context.command_path} {long_name}"), "by the rule")
-            if option.resolve_envvar_value(context) != "by the rule":
-                irregular.add(long_name)
-    last_paragraph = read_section("Variables for options").strip().rpartition("\n\n")[2]
-    assert find_code(last_paragraph) == sorted(irregular)
+        variable = option.envvar or to_variable(f"{context.command_path} {find_long_name(option)}")
+        with monkeypatch.context() as patch, name_variables_after_options(context):
+            patch.setenv(variable, "by the rule")
+            assert [param for param in context.command.params if param.resolve_envvar_value(context)] == [option]
+
+
+@pytest.mark.parametrize("variable", ["PENSTOCK_PUSH_HEADER", "PENSTOCK_PUSH_HEADERS"])
+def test_a_variable_is_named_after_its_option_or_as_in_earlier_releases(variable, monkeypatch):
+    monkeypatch.setenv(variable, "colour=red")
+    with penstock.testing.Broker() as broker, broker.connect() as client:
+        client.create_queue("work")
+        assert main.run(["push", "work", "hello", "--endpoint", broker.endpoints[0]]) == 0
+        with client.consumer("work") as consumer:
+            assert consumer.receive(timeout=0).headers == {"colour": "red"}
 
 
 def test_the_example_sets_its_option_unless_the_command_line_does(monkeypatch, capsys):
