@@ -326,8 +326,8 @@ def list_translations():
     for ours, theirs in rows:
         words = [code.removesuffix("()") for code in find_code(ours)] or [re.sub(r"\]\(.*", "", ours).split()[-1]]
         for name in find_code(theirs):
-            # Penstock has these names too, or they are the names of states and packages, which nobody calls.
-            if name not in (*words, "FAILURE", "error", "rq-scheduler"):
+            # Penstock has these names too, or they are the names of states, which nobody calls.
+            if name not in (*words, "FAILURE", "error"):
                 yield name, words
 
 
