@@ -4,6 +4,8 @@ A separate process first imports the new code, which is called a *trial*. If tha
 jobs finish, and re-executes itself with exactly the code that was tried. So a further edit in the meantime cannot break
 the restart. The pool's working directory may be a symbolic link, whose *target* changes when a new release is deployed.
 See docs/internals/decisions/0072-deploys.md.
+
+This module must not import anything late, because the files on the disk may belong to another release by then.
 """
 
 from __future__ import annotations
@@ -29,6 +31,7 @@ from ...common.working_directory import HANDOVER_VARIABLE, WorkingDirectory
 from ..loading.pool_code import VARIABLE as CODE_VARIABLE
 from ..loading.task_module import skipped
 from .installation import INSTALL_S
+from .lazy_modules import find_syntax_error
 
 if TYPE_CHECKING:
     from .config import PoolConfig
@@ -210,8 +213,6 @@ class Restarter:
 
         `target` is the directory in which the successor will run. `reloading.check` reads the result.
         """
-        from .lazy_modules import find_syntax_error  # Most pools never need this module.
-
         # A syntax error does not fail the trial if the module is unchanged, or already had such an error.
         exempt = []
         for name, source in supervisor.source_files.sources.items():

@@ -52,6 +52,14 @@ def set_version(package: Path, old: str, new: str) -> None:
     file.write_text(file.read_text().replace(f'VERSION = "{old}"', f'VERSION = "{new}"'))
 
 
+def upgrade_every_module(package: Path) -> None:
+    """Install a version whose modules fail in a process of the old version, as they may if they have changed."""
+    check = f"\nassert getattr(__import__('penstock'), '__version__', {NEW!r}) == {NEW!r}, 'two releases are mixed'\n"
+    for file in package.rglob("*.py"):
+        file.write_text(file.read_text() + check)
+    set_version(package, OLD, NEW)
+
+
 def crash_worker_and_restart(shop, log, install) -> None:
     """Let one job run and another one end its worker while `install` upgrades Penstock."""
     held, crash = shop.hold("long"), shop.submit("crash", gate="crash")
@@ -78,7 +86,7 @@ def package(shop):
 @pytest.mark.slow
 def test_a_pool_finishes_its_jobs_and_restarts_with_the_new_release(shop, package):
     log = shop.start("--ranks=2")
-    crash_worker_and_restart(shop, log, lambda: set_version(package, OLD, NEW))
+    crash_worker_and_restart(shop, log, lambda: upgrade_every_module(package))
 
 
 @pytest.mark.long
