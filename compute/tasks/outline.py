@@ -22,9 +22,9 @@ log = logging.getLogger("penstock")
 
 def outline_task(task: Task[..., Any], user_modules: Container[str], code_version: str) -> str:
     """Return the outline of a task. `user_modules` and `code_version` describe the code of its pool."""
-    if task._signature is None:
-        return format_opaque_outline("")
     try:
+        if task._signature is None:  # This resolves the annotations.
+            return format_opaque_outline("")
         return format_outline(_list_parameters(task, task._signature, user_modules, code_version))
     except Exception:  # Evaluating an annotation or a `repr` runs the user's code, which must not stop the pool.
         log.debug("the task %s is compared with other pools by the version of its code", task.name, exc_info=True)

@@ -19,6 +19,12 @@ def outline(monkeypatch, parameters, classes="", code="1", options=""):
     return outline_task(module.fit, {module.__name__}, code)
 
 
+def test_a_task_whose_annotation_cannot_be_resolved_is_outlined_by_its_code(monkeypatch):
+    """Only the jobs of this task may fail, as in 0.9.0, and not the start of the pool."""
+    outlines = {outline(monkeypatch, "amount: 'Missing'", code=code, options=", typed=True") for code in "12"}
+    assert len(outlines) == 2
+
+
 @pytest.mark.parametrize(
     ("refusing", "other", "names", "is_handed_on"),
     [
