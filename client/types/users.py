@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -155,6 +155,15 @@ class Identity:
     grants: tuple[str, ...]
     scope: tuple[str, ...] | None
     expires_ms: int | None
+
+    def _has_any_right(self, rights: Collection[str], name: str) -> bool:
+        """Return whether the grants and the scope each allow one of these rights on a queue or topic."""
+        from ...protocol.access import Grant, rights_on  # Imported late to keep startup fast.
+
+        if self.user is None:  # The broker has no users, or this is a node's key.
+            return True
+        restrictions = [self.grants] if self.scope is None else [self.grants, self.scope]
+        return all(rights_on(name, map(Grant.parse, grants)).intersection(rights) for grants in restrictions)
 
     def _explain_denial(self, right: str, name: str, remedy: str) -> str:
         """Return the hint for a lack of this right. It names the token's scope if `remedy` alone cannot help."""

@@ -17,7 +17,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ...client import Client, connect, connect_async
 from ...client.messages.blame import may_be_fault_of_message
-from ...common.errors import NotFound, PermissionDenied
+from ...common.errors import LeaseLost, NotFound, PermissionDenied
+from ...protocol.access import PUSH
 from ..tasks.handler import Handler
 from ..tasks.hooks import Hooks, around_messages
 from .handler_reporter import HandlerReporter
@@ -54,6 +55,15 @@ class HandlerService:
 
     def run(self, hooks: Hooks, is_traced: bool) -> None:
         """Wait for the handler's queues, and handle messages. Raises KeyboardInterrupt after `interrupt`."""
+        try:
+            self._run(hooks, is_traced)
+        except LeaseLost as error:
+            # Closing a consumer reports its earlier losses. Those messages have been delivered again, or soon will be.
+            if not self._is_stopped:
+                raise
+            log.warning("the handler %s had lost a lease before it stopped: %s", self._handler.name, error)
+
+    def _run(self, hooks: Hooks, is_traced: bool) -> None:
         self._is_traced = is_traced
         name = f"handler {self._handler.name}"
         # `retry_for=None` makes the client wait for the broker without a time limit.
@@ -108,7 +118,7 @@ class HandlerService:
             raise asyncio.CancelledError
 
     def _wait_for_names(self, client: Client) -> None:
-        """Wait until the source and `send_to` exist, because every message would fail without them."""
+        """Wait until the source and `send_to` are usable, because every message would fail without them."""
         logged_problem = ""
         while problem := self._find_missing_name(client):
             if problem != logged_problem:
@@ -129,6 +139,11 @@ class HandlerService:
                 return f"{name} does not exist: start its reader, or run {commands}"
             except PermissionDenied as error:
                 return str(error)
+
+        send_to = self._handler.send_to
+        if send_to and not (identity := client.whoami())._has_any_right([PUSH], send_to):
+            remedy = f"an admin can give the pool's user the grant push:{send_to}"
+            return f"the pool may not push to {send_to}: {identity._explain_denial(PUSH, send_to, remedy)}"
         return ""
 
     def _begin(self, stop_consumer: Callable[[], object]) -> None:

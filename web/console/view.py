@@ -9,7 +9,7 @@ from fastapi import Request
 
 from ...client.types.users import Identity
 from ...common.errors import NotFound
-from ...protocol.access import EVERYTHING, Grant, rights_on
+from ...protocol.access import EVERYTHING
 from ...protocol.operations import OPERATIONS
 from ..settings import Settings
 from .sampler import Sampler
@@ -90,12 +90,6 @@ class View:
         Pages use this only to hide buttons that would not work. The broker enforces the permissions.
         """
         rule = OPERATIONS[operation].rule
-        identity = self.identity
         # Any one of these rights is enough. `rule.own` is the right that suffices for the user's own objects.
         sufficient_rights = rule.rights | ({rule.own} if rule.own else set())
-        # A broker without users allows everything, and some operations need no right at all.
-        if identity.user is None or not sufficient_rights:
-            return True
-        # Both the user's grants and the token's scope, if it has one, must include one of the rights.
-        grant_lists = [grants for grants in (identity.grants, identity.scope) if grants is not None]
-        return all(sufficient_rights & rights_on(name, map(Grant.parse, grants)) for grants in grant_lists)
+        return not sufficient_rights or self.identity._has_any_right(sufficient_rights, name)

@@ -205,6 +205,46 @@ def test_a_confined_pool_gets_the_rights_that_its_handlers_need(shop):
         assert [pool.user for pool in client.pools()] == ["penstock-up"]
 
 
+@pytest.mark.long
+def test_a_handler_that_may_not_send_its_outputs_waits_for_the_right(shop):
+    release(shop, 1)
+    shop.write("daemon.toml", "[security]\nauth = true\n[queues.invoices]\n[queues.prices]\n[topics.orders]")
+    shop.environment["XDG_CONFIG_HOME"] = str(shop.directory / "config")
+    del shop.environment["PENSTOCK_ENDPOINT"]
+    with (log := shop.directory / "serve.log").open("wb") as file:
+        command = [*PENSTOCK, "serve", "--data=data", "--listen=tcp://127.0.0.1:*"]
+        shop.pools.append(subprocess.Popen(command, cwd=shop.directory, env=shop.environment, stdout=file, stderr=file))
+    wait_for_log(log, " started ")
+
+    (key,) = shop.directory.rglob("curve.key_secret")
+    with penstock.connect(token=str(node_token(shop.directory / "data", key))) as client:
+        client.create_group("orders", "billing")
+        client.users.set_role("billing", ["pull:*"])
+        client.users.add("service", roles=["billing"])
+        shop.environment["PENSTOCK_TOKEN"] = client.users.add_token("pool", user="service")
+        send(client, "first")
+        wait_for_log(shop.pool("--tasks=prices", queue=False), "may not push to invoices")
+        assert shop.starts() == []
+
+        client.users.set_role("billing", ["pull:*", "push:invoices"])
+        assert receive(client).json() == ["first", 1]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("code", [PLAIN, ASYNC], ids=["plain", "async"])
+def test_a_lease_that_was_lost_earlier_does_not_make_a_stop_fail(shop, code):
+    log = start(shop, code=code)
+    hold(shop, "long")
+    shop.client.seek_group("orders", "billing", "latest")  # This ends the lease of the held message.
+    shop.open("long")
+    send(shop.client, "next")
+    wait_until(lambda: "next" in shop.starts(), "the handler goes on")
+    shop.pools[0].terminate()
+    assert shop.pools[0].wait(60) == 0
+    assert "could not be settled" in log.read_text()
+    assert "ERROR" not in log.read_text()
+
+
 DJANGO_HANDLERS = """
 import penstock
 
