@@ -108,6 +108,8 @@ def with_remark(error: bytes, remark: str) -> bytes:
 
 def as_shared(fault: Fault) -> Fault:
     """Return a copy of a job's failure that says that all jobs of its list have failed."""
+    if fault.refused_names is not None:  # The job's own arguments are wrong, whatever its neighbours did.
+        return fault
     fields = unpack(fault.error)
     return fault._replace(error=pack(fields | {"message": fields["message"].removesuffix(SHARED_CALL) + SHARED_CALL}))
 

@@ -16,6 +16,7 @@ from penstock.compute.dispatch.renewals import Renewals
 from penstock.compute.dispatch.search_turns import REPLY_TIMEOUT_MS, TURN_MS, Standing
 from penstock.compute.dispatch.verdicts import EndKind, Sizing, Verdict, decide
 from penstock.compute.protocol.frames import Fault, Kind, pack
+from penstock.compute.protocol.job_errors import as_shared, pack_error
 from penstock.protocol.limits import REASON_KEPT_MAX
 from penstock.protocol.refusal_texts import SHARED_CALL
 
@@ -135,6 +136,12 @@ def test_replacements_count_before_their_processes_have_reported_a_call(ranks):
             renewals.begin(group, tick % ranks, tick / 10)
             began += 1
     assert began == 10
+
+
+def test_refused_arguments_get_no_remark_about_the_shared_call():
+    error = pack_error("InvalidArgument", "txt is unknown", 0)
+    assert as_shared(Fault(0, error, refused_names=["txt"])).error == error
+    assert SHARED_CALL.encode() in as_shared(Fault(0, error)).error
 
 
 def test_the_reason_of_a_long_error_still_says_that_its_call_was_shared():
