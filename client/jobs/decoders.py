@@ -155,17 +155,19 @@ class Decoders:
             log.warning("%s. You get plain values, such as a string for a Decimal.", text)
 
 
-def attach_parent_decoders(queue: str, outcomes: Sequence[JobOutcome], typed: bool) -> Steps[None]:
-    """Make the outcomes of a job's parents decode their results, so that the job can take them as arguments.
+def unwrap_django_result(result: Any) -> Any:
+    """Return the value that a task has returned. A Django task stores it together with a description of the call."""
+    match result:
+        case {"return_value": return_value, "call": {"args": _, "kwargs": _, "about": _}} if len(result) == 2:
+            return return_value
+    return result
 
-    A Django task stores its return value together with a description of the call. Only the return value is passed on.
-    """
+
+def attach_parent_decoders(queue: str, outcomes: Sequence[JobOutcome], typed: bool) -> Steps[None]:
+    """Make the outcomes of a job's parents decode their results, so that the job can take them as arguments."""
 
     def decode_return_value(decode: Callable[[bytes], Any], data: bytes) -> Any:
-        match value := decode(data):
-            case {"return_value": return_value, "call": {"args": _, "kwargs": _, "about": _}} if len(value) == 2:
-                return return_value
-        return value
+        return unwrap_django_result(decode(data))
 
     yield from Decoders(queue, typed=typed).attach(outcomes)
     for outcome in outcomes:

@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple
 from ...client.connection.connection import Connection
 from ...client.connection.steps import Deadline
 from ...client.jobs.array_reading import ArrayReading, InOrder
+from ...client.jobs.decoders import unwrap_django_result
 from ...client.jobs.job_pages import JobFields
 from ...client.jobs.outcomes import NOT_KEPT, JobOutcome, fetch_large
 from ...client.types.job_ids import spans_of
@@ -111,7 +112,7 @@ class ResultTable:
         return outcome.status, cells, None
 
     def _load_plain(self, outcome: JobOutcome) -> Any:
-        return load_plain(self._connection, outcome)
+        return unwrap_django_result(load_plain(self._connection, outcome))
 
     def _add_warnings(self) -> None:
         total = self.counts.total()

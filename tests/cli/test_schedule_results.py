@@ -336,12 +336,19 @@ def test_only_the_owner_fills_gaps_and_only_the_jobs_of_the_owner_count(tmp_path
         rows = [(f"{year}-01-01T00:00:00+00:00", "queued", None) for year in (2020, 2021)]
         assert read_table(ana)[0] == read_table(admin)[0] == rows
 
-        admin.schedules.give("s", "admin")
+        assert "--since` submits their times again" in Shell("")("schedule", "give", "s", "admin", **as_admin).stderr
         assert Shell("")(*words, **as_admin).stdout == "commands/3\n", "the job of ana no longer fills 2021"
 
         admin.schedules.give("s", "ana")
         words = ("schedule", "add", "s", "--queue", "commands", "--cron", "@yearly", "--replace")
         assert "penstock schedule give s ana" in Shell("")(*words, **as_admin).stderr
+
+
+def test_a_row_has_the_return_value_of_a_django_task(broker, client):
+    backfill(broker.endpoints, "2030-10-01", "2030-10-02")
+    with client.consumer(QUEUE) as consumer:
+        consumer.receive().complete({"return_value": 7, "call": {"args": [], "kwargs": {}, "about": None}})
+    assert read_table(client)[0] == [(DAYS[0], "done", 7)]
 
 
 def end_three_jobs(client):
