@@ -107,7 +107,7 @@ OPTIONS: Final = (
     # Jobs and messages.
     Translation(RETRIES, "max_failures", "which counts the first attempt too"),
     Translation(RETRIES, "", "write executor.options(max_failures=N).map(...), which counts the first attempt", MAPS),
-    Translation(RETRIES, "", "set it on the queue: client.configure(QUEUE, max_failures=N)", READERS),
+    Translation(f"{RETRIES} max_failures", "", "set it on the queue: client.configure(QUEUE, max_failures=N)", READERS),
     Translation("autoretry_for retry_exceptions retry_for", "retry_on"),
     Translation("default_retry_delay retry_interval", "retry_delay"),
     Translation("backoff", "retry_backoff"),

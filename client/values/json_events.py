@@ -100,7 +100,7 @@ def _find_conversion(cls: Any) -> Callable[[Any, type], Any]:
     if issubclass(cls, AS_STRINGS):
         return lambda value, event: str(value)
     if issubclass(cls, dict):
-        return lambda items, event: {_convert(key, event): _convert(item, event) for key, item in items.items()}
+        return lambda items, event: {_convert_key(key, event): _convert(item, event) for key, item in items.items()}
     if issubclass(cls, list | tuple | set | frozenset):
         return lambda items, event: [_convert(item, event) for item in items]
     return _convert_other
@@ -146,10 +146,17 @@ def _convert_other(value: Any, event: type) -> Any:
     raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
 
 
+def _convert_key(key: Any, event: type) -> Any:
+    plain = _convert(key, event)
+    if isinstance(plain, list | dict):
+        raise TypeError(f"a {type(key).__name__} cannot be a key in JSON; use strings, numbers or dates as keys")
+    return plain
+
+
 def _convert_keys(value: Any) -> Any:
     """Convert the keys of all dictionaries that `json` would encode by itself."""
     if isinstance(value, dict):
-        return {_convert(key, type(key)): _convert_keys(item) for key, item in value.items()}
+        return {_convert_key(key, type(key)): _convert_keys(item) for key, item in value.items()}
     if isinstance(value, list | tuple):
         return [*map(_convert_keys, value)]
     return value

@@ -105,6 +105,7 @@ PYTHON_GUESSES = [
     ("client.create_queue('a', durable=True)", InvalidArgument, "leave it out"),
     ("client.consumer('mail', type=dict)", TypeError, "message.json(CLASS)"),
     ("client.consumer('mail', group_id='a')", TypeError, "use group instead"),
+    ("penstock.handler('mail', max_failures=3)", TypeError, "set it on the queue"),
     ("client.producer('mail', acks='all')", TypeError, "producer.flush()"),
     ("producer.send(b'', expiration=5)", InvalidArgument, "use ttl instead"),
     ("consumer.poll", AttributeError, "consumer.receive("),

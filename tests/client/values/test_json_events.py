@@ -160,6 +160,11 @@ def test_a_message_of_the_wrong_shape_names_the_cause(carry, value, annotation, 
         carry(value).json(annotation)
 
 
+def test_a_key_that_json_cannot_hold_is_named(carry):
+    with pytest.raises(penstock.InvalidArgument, match="a tuple cannot be a key"):
+        carry({(1, 2): 3})
+
+
 def test_a_message_of_the_wrong_shape_becomes_a_dead_letter(timed, carry):
     timed.configure("q", max_failures=1)
     carry({"id": "seven"})
