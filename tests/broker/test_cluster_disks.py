@@ -181,7 +181,7 @@ for number, size in enumerate(("64k", "4k") * 3):
     subprocess.run(["dd", "if=/dev/zero", f"of={data.parent}/fill{number}", f"bs={size}"], capture_output=True)
     subprocess.run(["sync", "-f", data], check=True)
 with explaining_bus_errors(data):
-    store.saved_state()
+    store.read_saved_state()
 os._exit(0)
 """
 

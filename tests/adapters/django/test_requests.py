@@ -106,7 +106,7 @@ import penstock, unittest.mock
 
 with unittest.mock.patch("penstock.client.connection.connection.Connection._run_io_thread"):
     penstock.default_client().create_queue("default", exist_ok=True)
-    penstock.default_client()._connection._io.join()
+    penstock.default_client()._connection._io_thread.join()
 """
 
 
