@@ -1,6 +1,7 @@
 """Tasks that note in a directory when they have started and when they have cleaned up."""
 
 import asyncio
+import inspect
 import os
 import signal
 import sys
@@ -114,7 +115,8 @@ def one_raises(comm, at):
 def outlast_the_limit(job):
     yield
     if job.task == "just_in_time":
-        wait_for(lambda: signal.getsignal(system.STACK_SIGNAL).has_arrived)
+        notice = inspect.getclosurevars(signal.getsignal(system.STACK_SIGNAL)).nonlocals["on_notice"]
+        wait_for(lambda: notice.has_arrived)
 
 
 # A hook applies to all tasks of its process. In pytest's process, it would slow down `run_tasks` in all other tests.
