@@ -40,7 +40,7 @@ NOT_DATA = {
     "state": "rows applied stamp_ms clock protocol next_queue_id unswept tables_by_id unswept_tables row_changes "
     "leases shared_leases holds bound bound_queues sessions addresses disks parent_ends references skipped last_event "
     "job_figures changes stopping touched_queues unsaved_queues touched_tables touched_sessions unseen_queues events "
-    "groups_to_wake queues_with_ended_jobs rows_to_tell timers work children weighed unmeasured "
+    "groups_to_wake queues_with_ended_jobs rows_to_wake timers work children sizes_cache unmeasured "
     "term_ms firsts_of_term",
     "queue": "store id deleted rate_limiter clock bytes dropped holes has_properties totals_at_load next_group_id",
 }
