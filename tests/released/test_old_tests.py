@@ -103,6 +103,8 @@ EXCLUDED = {
             "a consumer that waits for nothing counts as none, which is said in other words",
     },
     FOURTH: {
+        "tests/reuse/test_reruns.py::test_a_rerun_always_has_the_message_of_its_job_and_no_log_entry_leaks":
+            "it builds a node from internal parts, and today's suite has the same test",
         **{
             f"tests/reuse/test_studies.py::test_{name}": "a variable that a call has read counts now"
             for name in (
