@@ -24,7 +24,6 @@ from ...common.text.ssh_addresses import is_ssh
 from ...common.units import duration_ms, normalize_text, size_bytes
 from ...protocol.kinds import Memory
 from .exit_codes import PipeClosed
-from .option_variables import name_variables_after_options
 from .other_words import resolve_aliases
 from .output import print_note, warn
 from .placed_arguments import check_order, move_options_to_positions
@@ -291,6 +290,28 @@ def _hint_for_moved_broker(endpoints: Sequence[str]) -> str:
     if not any(token.address.nodes.keys() & {*endpoints} for token in _load_logins().tokens.values()):
         return ""
     return MOVED_HINT + "penstock login ADDRESS"
+
+
+@contextmanager
+def name_variables_after_options(ctx: click.Context) -> Iterator[None]:
+    """Give each option of the context's command its variable within the block, unless it declares a variable.
+
+    Click names a variable after the Python parameter, such as `is_all`, which users do not know. That name works too.
+    """
+    if ctx.auto_envvar_prefix is None:
+        yield
+        return
+
+    options = [param for param in ctx.command.params if isinstance(param, click.Option) and param.envvar is None]
+    for option in options:
+        long_name = max(option.opts, key=len).lstrip("-")
+        option.envvar = f"{ctx.auto_envvar_prefix}_{long_name}".upper().replace("-", "_")
+    try:
+        yield
+    finally:
+        # The name depends on the command's path, which differs if the same command is called by an alias.
+        for option in options:
+            option.envvar = None
 
 
 class Command(click.Command):

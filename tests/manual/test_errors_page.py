@@ -13,7 +13,7 @@ import penstock
 import penstock.testing
 from penstock.cli import main
 from penstock.cli.common import exit_codes
-from penstock.cli.common.option_variables import name_variables_after_options
+from penstock.cli.common.options import name_variables_after_options
 from penstock.common.errors import ERRORS
 from penstock.compute.process.resources import GPU_VARIABLES
 
