@@ -1,4 +1,4 @@
-"""Settings for all tests: tiers, the examples of hypothesis, a directory for logins, Ctrl-C, and skipped tests."""
+"""Settings for all tests: tiers, the examples of hypothesis, a directory for logins, Ctrl-C, skips and clean-up."""
 
 import gc
 import os
@@ -68,6 +68,7 @@ TIERS = {  # each test is in exactly one of the first three
     "all": "not long",
 }
 SLOW_FILE = re.compile(r"^pytestmark = .*\bpytest\.mark\.slow\b", re.MULTILINE)
+HAS_FAILED = pytest.StashKey[bool]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -140,7 +141,24 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
     report = yield
     if os.environ.get("NO_SKIPS") and report.skipped and item.name.partition("[")[0] not in MAY_SKIP:
         report.outcome, report.longrepr = "failed", f"this test must not be skipped here: {report.longrepr}"
+    _clean_up_after(item, report)
     return report
+
+
+def _clean_up_after(item: pytest.Item, report: pytest.TestReport) -> None:
+    """Empty the `tmp_path` of a test that has passed. A data directory takes 50 MB, so a run would leave 19 GB behind.
+
+    The directory itself stays. With pytest's `tmp_path_retention_policy`, the next test could get the same path, and
+    find what Python has cached about the modules in it.
+    """
+    if report.failed:
+        item.stash[HAS_FAILED] = True
+    if report.when != "teardown" or HAS_FAILED in item.stash:
+        return
+
+    if directory := item.funcargs.get("tmp_path"):
+        shutil.rmtree(directory, ignore_errors=True)  # Some tests take away the right to delete a file.
+        directory.mkdir(exist_ok=True)
 
 
 @pytest.hookimpl(wrapper=True)
