@@ -13,7 +13,7 @@ from itertools import islice
 from typing import Any, Final
 
 from ...common.errors import InvalidArgument, NotFound, PermissionDenied
-from ...protocol.access import MANAGE, PUSH, Grant, rights_on
+from ...protocol.access import MANAGE, PUSH
 from ...protocol.headers import FROM_PARENTS
 from ...protocol.incarnations import INCARNATIONS
 from ...protocol.job_status import PARENT_FAILED, UNFINISHED, JobStatus
@@ -176,9 +176,9 @@ class Repair:
     def _check_retriable(self, job: Job, info: Mapping[str, Any]) -> None:
         """Raise PermissionDenied if the caller may not retry the job, or InvalidArgument if its arguments are gone."""
         job_id = f"{job[0]}/{job[1]}"
-        if not self._may_retry(job[0], info["user"]):
-            identity = Identity.from_body(self._caller)
-            right = PUSH if info["user"] == identity.user else MANAGE
+        identity = Identity.from_body(self._caller)
+        right = PUSH if info["user"] == identity.user else MANAGE
+        if not identity._has_any_right({right, MANAGE}, job[0]):
             hint = identity._explain_denial(right, job[0], "ask its owner")
             raise PermissionDenied(f"job {job_id} has to run again, and you may not retry it", f"{_UNCHANGED}; {hint}")
         if info["size"] is None:
@@ -186,16 +186,6 @@ class Repair:
                 f"job {job_id} has to run again, but its arguments are no longer kept",
                 f"{_UNCHANGED}; submit the jobs again",
             )
-
-    def _may_retry(self, queue: str, user: str | None) -> bool:
-        caller = self._caller
-        sufficient_rights = {MANAGE, PUSH} if user == caller["user"] else {MANAGE}
-        grant_lists = (
-            []
-            if caller["user"] is None
-            else [grant_list for grant_list in (caller["grants"], caller["scope"]) if grant_list is not None]
-        )
-        return all(sufficient_rights & rights_on(queue, map(Grant.parse, grants)) for grants in grant_lists)
 
 
 def _check_missing(info: Mapping[str, Any], missing: Sequence[str]) -> None:

@@ -74,7 +74,7 @@ class HandlerService:
                 if self._is_stopped:
                     return
                 client = stack.enter_context(connect(self._endpoints, **options))
-                self._wait_for_names(client)
+                self._wait_until_usable(client)
                 self._is_waiting = False  # From here on, `stop` must not raise.
             except _Stopped:
                 return
@@ -117,10 +117,10 @@ class HandlerService:
         if blocks_loop:
             raise asyncio.CancelledError
 
-    def _wait_for_names(self, client: Client) -> None:
+    def _wait_until_usable(self, client: Client) -> None:
         """Wait until the source and `send_to` are usable, because every message would fail without them."""
         logged_problem = ""
-        while problem := self._find_missing_name(client):
+        while problem := self._find_obstacle(client):
             if problem != logged_problem:
                 logged_problem = problem
                 log.warning("the handler %s is waiting: %s", self._handler.name, problem)
@@ -129,7 +129,7 @@ class HandlerService:
         if logged_problem:
             log.info("the handler %s is no longer waiting", self._handler.name)
 
-    def _find_missing_name(self, client: Client) -> str:
+    def _find_obstacle(self, client: Client) -> str:
         """Return a sentence about a queue or topic that the handler cannot use yet, or ""."""
         for name in filter(None, (self._handler.source, self._handler.send_to)):
             try:
