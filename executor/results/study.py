@@ -119,7 +119,11 @@ class _TableMaker:
         return self._table
 
     def _is_last_user(self, recorded: RecordedRun) -> bool:
-        return (self._study / LOCK).read_text() == recorded.run.user
+        """Return whether the lock file names the program of this run."""
+        try:
+            return (self._study / LOCK).read_text() == recorded.run.user
+        except FileNotFoundError:  # People delete lock files, and backups leave them out.
+            return False
 
     def _is_latest(self, recorded: RecordedRun) -> bool:
         """Return whether no program has submitted jobs since this run. Penstock 0.9.0 keeps no record."""

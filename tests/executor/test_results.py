@@ -85,6 +85,14 @@ def test_the_table_has_the_calls_of_the_latest_run_and_warns_of_later_changes(de
 
 
 @pytest.mark.long
+def test_a_study_whose_lock_file_was_deleted_gives_the_same_table(desk):
+    run_sweep(desk)
+    original_table = read(desk)
+    (desk.directory / "study/penstock-study/lock").unlink()
+    assert read(desk) == original_table
+
+
+@pytest.mark.long
 def test_a_moved_study_compares_the_files_that_were_moved_with_it(desk, tmp_path_factory):
     run_sweep(desk)
     copy = tmp_path_factory.mktemp("copies") / "project"
