@@ -61,7 +61,8 @@ def run_events(rows):
                 described = probe.describe(message.json(annotation), True)
             except (penstock.InvalidArgument, ValueError) as error:
                 described = f"refused: {error}"
-            found.append((number, described, probe.describe(make(), True), bool(warnings.buffer)))
+            warning_texts = [record.getMessage() for record in warnings.buffer]
+            found.append((number, described, probe.describe(make(), True), warning_texts))
     _save(found)
 
 
