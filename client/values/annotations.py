@@ -135,9 +135,7 @@ def find_required_keys(typed_dict: Any) -> frozenset[str]:
             hint = typing.get_args(hint)[0]
         if origin is typing.NotRequired:
             required_keys.discard(name)
-        elif origin is typing.Required and not typing.is_typeddict(typed_dict):
-            # This applies only to the TypedDicts of `typing_extensions`. Earlier releases have checked the TypedDicts
-            # of `typing`, and their checks must not get stricter.
+        elif origin is typing.Required:
             required_keys.add(name)
     return frozenset(required_keys)
 

@@ -82,7 +82,16 @@ class RecordConverter(Converter):
 class TypedDictConverter(RecordConverter):
     @cached_property
     def _required_keys(self) -> frozenset[str]:
+        """The keys that the class asks for. A union uses them to choose a member."""
         return find_required_keys(self.cls)
+
+    @cached_property
+    def _enforced_keys(self) -> frozenset[str]:
+        """The keys without which a value is refused."""
+        if not typing.is_typeddict(self.cls):  # It is a TypedDict of `typing_extensions`.
+            return self._required_keys
+        # Earlier releases did not see `Required` in a string annotation, and their checks must not get stricter.
+        return self._required_keys.intersection(self.cls.__required_keys__)
 
     def has_shape(self, value: Any) -> bool:
         if not isinstance(value, dict) or not self._required_keys <= value.keys():
@@ -91,7 +100,7 @@ class TypedDictConverter(RecordConverter):
 
     def _rebuild(self, plain: Any, label: str, reading: Reading) -> Any:
         values = self._rebuild_fields(plain, label, reading)
-        if missing := self._required_keys - values.keys():
+        if missing := self._enforced_keys - values.keys():
             raise InvalidArgument(
                 f"{label} needs the key {min(missing)!r}", f"give {format_annotation(self.annotation)}"
             )

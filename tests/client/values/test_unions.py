@@ -1,6 +1,7 @@
 """A union gives a value its own class, even if an earlier member would let the plain value through."""
 
 import enum
+import typing
 from collections import Counter, OrderedDict
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta
@@ -38,6 +39,17 @@ class Refunded(TypedDict):
     items: Counter[str]
 
 
+class Draft(typing.TypedDict, total=False):
+    """Python does not see `Required` in a string, as with `from __future__ import annotations`."""
+
+    author: "typing.Required[str]"
+    level: "int"
+
+
+class Alarm(typing.TypedDict):
+    level: Level
+
+
 CASES = [
     (datetime | date, date(2026, 1, 2)),
     (timedelta | Decimal, Decimal("1.10")),
@@ -50,6 +62,8 @@ CASES = [
     (Counter[str] | None, Counter(a=1)),
     (Paid | Order, Order(7)),
     (Paid | Refunded, {"kind": "refunded", "items": Counter(a=1)}),
+    (Draft | Alarm, {"level": Level.LOW}),
+    (Draft | OrderedDict[str, int], OrderedDict()),
     (list[Point] | None, [Point(1)]),
     (tuple[()] | list[Level], [Level.LOW]),
     (Literal[0, False], False),
@@ -72,3 +86,10 @@ def test_a_value_arrives_as_its_own_member_on_every_path(broker, client, caplog,
     event = client.consumer("events").receive(5).json(annotation)
     assert [*map(repr, (*received, job.result(), event))] == [repr(value)] * 3
     assert not caplog.messages
+
+
+def test_a_required_key_in_a_string_annotation_may_still_be_missing_as_in_earlier_releases(client):
+    client.create_queue("events")
+    client.producer("events").send_json({"level": 1}).wait()
+    message = client.consumer("events").receive(5)
+    assert message.json(Draft) == message.json(Draft | None) == message.json(Draft | Order) == {"level": 1}
