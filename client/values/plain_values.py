@@ -266,12 +266,20 @@ def difference(sent: Any, arrived: Any, label: str, is_same: Callable[[Any, Any]
     elif isinstance(sent, list | tuple) and isinstance(arrived, list | tuple) and len(sent) == len(arrived):
         parts = [(item, arrived[index], f"{label}[{index}]") for index, item in enumerate(sent)]
     else:
-        # Compare the strings too, because NaN is not equal to itself.
-        is_equal = sent == arrived or (isinstance(sent, float | Decimal) and str(sent) == str(arrived))
-        return "" if is_equal else _describe_change(sent, arrived, label)
+        return "" if _is_equal(sent, arrived) else _describe_change(sent, arrived, label)
 
     differences = (difference(*part, is_same) for part in parts)
     return next(filter(None, differences), "")
+
+
+def _is_equal(sent: Any, arrived: Any) -> bool:
+    """Compare two values that have no parts, including those for which `==` is false although nothing has changed."""
+    if sent == arrived:
+        return True
+    if isinstance(sent, datetime) and isinstance(arrived, datetime):
+        # In the hour that the end of daylight saving time repeats, a time equals no time in another zone (PEP 495).
+        return sent.isoformat() == arrived.isoformat()
+    return isinstance(sent, float | Decimal) and str(sent) == str(arrived)  # NaN is not equal to itself.
 
 
 def _describe_change(sent: Any, arrived: Any, label: str) -> str:

@@ -175,3 +175,16 @@ def test_an_executor_warns_for_a_task(broker, timed, read_subjects):
         executor.submit(remind, BERLIN)
         broker.run_tasks("q", remind)
     assert read_subjects() == ["an argument of remind"]
+
+
+@pytest.mark.parametrize("fold", [0, 1])
+def test_an_event_in_the_hour_that_autumn_repeats_warns_only_of_its_zone(client, caplog, monkeypatch, fold):
+    monkeypatch.setattr(zones, "_warned_subjects", {})
+    monkeypatch.setattr("penstock.client.values.json_events._warned", set())
+    start = datetime(2026, 10, 25, 2, 30, fold=fold, tzinfo=ZoneInfo("Europe/Berlin"))
+    queue = f"autumn-{fold}"
+    client.create_queue(queue)
+    client.producer(queue).send_json(Term(start)).wait()
+    assert client.consumer(queue).receive(5).json(Term).start.timestamp() == start.timestamp()
+    (warning,) = caplog.messages
+    assert "arrives without that zone" in warning
