@@ -217,8 +217,7 @@ class UnionConverter(Converter):
     # -- other questions -----------------------------------------------------------------------------------------------
 
     def is_left_plain(self, value: Any) -> bool:
-        # A named tuple does not describe a value whose items its fields would refuse.
-        members = [member for member in self._find_shaped(value) if not _refuses_items(member, value)]
+        members = [member for member in self._find_shaped(value) if not _is_unfit_named_tuple(member, value)]
         return value is not None and bool(members) and all(member.is_left_plain(value) for member in members)
 
     def arrives_unchanged(self, value: Any) -> bool:
@@ -232,9 +231,13 @@ def _has_class(member: Converter, value: Any) -> bool:
     return any(not name.startswith(PLAIN_FORM) for name in member.find_lost_classes(value))
 
 
-def _refuses_items(member: Converter, value: Any) -> bool:
-    parts = member.list_parts(value) if isinstance(member, NamedTupleConverter) else ()
-    return not all(field.has_shape(item) for field, item in parts)
+def _is_unfit_named_tuple(member: Converter, value: Any) -> bool:
+    """Return whether `member` is a named tuple that a Python program cannot have sent as `value`."""
+    if not isinstance(member, NamedTupleConverter):
+        return False
+    if isinstance(value, dict):  # Only JSON that somebody has written gives a named tuple as a dictionary.
+        return True
+    return not all(field.has_shape(item) for field, item in member.list_parts(value))
 
 
 def _is_foreign(member: Converter, reading: Reading) -> bool:

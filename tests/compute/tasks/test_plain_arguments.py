@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from datetime import date
 from decimal import Decimal
 from pathlib import Path
-from typing import Any, Literal, NewType, TypedDict
+from typing import Any, Literal, NamedTuple, NewType, TypedDict
 from uuid import UUID
 
 import pytest
@@ -26,10 +26,15 @@ class Line(TypedDict):
     price: Decimal
 
 
+class Point(NamedTuple):
+    x: int
+
+
 PLAIN = [
     (Decimal, "1.5"), (Decimal | None, 1.5), (Color, "red"), (Color, Color.RED), (Literal[Color.RED], "red"),
     (NewType("Id", UUID), "0" * 32), (list[Path], ["a"]), (date, "2026-03-01"), (Size, {"width": 1}),
     (dict[str, date], {"a": "2026-03-01"}), (tuple[int, Path], (1, "a")), (Line, {"price": "1"}),
+    (dict[str, Color] | Point, {"a": Color.RED}),
 ]  # fmt: skip
 RIGHT = [
     (Decimal, Decimal(1)), (Decimal | None, None), (Path | str, "a"), (list[Path], []), (date, date(2026, 3, 1)),
