@@ -8,6 +8,7 @@ from multiprocessing import get_context
 from pathlib import Path
 
 import probe
+import pydantic
 
 import penstock
 import penstock.testing
@@ -62,8 +63,21 @@ def run_events(rows):
             except (penstock.InvalidArgument, ValueError) as error:
                 described = f"refused: {error}"
             warning_texts = [record.getMessage() for record in warnings.buffer]
-            found.append((number, described, probe.describe(make(), True), warning_texts))
+            fails_in_pydantic = described.startswith("refused: ") and _fails_in_pydantic(annotation, make())
+            found.append((number, described, probe.describe(make(), True), warning_texts, fails_in_pydantic))
     _save(found)
+
+
+def _fails_in_pydantic(annotation, value):
+    """Return whether pydantic refuses its own JSON of a value, as it does for an enum whose values are tuples."""
+    try:
+        adapter = pydantic.TypeAdapter(annotation)
+        adapter.validate_json(adapter.dump_json(value, round_trip=True))
+    except pydantic.ValidationError:
+        return True
+    except (pydantic.PydanticUserError, ValueError):  # pydantic cannot describe the class or write the value.
+        return False
+    return False
 
 
 def _save(found):
