@@ -56,6 +56,7 @@ def scenario() -> Iterator[Promise]:
                     _drain_pool(recorder, requests)
                     _report_failing_pool(recorder, requests)
                     _plan_retries(recorder, requests)
+                    _fill_schedule(recorder)
             _study_directory(recorder, Path(home))
         if recorder.knows("login"):  # the first release had no users
             with daemons.PrivateDaemon("[security]\nauth = true\n", Path(home) / "secure") as daemon:
@@ -273,6 +274,8 @@ def _pool(recorder: Recorder, home: Path) -> None:
             "pool list",
             "pool status",
             "node list",
+            "pool restart adders",
+            "pool restart nobody",
         ):
             recorder.command(line)
     finally:
@@ -424,11 +427,26 @@ def _plan_retries(recorder: Recorder, requests: Requests) -> None:
         recorder.request(requests, op, counted=False, queue="sums", **args)
 
 
+def _fill_schedule(recorder: Recorder) -> None:
+    """Submit two past times of a schedule, and list their rows."""
+    for line in (
+        "queue create reports",
+        "schedule add daily --queue reports --cron '0 3 * * *' --tz UTC --task report",
+        "schedule run daily --since 3d --until 1d",
+        "schedule results daily",
+        "schedule results nothing",
+        "cluster status --wait",
+    ):
+        recorder.command(line)
+
+
 def _study_directory(recorder: Recorder, home: Path) -> None:
     subprocess.run([sys.executable, "-c", STUDY], cwd=home, check=True, timeout=PATIENCE_S)
     for line in (
         f"study show {home}/study",
         f"study show {home}/nothing",
+        f"study results {home}/study",
+        f"study results {home}/nothing",
         f"study prune {home}/study --older-than 30d",
         f"study prune {home}/study --all",
     ):
