@@ -23,6 +23,7 @@ from itertools import chain
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
+from ...common.annotate_functions import is_annotate_function
 from ..code.constants import names_in_strings
 from ..code.modules import (
     attributes_of,
@@ -281,7 +282,7 @@ def _list_user_classes() -> list[type]:
 def _is_setting(cls: type, name: str, value: Any) -> bool:
     """Return whether a class attribute is the user's, and not something that Python or a library has put there."""
     if isinstance(value, _METHODS):
-        return not name.startswith("__annotate")
+        return not is_annotate_function(name)
     if (name.startswith("_") and name.endswith("_")) or name == "_abc_impl" or hasattr(type(value), "__get__"):
         return False
     is_data = not has_identity(value) or (type(value) in CONTAINERS and not name.startswith("_"))

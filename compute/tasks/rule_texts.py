@@ -19,11 +19,10 @@ from typing import Any, Final
 
 from ...client.values.annotations import hints_of
 from ...client.values.type_checks import format_annotation
+from ...common.annotate_functions import is_annotate_function
 
 ITEMS_MAX: Final = 1_000  # Only the first items of a large constant count.
 _CONSTANTS: Final = (str, bytes, Number, date, timedelta, range, Enum, re.Pattern, type(None))
-# Since Python 3.14, a class has such a function for its annotations. Its closure holds the class's line number.
-_ANNOTATE_FUNCTIONS: Final = ("__annotate__", "__annotate_func__")
 _ADDRESS: Final = re.compile(r" at 0x[0-9a-fA-F]+")
 
 
@@ -87,7 +86,7 @@ class RuleText:
             if base.__module__ not in self._user_modules:
                 continue
             for name, member in vars(base).items():
-                is_method = type(member) in (FunctionType, classmethod) and name not in _ANNOTATE_FUNCTIONS
+                is_method = type(member) in (FunctionType, classmethod) and not is_annotate_function(name)
                 if is_method or not name.startswith("_"):
                     self.add_value(member)
 
