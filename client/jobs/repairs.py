@@ -29,6 +29,7 @@ from .retries import AT_ONCE, retry_jobs
 Job = tuple[str, int]  # A queue and an offset.
 Range = tuple[str, int, int]  # A queue, the first offset, and the number of jobs.
 _UNCHANGED: Final = "nothing was retried"
+_NOBODY: Final = Identity(None, None, (), (), None, None)  # A plan without jobs checks no rights.
 
 
 def is_stalled(status: str, reason: str | None) -> bool:
@@ -41,7 +42,10 @@ def plan_repair(queue: str, offsets: Sequence[int], chosen: Iterable[int] = ()) 
 
     The caller is about to run the jobs in `chosen` again, so they are no obstacle.
     """
-    plan = Repair(queue, offsets, (yield Request("whoami", {})).body if offsets else {})
+    caller = _NOBODY
+    if offsets:
+        caller = Identity.from_body((yield Request("whoami", {})).body)
+    plan = Repair(queue, offsets, caller)
     plan.chosen = {(queue, offset) for offset in chosen}
     yield from plan.add(plan.final_jobs)
     return plan
@@ -61,7 +65,7 @@ class Repair:
     `Range` to the failed jobs in it. `final_jobs` has the jobs that the caller wants to retry, in order.
     """
 
-    def __init__(self, queue: str, offsets: Sequence[int], caller: Mapping[str, Any]) -> None:
+    def __init__(self, queue: str, offsets: Sequence[int], caller: Identity) -> None:
         self.final_jobs = {(queue, offset): None for offset in offsets}
         self._queue = queue
         self.dead: set[Job] = set()
@@ -176,10 +180,9 @@ class Repair:
     def _check_retriable(self, job: Job, info: Mapping[str, Any]) -> None:
         """Raise PermissionDenied if the caller may not retry the job, or InvalidArgument if its arguments are gone."""
         job_id = f"{job[0]}/{job[1]}"
-        identity = Identity.from_body(self._caller)
-        right = PUSH if info["user"] == identity.user else MANAGE
-        if not identity._has_any_right({right, MANAGE}, job[0]):
-            hint = identity._explain_denial(right, job[0], "ask its owner")
+        right = PUSH if info["user"] == self._caller.user else MANAGE
+        if not self._caller._has_any_right({right, MANAGE}, job[0]):
+            hint = self._caller._explain_denial(right, job[0], "ask its owner")
             raise PermissionDenied(f"job {job_id} has to run again, and you may not retry it", f"{_UNCHANGED}; {hint}")
         if info["size"] is None:
             raise InvalidArgument(
