@@ -94,7 +94,11 @@ class TypedDictConverter(RecordConverter):
         return self._required_keys.intersection(self.cls.__required_keys__)
 
     def has_shape(self, value: Any) -> bool:
-        if not isinstance(value, dict) or not self._required_keys <= value.keys():
+        return self.tolerates(value) and self._required_keys <= value.keys()
+
+    def tolerates(self, value: Any) -> bool:
+        """Return whether a value has this shape, apart from required keys that are not enforced."""
+        if not isinstance(value, dict) or not self._enforced_keys <= value.keys():
             return False
         return all(field.has_shape(item) for field, item in self.list_parts(value) if field.cls is typing.Literal)
 

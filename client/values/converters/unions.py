@@ -19,7 +19,7 @@ from ..plain_values import MARKED_RESULT, PLAIN_FORM, Reading, fields_of
 from ..type_checks import format_annotation
 from .base import COLLECTIONS, Analyse, Converter, NewerForm, Part
 from .containers import DictSubclassConverter, SubclassConverter
-from .records import DataclassConverter, NamedTupleConverter, RecordConverter
+from .records import DataclassConverter, NamedTupleConverter, RecordConverter, TypedDictConverter
 from .scalars import ModelConverter
 
 
@@ -202,7 +202,11 @@ class UnionConverter(Converter):
         return restored[0] if len(restored) == 1 else plain
 
     def _find_shaped(self, value: Any) -> list[Converter]:
-        return [member for member in self.arguments if member.has_shape(value)]
+        """Return the members that have the value's shape, or else the TypedDicts that would accept it all the same."""
+        if shaped := [member for member in self.arguments if member.has_shape(value)]:
+            return shaped
+        typed_dicts = [member for member in self.arguments if isinstance(member, TypedDictConverter)]
+        return [member for member in typed_dicts if member.tolerates(value)]
 
     def has_shape(self, value: Any) -> bool:
         return any(member.has_shape(value) for member in self.arguments)

@@ -44,6 +44,7 @@ class Draft(typing.TypedDict, total=False):
 
     author: "typing.Required[str]"
     level: "int"
+    place: "Point"
 
 
 class Alarm(typing.TypedDict):
@@ -63,6 +64,9 @@ CASES = [
     (Paid | Order, Order(7)),
     (Paid | Refunded, {"kind": "refunded", "items": Counter(a=1)}),
     (Draft | Alarm, {"level": Level.LOW}),
+    (Draft | None, {"place": Point(1)}),
+    (list[Draft | None] | None, [{"place": Point(1)}]),
+    (list[Draft] | None, [{"place": Point(1)}]),
     (Draft | OrderedDict[str, int], OrderedDict()),
     (list[Point] | None, [Point(1)]),
     (tuple[()] | list[Level], [Level.LOW]),
