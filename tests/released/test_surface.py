@@ -33,6 +33,7 @@ LISTS = {  # the SHA-256 of each, since the list of a release never changes
     "0.7.0": "c3f4e6c590eca9eaed43a660e08f1fb66fcd005948a58e09bf1030197acccb62",
     "0.8.0": "bb170edc0b070b13df1aa1e0f8eb6009558e64a2e3aea3be4413e4c1e4557d6f",
     "0.9.0": "6863ccecc183ad87e4a85aeb23baaed9c0c0c2d6cb6b58376209b0ba26cf1eaf",
+    "0.10.0": "e332e5617fa8904a6f274c89a29cea0650127a8dcd44de49278b3157a4a758b0",
 }
 
 

@@ -16,7 +16,7 @@ import penstock
 ROOT = Path(__file__).parents[2]
 # The releases, oldest first. Their disk formats are 5 to 12. Programs and data of all of them keep working.
 PREVIEW, FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH = "preview", "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"
-SEVENTH, EIGHTH, NINTH = "0.7.0", "0.8.0", "0.9.0"
+SEVENTH, EIGHTH, NINTH, TENTH = "0.7.0", "0.8.0", "0.9.0", "0.10.0"
 RELEASES: Final = {
     PREVIEW: "4962d58879a43d9cb514c9919e16b16cd24ecec4",
     FIRST: "b930a650d562170f641744357b3f918b32b55a68",
@@ -28,12 +28,13 @@ RELEASES: Final = {
     SEVENTH: "9718c5c74846cbb3faf5e81add9b185d53360402",
     EIGHTH: "e97ad128424668fb648d28aa2b87b5c5138b22ab",
     NINTH: "0fcf15a43cbe3707f466006f45e190f65f3585d7",
+    TENTH: "fd3a3e772658c687f705c2707d9faa7c24172a17",
 }
 # Use this for "the release before the working tree's version", and a name from above for one particular release.
 LAST = [version for version in RELEASES if version != penstock.__version__][-1]
 # This version is not released yet, so its code is the working tree. It needs a data directory in the tests as soon as
 # it has a disk format of its own.
-NEXT = "0.10.0"
+NEXT = "0.11.0"
 
 
 class OldRelease:

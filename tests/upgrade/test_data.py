@@ -22,7 +22,7 @@ from penstock.client.connection.operations import ask
 
 from . import arrays, content, keep, large_values, long_life, old_client, reading
 from .keep import Kept, unpack
-from .old_release import EIGHTH, FIFTH, NINTH, PREVIEW, RELEASES, SEVENTH, SIXTH
+from .old_release import EIGHTH, FIFTH, NINTH, PREVIEW, RELEASES, SEVENTH, SIXTH, TENTH
 
 pytestmark = pytest.mark.slow
 ACKED = (
@@ -54,7 +54,7 @@ def daemon(kept: Kept, tmp_path: Path) -> Iterator[PrivateDaemon]:
 
 @pytest.mark.long_except(
     "preview-stopped", "0.1.0-logged", "0.2.0-stopped", "0.3.0-killed", "0.4.0-logged", "0.5.0-killed", "0.6.0-logged",
-    "0.7.0-logged", "0.8.0-killed", "0.9.0-stopped",
+    "0.7.0-logged", "0.8.0-killed", "0.9.0-stopped", "0.10.0-logged",
 )  # fmt: skip
 def test_everything_is_there_and_work_goes_on(kept: Kept, daemon: PrivateDaemon) -> None:
     assert "\n".join(differences(kept, read(kept, daemon))) == ""
@@ -92,7 +92,7 @@ def test_everything_is_sound_and_can_be_exported(kept: Kept, tmp_path: Path) -> 
 @pytest.mark.long_except("0.5.0-stopped", "0.5.0-logged", "0.6.0-killed")
 @pytest.mark.parametrize(
     "kept",
-    [(version, how) for version in (FIFTH, SIXTH, SEVENTH, EIGHTH, NINTH) for how in keep.FOLDERS],
+    [(version, how) for version in (FIFTH, SIXTH, SEVENTH, EIGHTH, NINTH, TENTH) for how in keep.FOLDERS],
     ids="-".join,
     indirect=True,
 )
@@ -109,7 +109,7 @@ def test_an_unfinished_array_keeps_its_results_and_a_job_keeps_its_large_value(
 @pytest.mark.long_except("0.7.0-killed")
 @pytest.mark.parametrize(
     "kept",
-    [(version, how) for version in (SEVENTH, EIGHTH, NINTH) for how in keep.FOLDERS],
+    [(version, how) for version in (SEVENTH, EIGHTH, NINTH, TENTH) for how in keep.FOLDERS],
     ids="-".join,
     indirect=True,
 )

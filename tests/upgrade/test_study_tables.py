@@ -1,19 +1,21 @@
-"""The table of results also works for the studies of earlier releases, which have no record of their runs."""
+"""The table of results works for the studies of all releases. Those before 0.10.0 have no record of their runs."""
 
 import pytest
 
 import penstock
 
 from . import keep, keep_study
-from .old_release import RELEASES, unpack_release
+from .old_release import RELEASES, TENTH, unpack_release
 
 pytestmark = pytest.mark.slow
 VERSIONS = [*filter(keep.has_studies, RELEASES)]
+WITHOUT_RECORD = VERSIONS[: VERSIONS.index(TENTH)]
+WITH_RECORD = VERSIONS[VERSIONS.index(TENTH) :]
 NO_RECORD = "the latest run has left no record"
 
 
 @pytest.mark.long_except("0.9.0")
-@pytest.mark.parametrize("version", VERSIONS)
+@pytest.mark.parametrize("version", WITHOUT_RECORD)
 def test_a_kept_study_gives_all_its_results_with_a_warning(version, tmp_path, caplog):
     keep_study.unpack(version, tmp_path / "moved")
     study = tmp_path / "moved/study"
@@ -28,6 +30,17 @@ def test_a_kept_study_gives_all_its_results_with_a_warning(version, tmp_path, ca
             penstock.results(study, function="by_code")
     else:
         assert penstock.results(study, function="by_code")["speed"].tolist() == [0, 1, 2]
+
+
+@pytest.mark.parametrize("version", WITH_RECORD)
+def test_a_kept_study_with_a_record_gives_the_calls_of_its_latest_run(version, tmp_path, caplog):
+    keep_study.unpack(version, tmp_path / "moved")
+    table = penstock.results(tmp_path / "moved/study", all=True)
+    latest_functions = table["function"][table["current"]].tolist()
+    assert latest_functions == ["land"] * 3 + ["look_up"] * 3 + ["train"]
+    assert table["result.distance"].dropna().tolist() == [0, 2, 4]
+    assert table["result.height"].dropna().tolist() == [0, 0.25, 1] * 2
+    assert NO_RECORD not in caplog.text
 
 
 @pytest.mark.long
