@@ -2,7 +2,7 @@
 # configurations in this directory, start the nodes, and log in:
 #
 #   mkdir cluster
-#   podman run --rm -v ./cluster:/etc/penstock:U,z penstock:0.10.0 init . --nodes node-1,node-2,node-3
+#   podman run --rm -v ./cluster:/etc/penstock:U,z penstock:0.11.0 init . --nodes node-1,node-2,node-3
 #   podman compose up -d
 #   podman compose exec -T node-1 penstock token add me --of admin --timeout 1m \
 #     | podman compose exec -T node-1 penstock login -
@@ -10,7 +10,7 @@
 #
 # Docker has no option :U, so leave it out, and first run `sudo chown 7470 cluster`.
 x-node: &node
-  image: penstock:0.10.0
+  image: penstock:0.11.0
   restart: unless-stopped
   stop_grace_period: 60s
   shm_size: 1gb  # MPI pools exchange messages there

@@ -2,7 +2,7 @@
 
 from typing import Final, NamedTuple
 
-VERSION = "0.10.0"  # Reported by the package metadata, the broker and the command line.
+VERSION = "0.11.0"  # Reported by the package metadata, the broker and the command line.
 
 
 class Protocol(NamedTuple):
