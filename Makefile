@@ -1,7 +1,10 @@
-# Every target sets up its own environment first, and needs only Python 3.11 or later. `make help` lists the targets.
+# Every target sets up its own environment first, and needs only Python 3.14 or later. `make help` lists the targets.
 
-PYTHON ?= $(shell for p in python3 python3.15 python3.14 python3.13 python3.12 python3.11; do \
-	$$p -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && { echo $$p; break; }; done)
+# The version in .python-version comes first, because all tests can run on it. If pyenv lacks that version, it starts no
+# Python in this directory, so the search is repeated outside.
+PRINT_IF_SUPPORTED := -c 'import sys; print(sys.executable) if sys.version_info >= (3, 14) else sys.exit(1)' 2>/dev/null
+PYTHON ?= $(shell for directory in . /; do for program in python3.14 python3 python3.15; do \
+	(cd $$directory && $$program $(PRINT_IF_SUPPORTED)) && break 2; done; done)
 VENV ?= .venv
 BIN  := $(VENV)/bin
 PIP  := $(BIN)/python -m pip --quiet --quiet --disable-pip-version-check
@@ -10,7 +13,6 @@ COMMA := ,
 
 # Each of these files records that something is installed.
 EMPTY     := $(VENV)/.empty
-GROUPS    := $(VENV)/.groups
 PACKAGE   := $(VENV)/.package
 TESTS     := $(VENV)/.tests
 READY     := $(VENV)/.ready
@@ -71,7 +73,7 @@ test-long: install-all $(LONG) $(if $(ONLY),,types-macos) ## Run the tests marke
 	esac
 
 test-celery: $(SOURCES)/.celery ## Run Celery's own integration tests for tasks and canvas. They need redis-server.
-	@$(INSTALL) "redis>=5"
+	@$(INSTALL) "redis>=8.2.1"
 	PYTHONPATH=tests/adapters $(BIN)/python -P -m celery_suite
 
 test-windows: $(EXTRAS) ## Run the clients and commands with a Windows Python. This needs wine and micromamba.
@@ -92,7 +94,7 @@ imports: $(READY) ## Check that each directory imports only from those below it.
 	$(BIN)/lint-imports --no-cache
 
 TIER ?= quick
-coverage: $(GROUPS) $(if $(filter quick,$(TIER)),$(TESTS),install-all) ## Measure the branch coverage of `make test`; with TIER=all, of `make check`.
+coverage: $(if $(filter quick,$(TIER)),$(TESTS),install-all) ## Measure the branch coverage of `make test`; with TIER=all, of `make check`.
 	@$(INSTALL) --group coverage
 	@rm -rf build/coverage && mkdir -p build/coverage
 	export COVERAGE_FILE=$(CURDIR)/build/coverage/data; $(BIN)/coverage run -m pytest -q -n $(JOBS) --dist worksteal --tier $(TIER); \
@@ -229,22 +231,19 @@ clean: ## Remove the environment, all builds and all caches.
 	rm -rf $(VENV) .editable build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
-$(EMPTY):
-	@test -n "$(PYTHON)" || { echo "make: no Python >= 3.11 found; name one: make PYTHON=/path/to/python3.11" >&2; exit 1; }
+# An environment of a Python that is too old is replaced.
+$(EMPTY): .python-version
+	@"$(PYTHON)" $(PRINT_IF_SUPPORTED) >/dev/null || \
+		{ echo "make: Penstock needs Python 3.14 or later; name one: make PYTHON=/path/to/python3.15" >&2; exit 1; }
 	@echo "setting up $(VENV) with $(PYTHON), which can take some minutes ..." >&2
-	@$(BIN)/python -c '' 2>/dev/null || $(PYTHON) -m venv --clear $(VENV)
-	@touch $@
-
-# Older versions of pip do not know dependency groups.
-$(GROUPS): $(EMPTY)
-	@$(INSTALL) "pip>=25.1"
+	@$(BIN)/python $(PRINT_IF_SUPPORTED) >/dev/null || "$(PYTHON)" -m venv --clear $(VENV)
 	@touch $@
 
 $(PACKAGE): pyproject.toml $(EMPTY)
 	@$(INSTALL) -e ".[mpi,web]"
 	@touch $@
 
-$(TESTS): pyproject.toml $(GROUPS)
+$(TESTS): pyproject.toml $(EMPTY)
 	@$(INSTALL) -e ".[mpi,web]" --group test
 	@touch $(PACKAGE) $@
 
@@ -262,7 +261,7 @@ $(LONG): $(EXTRAS)
 	@touch $@
 
 # The site has a page on the command line, so it needs the package, but none of its extras.
-$(VENV)/.docs: pyproject.toml $(GROUPS)
+$(VENV)/.docs: pyproject.toml $(EMPTY)
 	@$(INSTALL) --no-compile -e . --group docs
 	@touch $@
 

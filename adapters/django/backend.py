@@ -15,13 +15,16 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from inspect import isawaitable
+from inspect import isawaitable, iscoroutinefunction
 from traceback import format_exception
 from typing import Any, Final, cast
 
-from asgiref.sync import iscoroutinefunction
 from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
+from django.tasks import base, signals
+from django.tasks.backends.base import BaseTaskBackend
+from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist
+from django.utils.json import normalize_json
 
 from ...client import Job, default_client
 from ...client.connection.operations import fetch_job_message
@@ -40,7 +43,6 @@ from ...protocol.values import unpack
 from ...protocol.wire import unpack_payload
 from .discovery import framework_task
 from .event_loop import await_in_request, can_query, in_request, run_in
-from .framework import BaseTaskBackend, InvalidTask, TaskResultDoesNotExist, base, normalize_json, signals
 from .results import add_details, body_of, new_result, set_fields, to_datetime
 
 OPTIONS: Final = ("max_failures", "retry_delay", "retry_backoff", "retry_delay_max", "retry_jitter", "time_limit")

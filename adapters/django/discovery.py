@@ -8,6 +8,7 @@ from importlib import import_module
 from typing import Any
 
 from django.conf import settings
+from django.tasks import base
 from django.utils.module_loading import autodiscover_modules
 
 from ...capture.code.modules import attributes_of
@@ -42,8 +43,6 @@ def framework_task(path: str) -> Any:
 
 def framework_tasks() -> dict[str, Any]:
     """Return the Django tasks by dotted path, preferring the original definition to copies made with `using`."""
-    from .framework import base
-
     tasks: dict[str, Any] = {}
     for namespace, task in find_instances(base.Task):
         if task.module_path not in tasks or namespace.get(task.name) is task:

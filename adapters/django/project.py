@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from django.conf import settings
+from django.tasks import task_backends
 from django.utils.module_loading import import_string
 
 from ...compute.tasks.task import Task
@@ -16,12 +17,10 @@ def project_tasks() -> dict[str, Task[..., Any]]:
     tasks = native_tasks()
 
     # Find Penstock's backends in the TASKS setting. They are the ones with a `pool_task` method.
-    paths = {alias: config.get("BACKEND", "") for alias, config in getattr(settings, "TASKS", {}).items()}
+    paths = {alias: config.get("BACKEND", "") for alias, config in settings.TASKS.items()}
     aliases = [alias for alias, path in paths.items() if hasattr(import_string(path), "pool_task")]
     if not aliases:
         return tasks
-
-    from .framework import task_backends
 
     backends = [task_backends[alias] for alias in aliases]
     # A backend without a list of queues allows any queue, which None stands for.

@@ -9,12 +9,12 @@ from datetime import UTC, datetime
 from typing import Any, Final
 
 from django.conf import settings
+from django.tasks import base
 
 from ...client import JobDetails, default_client
 from ...client.jobs.inputs import Handle, Source
 from ...client.types.job_ids import Parent, parse_array_id
 from ...protocol.job_status import IN_HAND, UNFINISHED, JobStatus
-from .framework import base
 
 _FAILURES: Final = ("nacked", "rejected", "expired")  # The entries in a job's history that represent a failed attempt.
 _NO_EXCEPTION: Final = "penstock.JobFailed"  # The exception class to report for crashes, time limits and cancellations.

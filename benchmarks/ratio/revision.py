@@ -112,8 +112,6 @@ def checked_out(repository: Path, revision: str, folder: Path) -> tuple[str, Pat
     with packed.open("wb") as file:
         subprocess.run(["git", "archive", "--format=tar", commit], cwd=repository, stdout=file, check=True)
     with tarfile.open(packed) as archive:
-        if hasattr(tarfile, "data_filter"):  # Early releases of Python 3.11 lack this filter.
-            archive.extraction_filter = tarfile.data_filter
         archive.extractall(code)
     packed.unlink()
     title = _git(repository, "log", "-1", "--format=%h %s", commit)

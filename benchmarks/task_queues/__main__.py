@@ -51,8 +51,6 @@ def main(only: tuple[str, ...], rounds: int, jobs: int) -> None:
 
 
 def _obstacle(name: str) -> str | None:
-    if name == "ardiq" and sys.version_info < (3, 12):
-        return "it needs Python 3.12 or later"
     if find_spec(name) is None:
         return "it is not installed"
     return None if name == "penstock" or program_path("redis-server") else "redis-server is not installed"

@@ -11,7 +11,7 @@ from penstock.common.installation import PACKAGE, install_hint
 
 
 def test_a_hint_names_the_libraries_of_the_extra_and_this_python() -> None:
-    assert install_hint("celery") == f"{shlex.quote(sys.executable)} -m pip install 'celery>=5.4'"
+    assert install_hint("celery") == f"{shlex.quote(sys.executable)} -m pip install 'celery>=5.7'"
 
 
 def test_a_hint_can_be_pasted_if_the_environment_has_a_space_in_its_name(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -16,7 +16,8 @@ from shop.tasks import task
 
 import penstock
 from penstock.adapters.django import relay
-from penstock.adapters.django.framework import TaskResultDoesNotExist, signals
+from django.tasks import signals
+from django.tasks.exceptions import TaskResultDoesNotExist
 from penstock.adapters.django.models import OutboxJob
 from penstock.adapters.django.testing import Broker
 
