@@ -33,7 +33,7 @@ def drop_random_hash(code: CodeType) -> CodeType:
     is_of_attrs = code.co_name == "__hash__" and code.co_filename.startswith("<attrs")
     if not is_of_attrs or os.environ.get("PYTHONHASHSEED", "").isdigit():
         return code
-    # Since Python 3.14, even the instructions depend on that number's sign. The names say which fields are hashed.
+    # Even the instructions depend on that number's sign. The names say which fields are hashed.
     stable_fields = {name: getattr(code, name) for name in ("co_name", "co_qualname", "co_names", "co_firstlineno")}
     return (lambda: None).__code__.replace(**stable_fields)
 

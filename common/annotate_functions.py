@@ -1,6 +1,6 @@
-"""Recognizes the functions that Python 3.14 and later add to a class, in order to compute its annotations."""
+"""Recognizes the functions that Python adds to a class, in order to compute its annotations."""
 
 
 def is_annotate_function(name: str) -> bool:
-    """Return whether a class attribute is such a function. Its closure holds the class's line number."""
+    """Return whether a class attribute is the function that computes annotations. Its closure holds the class's line number."""
     return name.startswith("__annotate")

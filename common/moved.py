@@ -103,7 +103,7 @@ def keep_stored_names(module: str) -> None:
             members = dict(vars(value))
             value.__module__ = old_name
             values += members.values()
-            if line := members.get("__firstlineno__"):  # Python 3.13 has just deleted it, but `inspect` needs it.
+            if line := members.get("__firstlineno__"):  # Python has just deleted it, but `inspect` needs it.
                 setattr(value, "__firstlineno__", line)  # noqa: B010
 
 

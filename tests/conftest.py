@@ -39,7 +39,6 @@ MAY_SKIP = {
         "the mpi4py of Debian works only with the Python of Debian"
     ),
     "test_a_daemon_listens_on_ipv6": "not every machine has IPv6",
-    "test_an_attempt_can_call_another_interpreter": "InterpreterPoolExecutor needs Python 3.14",
     "test_a_group_works_through_a_year": NO_HISTORY,
     "test_a_cluster_is_upgraded_node_by_node_under_load": NO_HISTORY,
     "test_a_cluster_of_two_releases_survives_the_death_of_each_primary": NO_HISTORY,

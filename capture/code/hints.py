@@ -10,22 +10,19 @@ from __future__ import annotations
 import ast
 import sys
 import typing
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from functools import lru_cache
 from types import FunctionType
 from typing import Any, Final
 
+from annotationlib import Format, get_annotations
+
 EVALUATORS: Final = frozenset({"get_type_hints", "get_annotations", "TypeAdapter"})
 
 
-def read_annotations(owner: Any) -> Mapping[str, Any]:
-    """Return the annotations of a class or a function, without evaluating strings."""
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format, get_annotations
-
-        return get_annotations(owner, format=Format.FORWARDREF)
-    annotations = vars(owner).get("__annotations__") if isinstance(owner, type) else owner.__annotations__
-    return annotations if isinstance(annotations, dict) else {}
+def read_annotations(owner: Any) -> dict[str, Any]:
+    """Return the annotations of a class or a function. Strings stay, and unknown names become forward references."""
+    return get_annotations(owner, format=Format.FORWARDREF)
 
 
 def find_hinted_globals(owner: type | FunctionType) -> set[str]:

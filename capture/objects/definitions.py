@@ -15,7 +15,6 @@ from typing import Any, Final, NamedTuple
 from ...common.moved import keep_stored_names
 from . import namesakes, unpickling
 
-ALIAS: Final[Any] = getattr(typing, "TypeAliasType", None)  # Python 3.11 has no `type` statement.
 _DISPATCHER: Final = functools.singledispatch(len)
 _STARS: Final = {"TypeVar": "", "TypeVarTuple": "*", "ParamSpec": "**"}
 
@@ -83,7 +82,7 @@ def parameter_source(parameter: Any, values: list[Any]) -> str:
             source += f": ({', '.join(map(read, choices))},)"
         elif (bound := lazy_value(parameter, "__bound__")) is not None:
             source += f": {read(bound)}"
-    if hasattr(parameter, "has_default") and parameter.has_default():
+    if parameter.has_default():
         source += f" = {read(lazy_value(parameter, '__default__'))}"
     return source
 

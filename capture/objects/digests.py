@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from functools import cached_property, singledispatchmethod
 from hashlib import sha256
 from types import FunctionType, MappingProxyType, ModuleType
-from typing import Any, Final, ForwardRef, NewType
+from typing import Any, Final, ForwardRef, NewType, TypeAliasType
 
 from ..code.constants import ATOMS, global_generator
 from . import definitions, namesakes
@@ -133,7 +133,7 @@ class Digester(ABC):
             return self.of_all("cached property", value.func)
         if cls is singledispatchmethod:
             return self.of_all("generic method", value.dispatcher)
-        if cls.__name__ == "_singledispatchmethod_get" and cls.__module__ == "functools":  # since Python 3.14
+        if cls.__name__ == "_singledispatchmethod_get" and cls.__module__ == "functools":
             return self.of_all("bound generic method", value._unbound, value._obj, value._cls)
         if cls.__name__ == "method" and cls.__module__ == "builtins":
             return self.of_all("method", value.__self__, value.__func__)
@@ -146,10 +146,10 @@ class Digester(ABC):
         """
         cls = type(value)
         if cls is ForwardRef:
-            if any(getattr(value, name, None) for name in ("__globals__", "__code__")) or sys.version_info < (3, 14):
-                names = getattr(value, "__extra_names__", None)
+            if value.__globals__ or value.__code__:
+                names = value.__extra_names__
                 return self.of_all("forward reference", value.__forward_arg__, value.__forward_module__, names)
-        elif cls in (NewType, definitions.ALIAS) and self.sends_definitions and not definitions.is_importable(value):
+        elif cls in (NewType, TypeAliasType) and self.sends_definitions and not definitions.is_importable(value):
             # A type alias counts by its `type` statement and the values that this statement reads.
             parts = (value.__name__, value.__supertype__) if cls is NewType else definitions.alias_source(value)
             # Note the definition for reused results that refer to it. `record_class` returns the digest unchanged.

@@ -471,9 +471,7 @@ class _Pickler(reducers.Pickler):
         elif kind.__name__ == "CPUDispatcher":  # Numba pickles the function itself.
             findings.roots[id(obj.py_func.__code__)] = obj.py_func
 
-        # The remaining special cases are cached properties, sentinels made with `object()`, and NumPy arrays.
-        if kind is functools.cached_property:  # Before Python 3.12, it has a lock, which cannot be pickled.
-            return kind, (obj.func,), {"attrname": obj.attrname}
+        # The remaining special cases are sentinels made with `object()`, and NumPy arrays.
         if kind is object:
             return unpickling.sentinel, (id(obj),)
         if _is_mapped(obj):

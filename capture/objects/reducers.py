@@ -12,7 +12,6 @@ import builtins
 import dataclasses
 import functools
 import operator
-import sys
 import typing
 from collections.abc import Callable
 from importlib import import_module
@@ -22,17 +21,16 @@ from typing import Any, Final
 import cloudpickle
 
 from ...common.moved import get_stored_name, is_in_new_package
+from ..code.hints import read_annotations
 from ..code.modules import LAZY, codes_in, resolve_global
 from . import definitions
 from .classes import complete_class
-from .definitions import ALIAS, Unresolved, is_importable
-
-if sys.version_info >= (3, 14):
-    import annotationlib
+from .definitions import Unresolved, is_importable
 
 _PARAMETERS: Final = (typing.TypeVar, typing.ParamSpec, typing.TypeVarTuple)
 _SENTINEL: Final[Any] = getattr(builtins, "sentinel", None)  # It exists since Python 3.15.
-_BOUND_DISPATCHER: Final = getattr(functools, "_singledispatchmethod_get", None)  # Before 3.14, it is a function.
+_DEFINITIONS: Final = (typing.NewType, typing.TypeAliasType, _SENTINEL, *_PARAMETERS)
+_BOUND_DISPATCHER: Final = functools._singledispatchmethod_get  # type: ignore[attr-defined]
 # Dataclasses compare these objects with `is`, so a copy would not do.
 _MARKERS: Final = {id(getattr(dataclasses, name)): name for name in ("MISSING", "KW_ONLY", "_HAS_DEFAULT_FACTORY")}
 
@@ -95,20 +93,18 @@ class Pickler(PortablePickler):
             return self._complete_class(obj)
         if id(obj) in _MARKERS:
             return getattr, (dataclasses, _MARKERS[id(obj)])
-        if kind is functools.partialmethod:  # Since Python 3.14, its `__new__` needs the function.
+        if kind is functools.partialmethod:  # Its `__new__` needs the function.
             return kind, (obj.func,), vars(obj)
         if kind is functools.singledispatchmethod:
             return kind, (obj.func,), {"dispatcher": obj.dispatcher}
         if kind is _BOUND_DISPATCHER:
             return kind, (obj._unbound, obj._obj, obj._cls)
-        if kind is typing.ForwardRef and sys.version_info >= (3, 14):  # It holds all globals of its module.
+        if kind is typing.ForwardRef:  # It holds all globals of its module.
             options = {"module": obj.__forward_module__, "owner": obj.__owner__, "is_class": obj.__forward_is_class__}
             state = None, {"__extra_names__": obj.__extra_names__}
             return functools.partial(kind, **options), (obj.__forward_arg__,), state
         # A `NewType`, a type alias, a sentinel or a type parameter is sent by value unless workers can import it.
-        if (kind is typing.NewType or kind is ALIAS or kind is _SENTINEL or kind in _PARAMETERS) and not is_importable(
-            obj
-        ):
+        if kind in _DEFINITIONS and not is_importable(obj):
             return self._definition(obj)
         return super().reducer_override(obj) if kind is ModuleType else NotImplemented
 
@@ -123,7 +119,7 @@ class Pickler(PortablePickler):
         if type(obj) is _SENTINEL:
             make = functools.partial(obj.__class__, repr=repr(obj))
             return definitions.define, (definitions.key_of(obj), make, obj.__name__)
-        if type(obj) is ALIAS:
+        if type(obj) is typing.TypeAliasType:
             self._parameter_owners = self._parameter_owners | {
                 id(parameter): (obj, index) for index, parameter in enumerate(obj.__type_params__)
             }
@@ -150,7 +146,7 @@ class Pickler(PortablePickler):
         body = reduced[1][3]  # the dictionary from which the class is created
         attributes = reduced[2][0]  # the attributes that are set afterwards
         complete_class(cls, body, attributes)
-        if annotations := _get_annotations(cls):  # cloudpickle sends lazy annotations only if they have been evaluated.
+        if annotations := read_annotations(cls):  # cloudpickle sends lazy annotations only if they have been evaluated.
             for name in ("__annotate_func__", "__annotations_cache__", "__classdictcell__"):
                 attributes.pop(name, None)
             attributes["__annotations__"] = annotations
@@ -164,8 +160,6 @@ class Pickler(PortablePickler):
         try:
             reduced = super().reducer_override(function)
         except Exception:  # cloudpickle evaluates the annotations. Any other error is raised again for the copy.
-            if sys.version_info < (3, 14):
-                raise
             reduced = super().reducer_override(_with_forward_references(function))
         if reduced is NotImplemented:
             return reduced
@@ -174,7 +168,7 @@ class Pickler(PortablePickler):
         if definitions.is_dispatcher(function):
             state = definitions.dispatcher_state(function)
             return functools.singledispatch, (function.__wrapped__,), state, None, None, definitions.set_dispatcher
-        if parameters := getattr(function, "__type_params__", ()):
+        if parameters := function.__type_params__:
             reduced[2][1]["__type_params__"] = parameters  # cloudpickle sets these items as attributes.
         return reduced
 
@@ -192,7 +186,7 @@ def _reduce_parameter(parameter: Any) -> tuple[Any, ...]:
     # Collect the keyword arguments that create the same parameter. A `TypeVarTuple` has no bound and no variance.
     names = () if type(parameter) is typing.TypeVarTuple else ("bound", "covariant", "contravariant", "infer_variance")
     options = {name: value for name in names if (value := getattr(parameter, f"__{name}__", None))}
-    if hasattr(parameter, "has_default") and parameter.has_default():
+    if parameter.has_default():
         options["default"] = parameter.__default__
 
     # The stand-in creates a new parameter when it is unpickled. The registry returns an earlier one with the same id.
@@ -218,16 +212,9 @@ def _must_be_lazy(value: Any) -> bool:
     return isinstance(value, Unresolved) or any(map(_must_be_lazy, inner))
 
 
-def _get_annotations(owner: Any) -> dict[str, Any]:
-    """Return the annotations of Python 3.14, with forward references for those that cannot be evaluated."""
-    if sys.version_info >= (3, 14):
-        return annotationlib.get_annotations(owner, format=annotationlib.Format.FORWARDREF)
-    return {}
-
-
 def _with_forward_references(function: FunctionType) -> FunctionType:
     copy = FunctionType(function.__code__, function.__globals__, None, function.__defaults__, function.__closure__)
     for name in ("__name__", "__qualname__", "__module__", "__doc__", "__kwdefaults__", "__dict__"):
         setattr(copy, name, getattr(function, name))
-    copy.__annotations__ = _get_annotations(function)
+    copy.__annotations__ = read_annotations(function)
     return copy

@@ -313,11 +313,11 @@ def uses_of(code: CodeType) -> _Uses:
                 chain_by_start[start] = [instruction.argval]
                 chains.append(chain_by_start[start])
                 rebound.update([instruction.argval] if instruction.opname == "STORE_GLOBAL" else ())
-            elif instruction.opname in ("LOAD_ATTR", "LOAD_METHOD", "STORE_ATTR") and start in chain_by_start:
+            elif instruction.opname in ("LOAD_ATTR", "STORE_ATTR") and start in chain_by_start:
                 chain_by_start[start].append(instruction.argval)
 
             # An assignment, or a method such as `append`, counts as writing to all names in its chain.
-            is_mutator = instruction.opname in ("LOAD_ATTR", "LOAD_METHOD") and instruction.argval in _MUTATORS
+            is_mutator = instruction.opname == "LOAD_ATTR" and instruction.argval in _MUTATORS
             if is_mutator or instruction.opname in ("STORE_GLOBAL", "STORE_SUBSCR", "STORE_ATTR"):
                 written.update(chain_by_start.get(start, ()))
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import math
 import re
-import types
 import typing
 from collections.abc import Mapping, Sequence
 from datetime import date, datetime
@@ -69,7 +68,7 @@ def kind_of(annotation: Any) -> str | None:
         return kind_of(arguments[0])
     if origin is typing.Literal:
         return _merge_kinds({kind_of(type(value)) for value in arguments if value is not None})
-    if origin in (typing.Union, types.UnionType):
+    if origin is typing.Union:
         return _merge_kinds({kind_of(member_type) for member_type in arguments if member_type is not type(None)})
 
     cls = origin or annotation

@@ -25,7 +25,7 @@ from ...protocol.headers import CALL, FUNCTION, PICKLED
 
 FUNCTIONS_QUEUE = "functions"  # the default queue for function calls and for pools that run them
 EVERYTHING = "*"  # the value of `--allow` that allows all modules and pickled functions
-PYTHON = str(sys.implementation.cache_tag)  # such as "cpython-311"; bytecode runs only on the version that compiled it
+PYTHON = str(sys.implementation.cache_tag)  # such as "cpython-314"; bytecode runs only on the version that compiled it
 VERSIONED_CALL = f"{CALL}.{PYTHON}"
 _APPENDIX_END = b"penstock"  # the last bytes of a pickle that has extra data appended; a bare pickle ends with a dot
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 from contextlib import suppress
 from copy import copy
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, Generic, Self
+from typing import Any, Generic, Self, TypeVar
 
 from ...common.errors import Closed, InvalidArgument, NoQuorum, NotFound, Timeout, make_overdue
 from ...common.units import Duration
@@ -39,15 +39,7 @@ from .inputs import Handle, Source
 from .outcomes import LONG_POLL_MS, JobOutcome, Unpacker, complete_outcomes
 from .read_ahead import read_ahead_of
 
-if TYPE_CHECKING:
-    # type checkers know this module, and Python 3.11's TypeVar does not support defaults
-    from typing_extensions import TypeVar
-
-    T = TypeVar("T", default=Any)  # the type of the job's result
-else:
-    from typing import TypeVar
-
-    T = TypeVar("T")
+T = TypeVar("T", default=Any)  # the type of the job's result
 
 
 @explain_attributes("Job")

@@ -79,9 +79,9 @@ class HeldAcks:
         self._holds: dict[Hold, None] = {}  # All holds, as an ordered set.
         self._refused: list[Hold] = []  # The holds with a refused output, which wait for `settle_refused`.
         self._pending: dict[TrackedBatch, list[Hold]] = {}  # The calls that wait for a change of each batch.
-        # Python sets `last_value` if the program is exiting with an exception.
+        # Python sets `last_exc` if the program is exiting with an exception.
         self._alarm = Alarm(
-            self.connection, lambda: self.settle_refused(vars(sys).get("last_value") if self._is_exiting else None)
+            self.connection, lambda: self.settle_refused(vars(sys).get("last_exc") if self._is_exiting else None)
         )
         self._is_exiting = False
         self.suspects: dict[Delivery, None] = {}  # These leases are ended once their other messages are settled.

@@ -801,9 +801,9 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
         """Wait until all messages sent so far are durable.
 
         An ack waits by itself for what its thread or task has sent through the same client. Call `flush` before the ack
-        if you send through a second client, or from a thread or task that neither receives nor acks. On Python 3.11,
-        also call it if `asyncio.wait_for` wraps both the receive and the send. Call it before a transaction or a job
-        that must follow your messages, because those can overtake single sends and refused batches.
+        if you send through a second client, or from a thread or task that neither receives nor acks. Call it before a
+        transaction or a job that must follow your messages, because those can overtake single sends and refused
+        batches.
 
         Args:
             timeout: How long to wait. `None` waits as long as the client keeps retrying.

@@ -10,7 +10,8 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Final
 
-UNIONS: Final = (typing.Union, types.UnionType)
+from annotationlib import Format, get_annotations
+
 _WRAPPERS: Final = (typing.Annotated, typing.Final, typing.Required, typing.NotRequired)
 
 
@@ -26,7 +27,7 @@ def hints_of(owner: Any, include_extras: bool = False) -> dict[str, Any]:
     for source in sources:
         # A function has its own globals, and a class uses its module's globals. `types` is only a harmless fallback.
         namespace = getattr(source, "__globals__", None) or vars(sys.modules.get(source.__module__, types))
-        for name, annotation in _read_annotations(source).items():
+        for name, annotation in get_annotations(source, format=Format.FORWARDREF).items():
             holder = types.SimpleNamespace(__annotations__={name: annotation})
             with suppress(Exception):
                 hints |= _evaluate(holder, namespace, include_extras)
@@ -36,14 +37,6 @@ def hints_of(owner: Any, include_extras: bool = False) -> dict[str, Any]:
 def _evaluate(holder: Any, namespace: dict[str, Any], include_extras: bool) -> dict[str, Any]:
     # Without local names, `typing` would reuse what `Optional["Node"]` has meant in another module.
     return typing.get_type_hints(holder, namespace, {}, include_extras)
-
-
-def _read_annotations(source: Any) -> Mapping[str, Any]:
-    if sys.version_info >= (3, 14):  # reading annotations would evaluate them
-        from annotationlib import Format, get_annotations
-
-        return get_annotations(source, format=Format.FORWARDREF)
-    return inspect.get_annotations(source)
 
 
 def unwrap(annotation: Any) -> Any:
@@ -61,7 +54,7 @@ def expand(annotation: Any) -> Any:
     if _is_alias(origin):
         variables = dict(zip(origin.__type_params__, typing.get_args(annotation), strict=False))
         return fill_in(resolve_alias(origin) or origin.__value__, variables)
-    if getattr(origin, "_name", None) == "ReadOnly":
+    if origin is typing.ReadOnly:
         return typing.get_args(annotation)[0]
     return annotation
 
@@ -117,8 +110,7 @@ def replace_self(hint: Any, owner: Any) -> Any:
     replaced = tuple(replace_self(argument, owner) for argument in arguments)
     if all(new is old for new, old in zip(replaced, arguments, strict=True)):
         return hint
-    # Build the annotation again with the new arguments. The origin of `A | B` cannot be subscripted, but `Union` can.
-    origin: Any = typing.Union if typing.get_origin(hint) in UNIONS else typing.get_origin(hint)
+    origin: Any = typing.get_origin(hint)
     return origin[replaced if len(replaced) > 1 else replaced[0]]
 
 
@@ -131,7 +123,7 @@ def find_required_keys(typed_dict: Any) -> frozenset[str]:
     required_keys = set(typed_dict.__required_keys__)
     for name, hint in hints_of(typed_dict, include_extras=True).items():
         # Look through `Annotated[...]` and `ReadOnly[...]`.
-        while (origin := typing.get_origin(hint)) is typing.Annotated or getattr(origin, "_name", None) == "ReadOnly":
+        while (origin := typing.get_origin(hint)) is typing.Annotated or origin is typing.ReadOnly:
             hint = typing.get_args(hint)[0]
         if origin is typing.NotRequired:
             required_keys.discard(name)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-import types
 import typing
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import reduce
@@ -20,7 +19,7 @@ def check_of(annotation: Any) -> Check | None:
     """Return a function that tests whether a value fits `annotation`, or None if there is nothing to check."""
     origin = typing.get_origin(annotation)
     arguments = typing.get_args(annotation)
-    if origin in (typing.Union, types.UnionType):
+    if origin is typing.Union:
         return _any_of([check_of(option) for option in arguments])
     if origin is typing.Literal:
         return lambda value: value in arguments
@@ -85,7 +84,7 @@ def _exact_types(arguments: tuple[Any, ...]) -> frozenset[type]:
     """Return the plain types that a list's items may have, so that one set comparison can accept most lists."""
     if not arguments:
         return frozenset()
-    is_union = typing.get_origin(arguments[0]) in (typing.Union, types.UnionType)
+    is_union = typing.get_origin(arguments[0]) is typing.Union
     options = typing.get_args(arguments[0]) if is_union else (arguments[0],)
     exact = {option for option in options if option in (int, float, str, bytes, bool)}
     return frozenset(exact | {int} if float in exact else exact)

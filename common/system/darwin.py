@@ -13,7 +13,6 @@ Pools can supervise their processes less closely than on Linux:
 
 from __future__ import annotations
 
-import ctypes
 import errno
 import fcntl
 import hashlib
@@ -51,7 +50,6 @@ _F_FULLFSYNC: Final[int] = getattr(fcntl, "F_FULLFSYNC", 51)
 _UNSUPPORTED: Final = (errno.ENOTSUP, errno.EINVAL, errno.ENOTTY)
 _FILES_MAX: Final = 10_240  # OPEN_MAX. The hard limit may be infinite, but the kernel allows fewer files.
 _POLL_INTERVAL_S: Final = 0.1
-_SIGINFO_INTS: Final = 32
 _EXITS: Final = (os.CLD_EXITED, os.CLD_KILLED, os.CLD_DUMPED)
 
 logger = logging.getLogger("penstock")
@@ -218,19 +216,12 @@ def has_children() -> bool:
 
 
 def _waitid(kind: int, pid: int, options: int) -> int | None:
-    """Return `si_code` without reaping the child, or None if there is no such child. `os.waitid` needs Python 3.13."""
-    info = (ctypes.c_int * _SIGINFO_INTS)()
-    while _libc().waitid(kind, pid, info, os.WEXITED | os.WNOWAIT | options):
-        if (number := ctypes.get_errno()) == errno.ECHILD:
-            return None
-        if number != errno.EINTR:
-            raise OSError(number, os.strerror(number))
-    return int(info[2])
-
-
-@cache
-def _libc() -> ctypes.CDLL:
-    return ctypes.CDLL(None, use_errno=True)
+    """Return `si_code` without reaping the child, or None if there is no such child."""
+    try:
+        status = os.waitid(kind, pid, os.WEXITED | os.WNOWAIT | options)
+    except ChildProcessError:
+        return None
+    return 0 if status is None else status.si_code  # With WNOHANG, a running child has no status.
 
 
 def pids() -> list[int]:

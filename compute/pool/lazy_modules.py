@@ -17,8 +17,6 @@ def find_syntax_error(source: Source) -> SyntaxError | None:
         compile(source.text, source.path, "exec", dont_inherit=True)
     except SyntaxError as error:
         return error
-    except ValueError as error:  # Older versions of Python raise this for null bytes.
-        return SyntaxError(f"{error} ({source.path})")
     return None
 
 

@@ -15,7 +15,6 @@ import signal
 import socket
 import subprocess
 import sys
-import threading
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -112,8 +111,6 @@ def fork_ahead(title: str, load: Callable[[], Main], closes: Iterable[int] = ())
 
     # The rest runs in the child, which detaches itself and closes what it has inherited.
     os.setsid()
-    # After a fork, Python 3.11 still reports the thread id of the parent.
-    vars(threading.current_thread())["_native_id"] = threading.get_native_id()
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     system.die_with_parent(parent)
     system.set_command_line(["penstock", title])

@@ -45,7 +45,6 @@ class Garbage:
             return
         for frame in _find_finished_frames(self._errors.pop(threading.get_ident(), [])):
             frame.clear()
-            frame.f_locals  # noqa: B018  # Before Python 3.13, this updates the copy that an earlier reader has left.
 
     def collect(self) -> None:
         """Clear the frames of failed calls, and run the garbage collector if it is due or the memory has grown."""

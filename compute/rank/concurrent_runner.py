@@ -509,8 +509,7 @@ def _stack_of_thread(thread: int) -> str:
     frame = sys._current_frames().get(thread)
     if frame is None:
         return ""
-    handled: Any = sys._current_exceptions().get(thread)
-    error = handled[1] if isinstance(handled, tuple) else handled  # Python 3.11 returns a tuple.
+    error = sys._current_exceptions().get(thread)
     return stack_of(traceback.walk_stack(frame)) + describe_handled(error)
 
 

@@ -224,10 +224,9 @@ def _is_stub(task: AnyTask) -> bool:
 def _is_empty(code: CodeType) -> bool:
     """Return whether a function does nothing, or only raises a built-in exception."""
     for previous, instruction in pairwise(dis.get_instructions(code)):
-        # If the instruction is a return, `value` is the instruction that supplies the returned value.
-        value = {"RETURN_VALUE": previous, "RETURN_CONST": instruction}.get(instruction.opname)
-        # A function is not empty if it uses a local variable ("FAST"), or returns anything but the constant None.
-        if "FAST" in instruction.opname or (value and not ("CONST" in value.opname and value.argval is None)):
+        follows_none = "CONST" in previous.opname and previous.argval is None
+        returns_value = instruction.opname == "RETURN_VALUE" and not follows_none
+        if returns_value or "FAST" in instruction.opname:  # The latter uses a local variable.
             return False
 
     are_errors = all(name.endswith(("Error", "Exception")) and hasattr(builtins, name) for name in code.co_names)

@@ -7,13 +7,14 @@ whether it looks into `args` (it "needs positions") or into `kwargs` (it "needs 
 from __future__ import annotations
 
 import inspect
-import sys
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from inspect import Parameter
 from keyword import iskeyword
 from types import FunctionType, MethodType
 from typing import Any, Final
+
+from annotationlib import Format
 
 from .wrapper_code import WrapperCode, body_of, inner_of
 from .wrapper_flow import library_of
@@ -319,14 +320,10 @@ def _append_extra_keywords(
 
 def signature_of(function: Callable[..., Any], follow_wrapped: bool = True) -> inspect.Signature:
     """Return the signature of a function, even if an annotation names a type that only type checkers import."""
-    # Older versions of Python mistake an object with `__get__` for a built-in function.
+    # `inspect` mistakes an object with `__get__` for a built-in function.
     if inspect.ismethoddescriptor(function) and not hasattr(function, "__wrapped__") and (body := body_of(function)):
         function = function if hasattr(function, "__signature__") else MethodType(body, function)
-    if sys.version_info >= (3, 14):  # reading annotations would evaluate them
-        from annotationlib import Format
-
-        return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
-    return inspect.signature(function, follow_wrapped=follow_wrapped)
+    return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
 
 
 def _summarize_signature(signature: inspect.Signature) -> list[tuple[str, bool]]:

@@ -23,7 +23,7 @@ from typing import Any, Final
 
 from .wrapper_flow import ARGS, BOTH, KWARGS, STAR_CALL, Flow, Step, Value, merge_values
 
-_IGNORED: Final = ("EXTENDED_ARG", "TO_BOOL", "NOP", "NOT_TAKEN", "PRECALL", "MAKE_CELL", "COPY_FREE_VARS")
+_IGNORED: Final = ("EXTENDED_ARG", "TO_BOOL", "NOP", "NOT_TAKEN", "MAKE_CELL", "COPY_FREE_VARS")
 _LOADS: Final = ("LOAD_FAST", "LOAD_DEREF", "LOAD_GLOBAL")
 _SEQUENCES: Final = ("BUILD_LIST", "BUILD_TUPLE")
 _NEWEST_PYTHON: Final = 3, 15  # The newest Python whose instructions have been checked.
@@ -222,7 +222,7 @@ class WrapperCode:
         # The first case is `args = (session, *args)`: a sequence comes before `args`, and an assignment follows.
         if any(step.op == "REBIND" for step in following[:3]) and (count := _get_sequence_length(previous)):
             self.leading = count
-        elif following[0].op == "LIST_EXTEND" and following[1].op not in ("LIST_TO_TUPLE", "CALL_INTRINSIC_1"):
+        elif following[0].op == "LIST_EXTEND" and following[1].op != "CALL_INTRINSIC_1":
             self.adds_unknown = True  # function(*args, session)
 
     def _record_kwargs_use(self, previous: Step, following: Sequence[Step]) -> bool:
@@ -272,8 +272,8 @@ def _build_namespace(body: FunctionType, attributes: Mapping[str, Any]) -> dict[
 
 
 def _is_truth_test(step: Step) -> bool:
-    """Return whether a step is a conditional jump that always discards the value that it tests."""
-    return "JUMP" in step.op and "_IF_" in step.op and "OR_POP" not in step.op
+    """Return whether a step is a conditional jump, which discards the value that it tests."""
+    return step.op.startswith("POP_JUMP_IF_")
 
 
 def _are_understood(ops: set[str]) -> bool:
@@ -295,7 +295,7 @@ def _count_leading_arguments(steps: Sequence[Step]) -> int:
     `steps` starts right after the step that loads the function. Return 0 if no such call follows.
     """
     depth = count = 0  # `depth` is the number of values on the stack above the function.
-    # Skip the placeholder that some versions of Python push after a function. Without one, start at the index 0.
+    # Skip the placeholder that Python pushes after some loads of a function. Without one, start at the index 0.
     # (The comparison gives True or False, which count as 1 and 0.)
     for index, step in enumerate(steps[steps[0].op == "PUSH_NULL" :], steps[0].op == "PUSH_NULL"):
         # In `f(db, *args)`, the leading values are put into a list, which is then extended with `args`.
@@ -322,7 +322,7 @@ def _iter_steps(
     and closure variables, and `attributes` has the known values of parameters and attributes.
     """
     for instruction in dis.get_instructions(code):
-        # Since Python 3.14, a subscript is a BINARY_OP with the argument "[]".
+        # A subscript is a BINARY_OP with the argument "[]".
         op = "BINARY_SUBSCR" if instruction.argrepr == "[]" else instruction.opname
         value = instruction.argval
         effect = _get_stack_effect(instruction)
@@ -331,7 +331,7 @@ def _iter_steps(
             # A FAST instruction names a local variable or parameter. The others name globals and closure variables.
             known_values = attributes if "FAST" in op else namespace
             yield from _iter_variable_steps(code, Step(op, value, effect), roles, known_values)
-        elif op in ("LOAD_ATTR", "LOAD_METHOD"):
+        elif op == "LOAD_ATTR":
             yield Step("ATTRIBUTE", attributes.get(value, value), effect, value)
         elif op not in _IGNORED:
             yield Step("VALUE" if op == "LOAD_CONST" else op, value, effect)
@@ -351,7 +351,7 @@ def _iter_variable_steps(
     `roles` maps the names of `args` and `kwargs` to their steps, and `known_values` has the values of other variables.
     """
     op = instruction.op
-    # Since Python 3.13, an instruction can name two variables, and LOAD_FAST also loads the cells of closures.
+    # An instruction can name two variables, and LOAD_FAST also loads the cells of closures.
     names = instruction.value if type(instruction.value) is tuple else [instruction.value]
     # LOAD_GLOBAL may push a placeholder too. Every other load pushes one value for each name.
     load_effect = instruction.effect if "GLOBAL" in op else 1
@@ -374,6 +374,6 @@ def _get_stack_effect(instruction: dis.Instruction) -> int:
     """Return the change in the depth of the stack if an instruction does not jump."""
     if instruction.opname == "CALL":
         return -1 - int(instruction.argval)
-    if instruction.opname == "RETURN_VALUE":  # Python 3.14 reports 0.
+    if instruction.opname == "RETURN_VALUE":  # `dis` reports 0.
         return -1
     return dis.stack_effect(instruction.opcode, instruction.arg, jump=False)

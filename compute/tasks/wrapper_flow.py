@@ -34,7 +34,7 @@ _SERIALIZING: Final = ("repr", "str", "hash", "dumps", "join")
 _COPYING: Final = ("tuple", "list", "dict", "frozenset", "sorted", "map", "items", "values", "copy", "deepcopy")
 _TAKING_KEYS: Final = ("get", "set", "setdefault", "pop", "add")
 _RUNNING: Final = ("submit", "run", "run_in_executor")
-_WITHOUT_RESULT: Final = ("STORE", "POP", "JUMP", "DELETE", "RAISE", "RERAISE", "END", "RESUME", "KW_NAMES", "REBIND")
+_WITHOUT_RESULT: Final = ("STORE", "POP", "JUMP", "DELETE", "RAISE", "RERAISE", "END", "RESUME", "REBIND")
 
 
 class Step(NamedTuple):
@@ -95,9 +95,8 @@ class Flow:
             if step.op in ("CALL", "CALL_KW", STAR_CALL):
                 # A call leaves one result, so it takes one operand more than its (negative) effect removes.
                 operands = self._pop(1 - step.effect)
-                # Before Python 3.13, a separate instruction before the call gives the names of keyword arguments.
-                has_names = step.op == "CALL_KW" or steps[index - 1].op == "KW_NAMES"
-                # A comprehension is a call of a hidden function. Its result holds whatever its operands hold.
+                has_names = step.op == "CALL_KW"
+                # A generator expression is a call of a hidden function. Its result holds whatever its operands hold.
                 if steps[index - 1].op == "GET_ITER" or operands[0].name == "<genexpr>":
                     self._stack.append(merge_values(operands))
                 else:
@@ -159,7 +158,7 @@ class Flow:
             ]
 
         # All other steps are classified by whether they only push, only pop, or compute one result.
-        if effect > 0 or op in ("LIST_TO_TUPLE", "CALL_INTRINSIC_1"):
+        if effect > 0 or op == "CALL_INTRINSIC_1":
             return [_UNKNOWN] * effect
         if op.startswith((*_WITHOUT_RESULT, "RETURN")):
             # Only one branch of `a if b else c` leaves a value, and the last round of a loop leaves none.
@@ -201,7 +200,7 @@ class Flow:
 
         Building a collection or a string passes the variables on to the result. So does every BINARY_OP, whatever its
         operator is. Any other step counts as a use of its operands, and its result is unknown. A subscript is such a
-        step, because it arrives as BINARY_SUBSCR in all versions of Python.
+        step, because it arrives as BINARY_SUBSCR.
 
         `operands` are in the order in which they were pushed, so a BINARY_OP has its left operand first. Three branches
         handle BINARY_OP. The two special cases must come before the general one, which accepts any operands.
@@ -209,9 +208,8 @@ class Flow:
         op = step.op
         result = merge_values(operands)
         first = operands[0]
-        if op in ("BUILD_LIST", "BUILD_TUPLE", "BUILD_MAP", "BUILD_CONST_KEY_MAP"):
-            # The operands are the items. BUILD_MAP alternates keys and values, and BUILD_CONST_KEY_MAP has the values
-            # followed by one tuple of keys.
+        if op in ("BUILD_LIST", "BUILD_TUPLE", "BUILD_MAP"):
+            # The operands are the items. BUILD_MAP alternates keys and values.
             return result._replace(items=(*operands,))
         if op in ("LIST_EXTEND", "DICT_MERGE"):  # [db, *args] or {**kwargs}
             # The operands are the collection that is being built and the one that is unpacked into it.

@@ -77,7 +77,7 @@ def _count_terms(call: Call, current: int) -> int:
 
 def _is_exiting_after_ctrl_c() -> bool:
     """Return whether Ctrl-C has ended the main thread, so that the program is only waiting for its calls."""
-    return not threading.main_thread().is_alive() and isinstance(getattr(sys, "last_value", None), KeyboardInterrupt)
+    return not threading.main_thread().is_alive() and isinstance(getattr(sys, "last_exc", None), KeyboardInterrupt)
 
 
 class FutureReader:

@@ -108,7 +108,7 @@ def announce_wait(broker: LocalBroker) -> None:
 
 
 def _announce_waits() -> None:
-    if not isinstance(getattr(sys, "last_value", None), KeyboardInterrupt):  # An uncaught one cancels the calls.
+    if not isinstance(getattr(sys, "last_exc", None), KeyboardInterrupt):  # An uncaught one cancels the calls.
         for broker in [*_readers]:
             announce_wait(broker)
 

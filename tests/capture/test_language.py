@@ -1,12 +1,47 @@
-"""Types, proxies and crashes behave as they do with `ProcessPoolExecutor`.
-
-The scripts that need a newer Python are in tests/release/test_versions.py.
-"""
+"""Types, proxies and crashes behave as they do with `ProcessPoolExecutor`."""
 
 import pytest
-from kit.newer_python import STOPPED, STOPPING
 
 pytestmark = pytest.mark.slow
+
+STOPPING = """
+    import os, sys, time
+    from concurrent.futures import CancelledError
+    from concurrent.futures.process import BrokenProcessPool
+    from pathlib import Path
+
+    def wait_until(condition):
+        deadline = time.monotonic() + 60
+        while not condition():
+            assert time.monotonic() < deadline
+            time.sleep(0.01)
+
+    def work():
+        Path("pid.new").write_text(str(os.getpid()))
+        os.rename("pid.new", "pid")
+        time.sleep(100)
+
+    def has_exited(pid):
+        try:
+            os.kill(pid, 0)
+        except ProcessLookupError:
+            return True
+
+    if __name__ == "__main__":
+        with Pool() as pool:
+            future = pool.submit(work)
+            wait_until(Path("pid").exists)
+            getattr(pool, sys.argv[1])()
+            try:
+                future.result(timeout=60)
+            except (BrokenProcessPool, CancelledError):
+                print("the call has no result")
+            try:
+                pool.submit(abs, 1)
+            except RuntimeError:
+                print("new calls are refused")
+        wait_until(lambda: has_exited(int(Path("pid").read_text())))
+"""
 
 
 @pytest.mark.long
@@ -200,9 +235,7 @@ def test_a_result_that_exits_when_it_is_unpickled_fails_its_future(same):
 @pytest.mark.long
 @pytest.mark.parametrize("method", ["terminate_workers", "kill_workers"])
 def test_the_workers_are_stopped_in_the_middle_of_a_call(same, method):
-    """The control needs Python 3.14, so tests/release/test_versions.py checks this answer."""
-    ours = same.run("local", STOPPING, arguments=[method])
-    assert (ours.stdout, ours.stderr) == (STOPPED, "")
+    same(STOPPING, arguments=[method])
 
 
 @pytest.mark.long

@@ -106,7 +106,6 @@ def test_a_coroutine_without_concurrency_takes_its_processes_along(desk, log, wa
     wait_until(lambda: started_ticks(pid) is None, "the process is gone")
 
 
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="InterpreterPoolExecutor needs Python 3.14")
 def test_an_attempt_can_call_another_interpreter():
     program = """if True:
         from concurrent.futures import InterpreterPoolExecutor

@@ -18,7 +18,6 @@ from pathlib import Path
 
 import pytest
 from kit.function_pool import function_pool
-from kit.newer_python import compare_newer_scripts
 from kit.project import PYPROJECT, ROOT
 from kit.waiting import wait_until
 from release.tour import clean, play, run
@@ -84,9 +83,7 @@ def use(environment: Mapping[str, str], place: Path) -> None:
     """Follow the README, and then check that its data survives a restart, a crash and a backup."""
     place.mkdir()
     play(environment, place)
-    future = "from __future__ import annotations\n"
-    needs_future = run("python -c 'import sys; print(sys.version_info < (3, 14))'", environment, place) == "True\n"
-    (place / "annotated.py").write_text(future * needs_future + ANNOTATED)
+    (place / "annotated.py").write_text(ANNOTATED)
     ports = ReservedPorts()
     environment = {**environment, "PENSTOCK_ENDPOINT": ports.endpoint(), "PENSTOCK_TIMEOUT": "60s"}
     listen = ["--listen", environment["PENSTOCK_ENDPOINT"]]
@@ -153,26 +150,24 @@ def create_python(folder: Path, wanted: str) -> Path:
 def other_python(request, tmp_path_factory):
     """Install Penstock on a Python. Several tests share it, because a single test would come near the time limit."""
     folder = tmp_path_factory.mktemp("python")
-    yield folder / "venv" / "bin" / "python", install(folder, create_python(folder, request.param))
+    yield install(folder, create_python(folder, request.param))
     shutil.rmtree(folder)
 
 
 @pytest.mark.long
 def test_calls_on_the_newest_python_and_each_supported_one(other_python, folder):
-    python, environment = other_python
+    environment = other_python
     (folder / "place").mkdir()
     (folder / "place" / "calls.py").write_text(CALLS)
     with function_pool(folder, 1) as endpoint:  # this pool runs on the Python of the tests
         said = run("python calls.py", environment | {"PENSTOCK_ENDPOINT": endpoint}, folder / "place").splitlines()
     ours = "Python {}.{}".format(*sys.version_info)
     assert said[1] == ("6" if said[0] == ours else f"the call was pickled by {said[0]}, and its pool runs {ours}")
-    compare_newer_scripts(python, environment, folder)
 
 
 @pytest.mark.long
 def test_the_tour_on_the_newest_python_and_each_supported_one(other_python, folder):
-    _, environment = other_python
-    use(environment, folder / "place")
+    use(other_python, folder / "place")
 
 
 @pytest.mark.long

@@ -64,7 +64,6 @@ def archive_of(version: str) -> Path:
 def unpack(version: str, how: str, data: Path) -> Kept:
     """Put the directory of this release at `data`."""
     with tarfile.open(archive_of(version)) as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Filters were added in Python 3.11.4.
         archive.extractall(data.parent, [m for m in archive if m.name.startswith(how)])
     (data.parent / how / "data").rename(data)
     return Kept(version, how, **json.loads((data.parent / how / "seen.json").read_text()))

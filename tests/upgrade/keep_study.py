@@ -158,7 +158,6 @@ def run(directory: Path, count: int, program: str = "throws.py", **variables: st
 def unpack(version: str, directory: Path) -> dict[str, Any]:
     """Put the program and the study of a release into `directory`, and return the contents of `written.json`."""
     with tarfile.open(archive_of(f"{version}-study")) as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Filters were added in Python 3.11.4.
         archive.extractall(directory)
     return json.loads((directory / "written.json").read_text())
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cache, wraps
 from inspect import cleandoc
-from types import NoneType, UnionType
+from types import NoneType
 from typing import Any, Final, Generic, TypeVar, Union, get_args, get_origin, get_type_hints
 
 from fastapi import APIRouter, Depends, Request, Response
@@ -73,7 +73,7 @@ def to_schema_type(kind: Any) -> Any:
     if origin is Page:
         (item,) = args
         return _build_model(f"{item.__name__}Page", Page, item)
-    if origin in (Union, UnionType):
+    if origin is Union:
         return Union[tuple(map(to_schema_type, args))]  # noqa: UP007  # The union is built at run time.
     if origin in (list, tuple) and args:
         return list[to_schema_type(args[0])]  # type: ignore[misc]  # The type is built at run time.

@@ -14,7 +14,7 @@ from pathlib import PurePath
 from typing import Any, Final
 from uuid import UUID
 
-from ..annotations import UNIONS, expand, is_named_tuple, is_time_of_pandas, is_typed_dict, resolve_alias, unwrap
+from ..annotations import expand, is_named_tuple, is_time_of_pandas, is_typed_dict, resolve_alias, unwrap
 from ..plain_values import is_model
 from . import containers, records, scalars
 from .base import Converter, NewerForm
@@ -71,7 +71,7 @@ def _choose_class(annotation: Any) -> type[Converter]:
     """Return the converter class for an annotation. The base class `Converter` only checks values."""
     cls = typing.get_origin(annotation) or annotation
     arguments = typing.get_args(annotation)
-    if cls in UNIONS:
+    if cls is typing.Union:
         return UnionConverter
     if cls is typing.Literal:
         return scalars.LiteralConverter

@@ -9,6 +9,8 @@ from asgiref.sync import async_to_sync
 from django.contrib.auth.models import User
 from django.core.management import call_command
 from django.db import transaction
+from django.tasks import signals
+from django.tasks.exceptions import TaskResultDoesNotExist
 from django.test import TestCase, TransactionTestCase
 from django.utils import timezone
 from shop.accounts import sign_up
@@ -16,8 +18,6 @@ from shop.tasks import task
 
 import penstock
 from penstock.adapters.django import relay
-from django.tasks import signals
-from django.tasks.exceptions import TaskResultDoesNotExist
 from penstock.adapters.django.models import OutboxJob
 from penstock.adapters.django.testing import Broker
 

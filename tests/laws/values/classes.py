@@ -1,7 +1,5 @@
 """Draws the classes and functions that people define in their programs."""
 
-import sys
-
 from .source import Draw, Value, around
 
 
@@ -55,7 +53,7 @@ class {draw.name}:
 
 def draw_generic(draw: Draw) -> Value:
     name, item = draw.name, draw.item()
-    has_syntax = draw.pick(False, True) and sys.version_info >= (3, 12)
+    has_syntax = draw.pick(False, True)
     text = f"""
 T{name} = typing.TypeVar("T{name}")
 
@@ -149,8 +147,6 @@ class {name}:
 
 def draw_model(draw: Draw) -> Value:
     name, item, field = draw.name, draw.item(), draw.edit("low", "high")
-    # On Python 3.11, pydantic refuses the standard library's TypedDict.
-    item = item._replace(definitions=item.definitions.replace("typing.TypedDict", "typing_extensions.TypedDict"))
     method = draw.pick(
         f"@pydantic.field_validator('{field}')\n    @classmethod\n    def cap(cls, x): return min(x, 5)",
         f"@pydantic.field_serializer('{field}')\n    def show(self, x): return f'<{{x}}>'",

@@ -20,7 +20,7 @@ import traceback
 
 LINUX_ONLY = {
     os: "eventfd eventfd_read eventfd_write EFD_NONBLOCK EFD_CLOEXEC fdatasync posix_fallocate posix_fadvise pipe2 "
-    "sched_getaffinity sched_setaffinity waitid pidfd_open memfd_create O_TMPFILE O_DIRECT getxattr",
+    "sched_getaffinity sched_setaffinity pidfd_open memfd_create O_TMPFILE O_DIRECT getxattr",
     select: "epoll EPOLLIN EPOLLOUT EPOLLET EPOLLRDHUP POLLRDHUP",
     signal: "SIGRTMIN SIGRTMAX sigtimedwait sigwaitinfo pidfd_send_signal",
     resource: "prlimit RUSAGE_THREAD",

@@ -9,7 +9,6 @@ import warnings
 from collections import deque
 from collections.abc import Callable, Iterator
 from datetime import datetime
-from unittest import mock
 
 import pydantic
 
@@ -41,7 +40,7 @@ def is_carried(case: Case) -> bool:
 
 def fits_strictly(module: types.ModuleType, value: object) -> bool:
     """Return whether a value has the types of the module's annotation, so that pydantic needs no conversion."""
-    with warnings.catch_warnings(action="ignore"), _accepting_any_typed_dict():
+    with warnings.catch_warnings(action="ignore"):
         try:
             adapter = pydantic.TypeAdapter(module.ANNOTATION)
             adapter.rebuild(_types_namespace=vars(module))
@@ -51,17 +50,8 @@ def fits_strictly(module: types.ModuleType, value: object) -> bool:
     return True
 
 
-def _accepting_any_typed_dict():
-    """Let pydantic read the TypedDict of the standard library, which it refuses before Python 3.12."""
-    return mock.patch("pydantic._internal._generate_schema._SUPPORTS_TYPEDDICT", True)
-
-
 def _load_control(case: Case) -> tuple[pydantic.TypeAdapter, object]:
-    # Before Python 3.12, pydantic refuses the TypedDict of the standard library, which means the same.
-    source = case.source.replace("typing.TypedDict", "typing_extensions.TypedDict")
-    if source != case.source:
-        load_module(f"control_{next(_module_numbers)}", case.source)  # This raises if a model has such a field.
-    module = load_module(f"control_{next(_module_numbers)}", source)
+    module = load_module(f"control_{next(_module_numbers)}", case.source)
     adapter = pydantic.TypeAdapter(module.ANNOTATION)
     adapter.rebuild(_types_namespace=vars(module))
     return adapter, module.VALUE

@@ -1,7 +1,5 @@
 """Draws nested annotations with values. `depth` limits the number of further levels."""
 
-import sys
-
 from .leaves import HASHABLE, LEAVES
 from .source import Case, Draw, Form
 
@@ -156,7 +154,7 @@ def draw_generic(draw: Draw, depth: int) -> Form:
         ("", "typing_extensions.TypedDict, "),
         ("", "typing.NamedTuple, "),
     )
-    if draw.pick(True, False) and sys.version_info >= (3, 12):
+    if draw.pick(True, False):
         heading = f"class {name}[{variable}]({bases}):"
     else:
         heading = f"class {name}({bases}typing.Generic[{variable}]):"
@@ -207,7 +205,7 @@ def draw_generic_alias(draw: Draw, depth: int) -> Form:
     spelling = draw.pick("assignment", "class", "statement")
     if spelling == "assignment":
         draw.define(f"{name} = list[{variable}]")
-    elif spelling == "statement" and sys.version_info >= (3, 12):
+    elif spelling == "statement":
         draw.define(f"type {name}[{variable}] = list[{variable}]")
     else:
         draw.define(f"{name} = typing_extensions.TypeAliasType({name!r}, list[{variable}], type_params=({variable},))")
@@ -217,7 +215,7 @@ def draw_generic_alias(draw: Draw, depth: int) -> Form:
 def draw_recursive_alias(draw: Draw, depth: int) -> Form:
     item = draw_key(draw)
     name = draw.make_name("Tree")
-    if draw.pick(True, False) and sys.version_info >= (3, 12):
+    if draw.pick(True, False):
         draw.define(f"type {name} = {item.hint} | list[{name}]")
     else:
         draw.define(f"{name} = typing_extensions.TypeAliasType({name!r}, typing.Union[{item.hint}, list[{name!r}]])")
@@ -266,7 +264,7 @@ def _wrap_alias(draw: Draw, item: Form) -> Form:
     spelling = draw.pick("assignment", "class", "statement")
     if spelling == "assignment":
         draw.define(f"{name}: typing.TypeAlias = {item.hint}")
-    elif spelling == "statement" and sys.version_info >= (3, 12):
+    elif spelling == "statement":
         draw.define(f"type {name} = {item.hint}")
     else:
         draw.define(f"{name} = typing_extensions.TypeAliasType({name!r}, {item.hint})")

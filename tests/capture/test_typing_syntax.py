@@ -1,11 +1,10 @@
-"""Scripts that need a newer Python than the oldest supported one. tests/release/test_versions.py runs them."""
+"""Scripts with `type` statements, type parameters, lazy annotations and lazy imports give the control's answers."""
 
-from __future__ import annotations
+import sys
 
-from collections.abc import Mapping
-from pathlib import Path
+import pytest
 
-from kit.same_answer import Comparison, run_python
+pytestmark = pytest.mark.slow
 
 TYPE_STATEMENTS = """
     from dataclasses import dataclass
@@ -145,44 +144,6 @@ LAZY_ANNOTATIONS = """
     class Later:
         pass
 """
-STOPPING = """
-    import os, sys, time
-    from concurrent.futures import CancelledError
-    from concurrent.futures.process import BrokenProcessPool
-    from pathlib import Path
-
-    def wait_until(condition):
-        deadline = time.monotonic() + 60
-        while not condition():
-            assert time.monotonic() < deadline
-            time.sleep(0.01)
-
-    def work():
-        Path("pid.new").write_text(str(os.getpid()))
-        os.rename("pid.new", "pid")
-        time.sleep(100)
-
-    def has_exited(pid):
-        try:
-            os.kill(pid, 0)
-        except ProcessLookupError:
-            return True
-
-    if __name__ == "__main__":
-        with Pool() as pool:
-            future = pool.submit(work)
-            wait_until(Path("pid").exists)
-            getattr(pool, sys.argv[1])()
-            try:
-                future.result(timeout=60)
-            except (BrokenProcessPool, CancelledError):
-                print("the call has no result")
-            try:
-                pool.submit(abs, 1)
-            except RuntimeError:
-                print("new calls are refused")
-        wait_until(lambda: has_exited(int(Path("pid").read_text())))
-"""
 LAZY_MODULE = """
     lazy import rates
     lazy from fractions import Fraction
@@ -215,28 +176,22 @@ LAZY_IMPORTS = """
         with Pool() as pool:
             print(found := pool.submit(work, 1).result(), found[3] is UNSET, pool.submit(work, 2, UNSET).result())
 """
-STOPPED = "the call has no result\nnew calls are refused\n"
+SCRIPTS = {
+    "type-statements": (TYPE_STATEMENTS, {}),
+    "lazy-types": (LAZY_TYPES, {}),
+    "type-defaults": (TYPE_DEFAULTS, {}),
+    "string-annotations": (STRING_ANNOTATIONS, {}),
+    "lazy-annotations": (LAZY_ANNOTATIONS, {}),
+    "class-annotations": (CLASS_ANNOTATIONS, {}),
+}
+if sys.version_info >= (3, 15):
+    SCRIPTS["lazy-imports"] = LAZY_IMPORTS, {"model.py": LAZY_MODULE, "rates.py": "RATE = 3"}
 
 
-def compare_newer_scripts(python: Path, environment: Mapping[str, str], directory: Path) -> None:
-    """Compare Penstock with the standard executor for each script that this Python can run."""
-    minor = int(run_python(["-c", "import sys; print(sys.version_info.minor)"], directory, environment, python).stdout)
-    scripts = [
-        (12, "type-statements", TYPE_STATEMENTS),
-        (12, "lazy-types", LAZY_TYPES),
-        (13, "type-defaults", TYPE_DEFAULTS),
-        (12, "string-annotations", STRING_ANNOTATIONS),
-        (14, "lazy-annotations", LAZY_ANNOTATIONS),
-        (14, "class-annotations", CLASS_ANNOTATIONS),
-        (15, "lazy-imports", LAZY_IMPORTS),
-    ]
-    for since, name, script in scripts:
-        if minor >= since:
-            same = Comparison(directory / name, python, environment)
-            same(script, files := {"model.py": LAZY_MODULE, "rates.py": "RATE = 3"} if since >= 15 else {})
-            control, first, second = (same.run(executor, script, files) for executor in ("fork", "study", "study"))
-            assert (first.stdout, first.warnings) == (control.stdout, ""), first
-            assert (second.stdout, second.warnings, second.computed) == (control.stdout, "", 0), second
-    if minor >= 14:
-        for method in ("terminate_workers", "kill_workers"):
-            Comparison(directory / method, python, environment)(STOPPING, arguments=[method])
+@pytest.mark.long_except("lazy-")
+@pytest.mark.parametrize(("script", "files"), SCRIPTS.values(), ids=SCRIPTS)
+def test_a_script_gives_the_same_answer_and_a_study_reuses_it(same, script, files):
+    same(script, files)
+    control, first, second = (same.run(executor, script, files) for executor in ("fork", "study", "study"))
+    assert (first.stdout, first.warnings) == (control.stdout, ""), first
+    assert (second.stdout, second.warnings, second.computed) == (control.stdout, "", 0), second
