@@ -40,8 +40,6 @@ REPEAT_S: Final = 1.0  # Seconds for further finalizers to finish, before a SIGT
 NOT_ON_WINDOWS: Final = ("fcntl", "pwd", "resource", "termios")  # Standard modules that Windows lacks.
 IMPORTED_OBJECTS: Final = 35_000  # About as many objects as the imports of a broker, a pool or a client create.
 TRUE_WORDS: Final = ("1", "true", "yes", "on", "t", "y")  # The values of an environment variable that turn a flag on.
-# click 8.1 has no such exception and prints the help itself.
-NO_ARGUMENTS: Final = getattr(click.exceptions, "NoArgsIsHelpError", ())
 # For each section of `penstock --help`, maps a command's name to its module and to the first sentence of its help.
 # The sentences are repeated here, so that the help imports no command. A test compares them.
 SECTIONS: Final = {
@@ -177,11 +175,11 @@ def run(arguments: Sequence[str] | None = None) -> int:
     try:
         code = cli.main(arguments, prog_name="penstock", standalone_mode=False, auto_envvar_prefix="PENSTOCK")
         sys.stdout.flush()
+    except click.exceptions.NoArgsIsHelpError as error:
+        click.echo(error.format_message(), err=True)
+        return USAGE
     except click.ClickException as error:
-        if isinstance(error, NO_ARGUMENTS):
-            click.echo(error.format_message(), err=True)
-        else:
-            _print_usage_error(error, arguments)
+        _print_usage_error(error, arguments)
         return USAGE
     except (click.Abort, KeyboardInterrupt):
         return INTERRUPTED

@@ -7,10 +7,9 @@ Each task's state is a row in a table. In Celery, `_cache` has the metadata of a
 from __future__ import annotations
 
 import logging
-import os
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from importlib import import_module
 from typing import Any, Final
 from weakref import WeakValueDictionary
@@ -39,7 +38,7 @@ class Rows:
     def __init__(self, keys: Iterable[str]) -> None:
         self.versions = dict.fromkeys(map(check_key, keys), 0)  # The last reported version of each followed row.
         self.unread = [*self.versions]  # The keys whose current rows have yet to be read.
-        self._prefix = os.path.commonprefix(self.unread)  # noqa: RUF071 - These are keys, not paths.
+        self._prefix = _find_common_prefix(self.unread)
         self._position = 0  # The log position after which changes are requested, or 0 before the first read.
 
     def read_changes(self, table: Table, wait_ms: int) -> Steps[list[PackedRow]]:
@@ -282,3 +281,12 @@ class Waiting:
             if outage is not None:
                 log.debug("no results for Celery: %s", outage)
                 time.sleep(PAUSE_S)
+
+
+def _find_common_prefix(keys: Sequence[str]) -> str:
+    """Return the longest string with which all keys start."""
+    prefix = min(keys, default="")
+    last_key = max(keys, default="")
+    while not last_key.startswith(prefix):
+        prefix = prefix[:-1]
+    return prefix

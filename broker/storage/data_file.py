@@ -165,8 +165,6 @@ def engines() -> tuple[int, ...]:
             lmdb.version(lib_version=major)
         except lmdb.Error:
             continue
-        except TypeError:  # Before version 3, py-lmdb included only one LMDB version.
-            return (lmdb.version()[0],)
         versions.append(major)
     return tuple(versions)
 
@@ -197,12 +195,8 @@ def _probe_file(file: Path, size: int, everything: bool) -> None:
 
         if not is_writable:
             return
-        # Do not use a `with` block, because py-lmdb before version 3 would try to commit the aborted transaction at its
-        # end.
-        txn = env.begin(write=True)
-        try:
+        with env.begin(write=True) as txn:
             txn.put(b"\0", bytes(1 << 16))  # A write needs free pages, so this makes LMDB read its free list.
-        finally:
             txn.abort()
 
 

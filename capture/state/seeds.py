@@ -12,7 +12,6 @@ import random
 import re
 import sys
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
 from functools import lru_cache
 from hashlib import sha256
 from os import fsencode
@@ -96,9 +95,8 @@ class Draws:
                 generator.is_seeded = False
             elif name == "numpy" and _is_seeded(name, generator):
                 # `seed` removes the seed sequence, so put one back without changing the state.
-                with suppress(TypeError, ValueError):  # Before NumPy 2, the seed of an earlier call counts too.
-                    bit_generator = generator._bit_generator
-                    bit_generator.__setstate__((bit_generator.state, sys.modules["numpy.random"].SeedSequence(0)))
+                bit_generator = generator._bit_generator
+                bit_generator.__setstate__((bit_generator.state, sys.modules["numpy.random"].SeedSequence(0)))
 
     def record_import_seeds(self) -> None:
         """Count the seeds since `begin` as those of the modules that this worker has imported."""

@@ -55,7 +55,6 @@ def raise_as_bad_parameter() -> Iterator[None]:
         raise click.BadParameter(str(error)) from error
 
 
-# Option types are functions, since click.ParamType is a generic class in some versions of click and not in others.
 def duration(value: str | float | time) -> float:
     """Parse a number or a string such as 500ms, 10s or 1h30m into seconds. TOML passes 01:30:00 as a `time` object."""
     with raise_as_bad_parameter():

@@ -203,7 +203,7 @@ def restore_unset(plain: Any, value: Any) -> Any:
 
 
 def knows_names(model: Any) -> bool:
-    """Return whether a model can be validated by the names of its fields, which needs pydantic 2.11."""
+    """Return whether a model can be validated by the names of its fields. The models of SQLModel cannot."""
     return "by_name" in (getattr(model.model_validate, "__kwdefaults__", None) or ())
 
 

@@ -71,8 +71,7 @@ def contents_of(value: Any) -> dict[str, Any] | list[Any] | str:
         return _contents_of_pandas(value)
     if hasattr(kind, "tocoo"):  # A SciPy sparse matrix.
         matrix = kind.tocoo(value)
-        coords = getattr(matrix, "coords", None) or (matrix.row, matrix.col)  # SciPy 1.11 has no `coords`.
-        return {"shape": matrix.shape, "coords": coords, "data": matrix.data}
+        return {"shape": matrix.shape, "coords": matrix.coords, "data": matrix.data}
     raise InvalidArgument(f"a {kind.__module__}.{kind.__name__} has no JSON form", "use lists and dictionaries")
 
 
