@@ -169,7 +169,7 @@ class Fingerprint:
                 parameter.kind is parameter.VAR_KEYWORD
                 for parameter in inspect.signature(self.function).parameters.values()
             )
-        except (TypeError, ValueError, NameError):  # The function has no signature, as `dict` has none.
+        except TypeError, ValueError, NameError:  # The function has no signature, as `dict` has none.
             return True
 
     def _digest_flat(self, flat: tuple[Any, ...], ignores_order: bool) -> tuple[bytes, bool, bool]:
@@ -643,7 +643,7 @@ def _normalize_source(text: bytes) -> bytes:
         tree = ast.parse(text)
         tree.body = [statement for node in tree.body for statement in _drop_main_guard(node)]
         return ast.unparse(tree).encode(errors="backslashreplace")
-    except (SyntaxError, ValueError, RecursionError):
+    except SyntaxError, ValueError, RecursionError:
         return text
 
 

@@ -181,9 +181,9 @@ def run(arguments: Sequence[str] | None = None) -> int:
     except click.ClickException as error:
         _print_usage_error(error, arguments)
         return USAGE
-    except (click.Abort, KeyboardInterrupt):
+    except click.Abort, KeyboardInterrupt:
         return INTERRUPTED
-    except (PipeClosed, BrokenPipeError):
+    except PipeClosed, BrokenPipeError:
         _drop_output(sys.stdout)
         return BROKEN_PIPE
     except (PenstockError, OSError) as error:

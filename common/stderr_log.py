@@ -65,7 +65,7 @@ class BackgroundHandler(logging.Handler):
             try:
                 self._stream.write(line + "\n")
                 self._stream.flush()
-            except (OSError, ValueError):  # The stream is closed, so there is nowhere to report the error.
+            except OSError, ValueError:  # The stream is closed, so there is nowhere to report the error.
                 pass
             finally:
                 self._lines.task_done()
@@ -75,7 +75,7 @@ def is_journal(stream: TextIO) -> bool:
     """Return whether systemd has connected a stream to its journal."""
     try:
         status = os.fstat(stream.fileno())
-    except (OSError, ValueError, AttributeError):
+    except OSError, ValueError, AttributeError:
         return False
     return os.environ.get("JOURNAL_STREAM") == f"{status.st_dev}:{status.st_ino}"
 

@@ -223,7 +223,7 @@ def moment_ms(value: datetime | float, name: str) -> int:
     if isinstance(value, datetime):
         try:
             unix_ms = round(value.timestamp() * 1000)
-        except (OverflowError, ValueError, OSError):  # Raised for years near the limits of datetime.
+        except OverflowError, ValueError, OSError:  # Raised for years near the limits of datetime.
             unix_ms = -1  # Refused below.
         if 0 <= unix_ms <= MOMENT_MAX_MS:
             return unix_ms

@@ -665,7 +665,7 @@ def _warn_of_options(function: Any, keywords: Collection[str], seen: set[tuple[o
         return
     try:
         parameters = inspect.signature(function, follow_wrapped=False).parameters
-    except (TypeError, ValueError):  # Some compiled functions have no signature.
+    except TypeError, ValueError:  # Some compiled functions have no signature.
         return
     if any(parameter.kind is parameter.VAR_KEYWORD for parameter in parameters.values()):
         return

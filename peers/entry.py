@@ -130,7 +130,7 @@ def decode(index: int, raw: bytes) -> Entry:
     session, sequence, code, fields, *optional_fields = msgpack.unpackb(raw[_HEADER_BYTES:end], use_list=False)
     try:
         command = KINDS[code](*fields)
-    except (KeyError, TypeError):
+    except KeyError, TypeError:
         problem = f"command {code} ({len(fields)} fields) is unknown: was it written by a newer version?"
         raise UnknownCommand(index, problem) from None
 

@@ -149,7 +149,7 @@ def kind_of(text: str | None) -> JobKind:
     try:
         *needs, time_ms = map(int, numbers.removesuffix(LARGE).split(","))
         return JobKind(name[1:] if name else None, Needs(*needs), time_ms)
-    except (TypeError, ValueError):  # an earlier release stored a task name that contains the separator
+    except TypeError, ValueError:  # an earlier release stored a task name that contains the separator
         return JobKind(text)
 
 

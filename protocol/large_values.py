@@ -93,7 +93,7 @@ def pieces_of(stub: bytes) -> list[Piece]:
         # A valid stub has at least one reference, and all references are well-formed.
         if refs and all(ID.fullmatch(id) and type(size) is int and size > 0 for id, size in refs):
             return pieces
-    except (ValueError, TypeError, msgpack.UnpackException):
+    except ValueError, TypeError, msgpack.UnpackException:
         pass
     raise InvalidArgument("a body starts like the stub of a large value, but is not one", "send other bytes")
 

@@ -324,7 +324,7 @@ class Callers:
             return await connecting
         # Count LimitReached as an invalid token too, because a broker that is rate limiting does not say whether it was
         # valid.
-        except (Unauthenticated, LimitReached):
+        except Unauthenticated, LimitReached:
             self._refusals.add(host)
             raise
 

@@ -134,7 +134,7 @@ class Channel(virtual.Channel):
         except PermissionDenied as denied:  # A user who may only publish can still use a queue that already exists.
             try:
                 return self._client.describe(name)
-            except (NotFound, PermissionDenied):
+            except NotFound, PermissionDenied:
                 raise denied from None
 
     def queue_bind(

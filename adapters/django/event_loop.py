@@ -161,5 +161,5 @@ def _run_loop(loop: asyncio.AbstractEventLoop, finished: threading.Event) -> Non
     while not finished.is_set():  # A task may stop the loop itself, or raise SystemExit through it.
         try:
             loop.run_forever()
-        except (SystemExit, KeyboardInterrupt):
+        except SystemExit, KeyboardInterrupt:
             continue  # The task keeps its exception, which its awaiter gets.

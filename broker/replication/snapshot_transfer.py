@@ -229,7 +229,7 @@ class SnapshotReceiver:
         if (self.arrived is None and chunk.number == self._next) or stream != self._stream:
             try:
                 self._accept(chunk, stream, now_ms)
-            except (BadSnapshot, NoRoom):
+            except BadSnapshot, NoRoom:
                 self._stream = stream  # `reject` remembers the snapshot that `_stream` identifies.
                 self.reject(now_ms)
                 raise

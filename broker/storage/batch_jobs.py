@@ -77,6 +77,6 @@ def _run_for_output(*command: str) -> str:
         process = subprocess.run(
             command, capture_output=True, text=True, errors="replace", timeout=COMMAND_TIMEOUT_S, env=environment
         )
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return ""
     return process.stdout + process.stderr

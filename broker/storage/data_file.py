@@ -123,7 +123,7 @@ def _check_file(file: Path, everything: bool) -> None:
     try:
         # A file that seems too short may still be intact, so read all of it to find out.
         run_in_child(lambda: _probe_file(file, size, everything or size < expected_size))
-    except (RefusedBySystem, UnexpectedReadError):
+    except RefusedBySystem, UnexpectedReadError:
         raise
     except Unreadable as error:
         if size < expected_size:

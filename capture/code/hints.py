@@ -53,7 +53,7 @@ def find_hinted_globals(owner: type | FunctionType) -> set[str]:
 def _parse_names(text: str) -> frozenset[str]:
     try:
         return frozenset(_list_names(ast.parse(text.lstrip("*"), mode="eval"), True))
-    except (SyntaxError, ValueError):  # An annotation may be any text.
+    except SyntaxError, ValueError:  # An annotation may be any text.
         return frozenset()
 
 

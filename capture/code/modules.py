@@ -163,7 +163,7 @@ def stamp_of(path: str) -> tuple[str, int, int]:
     """Return a file's path, modification time and size, to detect changes. The numbers are 0 for a missing file."""
     try:
         status = os.stat(path)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return path, 0, 0
     return path, status.st_mtime_ns, status.st_size
 
@@ -223,7 +223,7 @@ def files_of(top: str, also: str) -> Iterator[tuple[str, str]]:
 
     try:
         spec = None if top in _NEVER_OWN or not top.isidentifier() else find_spec(top)
-    except (ImportError, ValueError, AttributeError):  # a module in `sys.modules` has no proper spec
+    except ImportError, ValueError, AttributeError:  # a module in `sys.modules` has no proper spec
         return
 
     if spec is None:
@@ -332,7 +332,7 @@ def _was_edited(module: ModuleType, source: Source) -> bool:
             return False
         tree = ast.parse(source.text, source.path)
         compiled = {_behaviour_of(code) for code in codes_in(compile(tree, source.path, "exec", dont_inherit=True))}
-    except (OSError, SyntaxError, ValueError):
+    except OSError, SyntaxError, ValueError:
         return True
 
     # Each loaded function must have an equal counterpart in the compiled file.

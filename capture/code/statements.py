@@ -295,7 +295,7 @@ def _parse_facts(text: str | bytes) -> _Facts:
     facts = _Facts([], [], [], [], [], {})
     try:
         tree = ast.parse(text)
-    except (SyntaxError, ValueError):  # A cell with a mistake has not run.
+    except SyntaxError, ValueError:  # A cell with a mistake has not run.
         return facts
 
     certain_ids = _find_certain_statements(tree)

@@ -95,7 +95,7 @@ def is_in_batch_job() -> bool:
 def status_of(path: str | int) -> os.stat_result | None:
     try:
         return os.stat(path)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

@@ -217,5 +217,5 @@ def current_settings(only_relevant: bool = False) -> Iterator[tuple[str, Any]]:
         if module is not None and not getattr(module.__spec__, "_initializing", False):
             try:
                 yield name, setting.read(module)
-            except (AttributeError, KeyError):  # The module is the user's own, or a version without this setting.
+            except AttributeError, KeyError:  # The module is the user's own, or a version without this setting.
                 continue

@@ -68,7 +68,7 @@ def _find_configuring_calls(text: str | bytes, function: str, line: int) -> list
     """
     try:
         scope: ast.AST = ast.parse(text)
-    except (SyntaxError, ValueError):  # A cell with a mistake has not run.
+    except SyntaxError, ValueError:  # A cell with a mistake has not run.
         return []
 
     if function != "<module>":

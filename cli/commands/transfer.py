@@ -125,7 +125,7 @@ def _add_repeat_hint() -> Iterator[None]:
     """Add a hint that the import can be repeated to errors that a retry may fix, such as a lost connection."""
     try:
         yield
-    except (InvalidArgument, AlreadyExists, PermissionDenied):
+    except InvalidArgument, AlreadyExists, PermissionDenied:
         raise  # Repeating would not help, and these errors have their own hints.
     except PenstockError as error:
         repeat_hint = "repeat the import with the same file within a day: it continues where it stopped"

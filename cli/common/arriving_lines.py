@@ -109,7 +109,7 @@ def send_arriving(source: ArrivingInput, lines: Iterator[bytes], send_all: Calla
             for line in lines:
                 pending_lines.append(line)
         # Send the complete lines that came before the error. If a batch was refused, no lines are pending.
-        except (Interrupted, TooLarge):
+        except Interrupted, TooLarge:
             send_if_due(True)  # Claiming a pause makes it send at once.
             raise
         send_if_due(True)

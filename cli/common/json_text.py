@@ -83,7 +83,7 @@ def repair_json(text: str) -> str | None:
     candidate = _TOKEN.sub(_repair_token, text)
     try:
         json.loads(candidate)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return candidate
 

@@ -113,7 +113,7 @@ class _CellConverter:
             return self._describe(column, value)
         try:
             return jsonable(value, self.warnings)
-        except (InvalidArgument, RecursionError):  # The value is an unknown container, or contains itself.
+        except InvalidArgument, RecursionError:  # The value is an unknown container, or contains itself.
             return self._describe(column, value)
 
     def _describe(self, column: str, value: Any) -> str:

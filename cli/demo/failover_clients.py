@@ -89,7 +89,7 @@ def _ack(consumer: Consumer, messages: list[Message], history: History) -> None:
         # It is unknown which acks took effect: one lost lease fails the request, and the client then acks the other
         # messages separately.
         history.add("denied" if len(messages) == 1 else "unclear", numbers)
-    except (SessionExpired, Timeout):
+    except SessionExpired, Timeout:
         history.add("unclear", numbers)
     else:
         history.add("acked", numbers)

@@ -505,7 +505,7 @@ def _parse_record(line: str) -> Record:
     """Return the JSON object in `line`, or {} if the line does not hold one."""
     try:
         record = json.loads(line)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}
     return record if isinstance(record, dict) else {}
 

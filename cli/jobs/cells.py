@@ -331,7 +331,7 @@ class Cells:
             )
         try:
             return self._convert(kind, text)
-        except (ValueError, KeyError, ArithmeticError):
+        except ValueError, KeyError, ArithmeticError:
             raise InvalidArgument(
                 f"{self._table.describe_position(line, column)}: the value is {shown(text)}",
                 f"give {EXAMPLES.get(kind, 'a number')}, or leave the cell empty",

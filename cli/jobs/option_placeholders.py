@@ -170,6 +170,6 @@ def _is_mistake(name: str, template: str, names: Collection[str]) -> bool:
 def _is_json(text: str) -> bool:
     try:
         json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     return True

@@ -178,6 +178,6 @@ def wait_for_submitted(client: Client, jobs: JobArray, options: Options, on_poll
         if not isinstance(error, NotFound):  # The jobs of a deleted queue do not go on.
             error.hint = f"{continue_hint}; {error.hint}" if error.hint else continue_hint
         raise
-    except (KeyboardInterrupt, SystemExit):  # Ctrl-C or SIGTERM.
+    except KeyboardInterrupt, SystemExit:  # Ctrl-C or SIGTERM.
         output.print_note(continue_hint)
         raise

@@ -159,7 +159,7 @@ def _find_zip_packing(data: bytes, is_file: bool) -> Packing | None:
 
     try:
         members = zipfile.ZipFile(io.BytesIO(data)).namelist()
-    except (zipfile.BadZipFile, NotImplementedError, ValueError):  # The reader of workbooks reports the damage.
+    except zipfile.BadZipFile, NotImplementedError, ValueError:  # The reader of workbooks reports the damage.
         return None
     # These members identify an Excel workbook and an OpenDocument file.
     if "[Content_Types].xml" in members or "mimetype" in members:

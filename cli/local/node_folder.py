@@ -138,7 +138,7 @@ def has_daemon(data: Path) -> bool:
     try:
         pid = int((data / LOCK).read_text())
         lock = (data / LOCK).stat()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     # The lock may be held by another command, such as `penstock check`.
     return "serve" in system.command_line(pid) and system.has_open(pid, lock)

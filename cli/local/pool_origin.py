@@ -115,7 +115,7 @@ class ReleaseChoice:
         self._ready_file.truncate(0)
         try:
             return WorkingDirectory.from_json(json.loads(text))
-        except (ValueError, TypeError):  # The pool has never been ready.
+        except ValueError, TypeError:  # The pool has never been ready.
             return None
 
     def _find_fallback(self) -> WorkingDirectory | None:

@@ -50,7 +50,7 @@ def fetch_details(id: str, child: Mapping[str, Any] | None = None) -> Steps[dict
     incarnation_args = QueueRef.of_parent(queue, child.get(INCARNATIONS)).args if child and child["parents"] else {}
     try:
         info: dict[str, Any] = (yield Request("job_info", {"queue": queue, "offset": offset, **incarnation_args})).body
-    except (PermissionDenied, NotFound, InvalidArgument):
+    except PermissionDenied, NotFound, InvalidArgument:
         return None
     return info
 

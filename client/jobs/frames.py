@@ -152,7 +152,7 @@ def to_arrow(rows: Iterable[Mapping[str, Any]], warnings: set[str] | None = None
                 values, arrays[name].to_pylist(), warnings
             ):
                 raise TypeError(name)
-        except (arrow.ArrowException, LookupError, TypeError, ValueError, OverflowError):
+        except arrow.ArrowException, LookupError, TypeError, ValueError, OverflowError:
             json_columns.append(name)
             arrays[name] = arrow.array(
                 [None if value is None else json.dumps(jsonable(value, warnings)) for value in values]

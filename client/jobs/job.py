@@ -129,7 +129,7 @@ class BaseJob(Handle):
             # Retry a dead job. The result is a list of (first offset, count), here with the one new job.
             retry_reply = yield from retry_part("job_retry", self._job_args, fresh, once)
             ((offset, _),) = yield from finish_retry(self.queue, retry_reply)
-        except (InvalidArgument, NotFound):
+        except InvalidArgument, NotFound:
             # The broker retries only dead jobs. A *stalled* job, which a failed parent has cancelled, needs a repair of
             # its pipeline instead. If it was retried already, only a call with `once` may return that retry.
             (info,) = (yield Request("job_status", {"queue": self.queue, "offsets": [self.offset]})).body["jobs"]

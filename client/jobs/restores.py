@@ -45,7 +45,7 @@ class KeptJobs:
             offsets = [offset + 2**power - 1 for power in range(self._probe_count)]  # At distances 0, 1, 3, 7, ...
             try:
                 reply = yield Request("job_status", {"queue": queue, "offsets": offsets, "term_ms": term.began_ms})
-            except (InvalidArgument, PermissionDenied):  # The node is older, or a job belongs to another user.
+            except InvalidArgument, PermissionDenied:  # The node is older, or a job belongs to another user.
                 self._probe_count //= 2
                 continue
 

@@ -234,7 +234,7 @@ def _read_jobs(queue: str, offsets: Iterable[int]) -> Steps[dict[int, Mapping[st
     while not has_failed and (requests := [*itertools.islice(unsent, AT_ONCE)]):
         try:
             yield AllOf(requests)
-        except (NotFound, PermissionDenied):  # A job may be forgotten, or hidden from this user.
+        except NotFound, PermissionDenied:  # A job may be forgotten, or hidden from this user.
             pass
         except PenstockError as error:
             _warn_of_failed_read(queue, error)
@@ -253,7 +253,7 @@ def _fetch_plan(op: str, args: Mapping[str, Any]) -> Steps[list[Run]]:
     try:
         plan = (yield Request(f"{op}_plan", {**args})).body
     # The broker is older than 0.9.0, or the retry itself will report what is wrong.
-    except (ProtocolError, InvalidArgument, NotFound, PermissionDenied):
+    except ProtocolError, InvalidArgument, NotFound, PermissionDenied:
         return []
     if plan["forgotten"] is not None:
         log.warning(

@@ -94,7 +94,7 @@ def split_body(body: bytes, threshold: int) -> Iterator[tuple[memoryview, bool]]
     position = 0
     try:
         spans = _find_large_spans(view, 0, len(body), threshold, DEPTH)
-    except (ValueError, msgpack.UnpackException):  # A body may be any bytes.
+    except ValueError, msgpack.UnpackException:  # A body may be any bytes.
         spans = [(0, len(body))]
 
     for start, end in spans:

@@ -89,7 +89,7 @@ def _read(must_be_private: bool) -> Contexts:
         tokens = {name: Token.parse(row["token"]) for name, row in rows.items()}
         published = {name: str(row["published"]) for name, row in rows.items() if "published" in row}
         return Contexts(str(content.get("current", "")), tokens, published)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return Contexts()
     except InvalidArgument:
         raise

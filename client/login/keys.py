@@ -377,7 +377,7 @@ def _needs_stored_login(endpoints: list[str]) -> bool:
     """
     try:
         login_endpoints = contexts.read_endpoints()
-    except (InvalidArgument, NotFound):
+    except InvalidArgument, NotFound:
         if not endpoints:  # Only the login could say which broker is meant.
             return True
         login_endpoints = []
@@ -397,7 +397,7 @@ def endpoints_despite_login(endpoint: Sequence[str]) -> list[str] | None:
     endpoints, address = _parse_endpoints(endpoint or None, "endpoint")
     try:
         _find_stored_login(address)
-    except (InvalidArgument, NotFound):
+    except InvalidArgument, NotFound:
         if address is not None:
             return [*address.nodes]
         return endpoints or contexts.read_endpoints() or [DEFAULT_ENDPOINT]

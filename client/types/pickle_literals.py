@@ -88,7 +88,7 @@ def literal_of(data: bytes, opcodes_max: int | None = OPCODES_MAX) -> Any:
                 stack.append(memo[argument or 0])
             elif opcode.stack_after:  # The opcode produces a value.
                 stack.append(argument if name in _LITERALS else _apply_opcode(name, operands))
-    except (ValueError, LookupError, TypeError, AttributeError, struct.error):
+    except ValueError, LookupError, TypeError, AttributeError, struct.error:
         return ...
     return ...  # The limit was reached before STOP.
 

@@ -142,7 +142,7 @@ def _check_path(endpoint: str, path: str) -> None:
         probe.settimeout(PROBE_S)
         try:
             probe.connect(path)
-        except (ConnectionRefusedError, FileNotFoundError):
+        except ConnectionRefusedError, FileNotFoundError:
             return  # The socket file is stale.
         except OSError:
             pass  # There is a listener, but it is busy or belongs to another user.

@@ -258,7 +258,7 @@ def read_start_ticks(pid: int) -> int | None:
     """Return the start time of a process in clock ticks, or None if it has exited."""
     try:
         fields = _stat(pid)
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return None
     return None if fields[0] in b"ZX" else int(fields[19])
 
@@ -287,7 +287,7 @@ def can_fork() -> bool:
     """Return whether a forked copy of this process can safely run on, and can use `set_command_line`."""
     try:
         return len(os.listdir("/proc/self/task")) == 1 and _arguments_area()[1] >= _TITLE_BYTES
-    except (OSError, ValueError):  # Some sandboxes show only a part of /proc.
+    except OSError, ValueError:  # Some sandboxes show only a part of /proc.
         return False
 
 

@@ -131,7 +131,7 @@ def check_allowed(names: Sequence[str]) -> None:
         try:
             with lone_mpi.importing():  # Finding a submodule imports its package.
                 exists = name == EVERYTHING or importlib.util.find_spec(name) is not None
-        except (ImportError, ValueError):
+        except ImportError, ValueError:
             exists = False
         if not exists:
             raise InvalidArgument(

@@ -110,7 +110,7 @@ def _needs_validation(jobs: list[Arguments], dataset: Series) -> bool:
             and min(horizons) >= 1
             and max(horizons) <= HORIZON_MAX
         )
-    except (KeyError, TypeError):
+    except KeyError, TypeError:
         return True
     return not is_valid or not all(job["assets"] and job.keys() <= ARGUMENT_NAMES for job in jobs)
 

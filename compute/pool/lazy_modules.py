@@ -52,7 +52,7 @@ def _list_imports(name: str, source: Source) -> Iterator[str]:
     package = name if source.is_package else name.rpartition(".")[0]
     try:
         tree = ast.parse(source.text)
-    except (SyntaxError, ValueError):
+    except SyntaxError, ValueError:
         return
     for node in ast.walk(tree):
         match node:

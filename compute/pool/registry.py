@@ -289,7 +289,7 @@ def read_state(path: Path) -> PoolState | None:
     """Read a state file. Return None if it is missing or was written by an incompatible version of Penstock."""
     try:
         stored = json.loads(path.read_text())
-    except (FileNotFoundError, json.JSONDecodeError):
+    except FileNotFoundError, json.JSONDecodeError:
         return None
     field_names = {state_field.name for state_field in fields(PoolState)}
     # The file must have exactly the fields of `PoolState`, except that `handlers` may be left out.
@@ -310,7 +310,7 @@ def pool_status(state_dir: Path | None = None) -> list[PoolState]:
 def _with_true_phase(path: Path, state: PoolState) -> PoolState:
     try:
         beat_s, is_connected = json.loads(_beat_file(path).read_text())
-    except (FileNotFoundError, ValueError):  # Pools older than 0.4.0 write no heartbeat.
+    except FileNotFoundError, ValueError:  # Pools older than 0.4.0 write no heartbeat.
         return state
     if beat_s is not None and time.monotonic() - beat_s > SILENT_S:
         return replace(state, phase=UNRESPONSIVE)

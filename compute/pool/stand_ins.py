@@ -110,7 +110,7 @@ class StandIns:
             try:
                 if queues := [queue for queue in self._queues if queue not in missing]:
                     self._poll_demand(queues)
-            except (NotFound, InvalidArgument):  # A queue or job was deleted, or a queue's name now belongs to a topic.
+            except NotFound, InvalidArgument:  # A queue or job was deleted, or a queue's name now belongs to a topic.
                 pass
             except ProtocolError:  # The broker is older than 0.2.0.
                 self._queues = []

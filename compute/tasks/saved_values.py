@@ -435,7 +435,7 @@ class SavedValues:
         id = f"{self._job.queue}/{self._job.offset}"
         try:
             return self._origin.read(lambda client: client.job(id).status()) == JobStatus.CANCELLED
-        except (NotFound, PermissionDenied):  # The caller then raises the broker's more general error.
+        except NotFound, PermissionDenied:  # The caller then raises the broker's more general error.
             return False
 
     def _run_on_first_rank(self, action: Callable[[], Any]) -> Any:

@@ -74,7 +74,7 @@ class Shell(Cmd):
             click.secho(f"Sorry: {told(error)}", fg="yellow")
         except Refused as refusal:
             click.secho(f"Sorry: {refusal}", fg="yellow")
-        except (KeyboardInterrupt, click.Abort):  # Ctrl-C cancels the command but does not exit the shell.
+        except KeyboardInterrupt, click.Abort:  # Ctrl-C cancels the command but does not exit the shell.
             click.echo()
         return False
 

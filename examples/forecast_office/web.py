@@ -113,7 +113,7 @@ def add_users(app: FastAPI, address: str) -> None:
         """Check whether the user may use the service with this request's token. If not, `message` gives the reason."""
         try:
             who = connections.client(token).whoami()
-        except (penstock.Unauthenticated, Refused):
+        except penstock.Unauthenticated, Refused:
             return {"status": "success", "allowed": False, "message": "this token is not valid, or not any more"}
         if who.user != user:
             return {"status": "success", "allowed": False, "message": f"this is no token of {user}"}

@@ -149,7 +149,7 @@ class Client:
         """Return whether the topic exists, so that a message would be accepted."""
         try:
             self._check_topic(topic)
-        except (LogQueueError, penstock.PenstockError):
+        except LogQueueError, penstock.PenstockError:
             return False
         return True
 

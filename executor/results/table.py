@@ -104,7 +104,7 @@ class ResultTable:
         try:
             value = (point.load or self._load_plain)(outcome)
             cells = {} if value is None else split_value("result", value)
-        except (NoQuorum, SessionExpired, Timeout):  # These errors concern the broker, and not this result.
+        except NoQuorum, SessionExpired, Timeout:  # These errors concern the broker, and not this result.
             raise
         except Exception as error:  # Unpickling can raise anything, and the other rows are still useful.
             self._load_errors.append(f"the result cannot be loaded: {type(error).__name__}: {error}")

@@ -138,7 +138,7 @@ def _unpack(text: str, prefix: str, kind: str, count: int) -> list[Any]:
     digits = text.removeprefix(prefix)
     try:
         data = urlsafe_b64decode(digits + "=" * (-len(digits) % 4))  # Restore the padding that `_pack` removed.
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         data = b""  # Reported as damaged below.
 
     packed = data[:-CRC_BYTES]

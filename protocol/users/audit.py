@@ -236,6 +236,6 @@ def _parse_links(line: str) -> tuple[int | None, str | None]:
         record = json.loads(line)
         number = record["number"]
         previous = record["previous"]
-    except (ValueError, TypeError, KeyError):
+    except ValueError, TypeError, KeyError:
         return None, None
     return (number, previous) if type(number) is int and type(previous) is str else (None, None)

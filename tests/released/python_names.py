@@ -170,7 +170,7 @@ def _value(name: str, value: Any, note: str = "") -> Found:
 def _parameters(name: str, function: Any) -> Found:
     try:
         parameters = [*inspect.signature(function).parameters.values()]
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return
     position = 0
     for parameter in parameters:

@@ -143,7 +143,7 @@ class Received:
                 arguments = message.arguments
             else:
                 text = message.body.decode()
-        except (ProtocolError, UnicodeDecodeError):
+        except ProtocolError, UnicodeDecodeError:
             data = b64encode(message.body).decode()
 
         token = getattr(message, "lease_token", None)

@@ -114,7 +114,7 @@ class Lean:
                         route_scope["penstock.arguments"] = await call.build_arguments(
                             Request(route_scope, receive, send)
                         )
-                    except (_InvalidParameter, PenstockError):
+                    except _InvalidParameter, PenstockError:
                         break  # FastAPI finds the same error, and decides which of several errors to report.
                     try:
                         await self._respond(route_scope, receive, send)  # `_call_endpoint`, with error handlers

@@ -49,7 +49,7 @@ def json_text(value: Any) -> str | None:
     try:
         text = json.dumps(value, ensure_ascii=False, indent=2, allow_nan=False)
         return text if bool(json.loads(text) == value) and visible(text) == text else None
-    except (TypeError, ValueError, RecursionError):
+    except TypeError, ValueError, RecursionError:
         return None
 
 

@@ -190,7 +190,7 @@ def read_last_result(request: Request) -> Mapping[str, str]:
     """Return the result of the last action from its cookie, or {} if there is none."""
     try:
         result = json.loads(unquote(request.cookies.get(RESULT_COOKIE, "{}")))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}
     # Other servers on this host can set cookies too, so refuse a link that would lead to another site.
     is_safe = isinstance(result, dict) and re.match(r"(/[^/\\]|$)", str(result.get("link", "")))

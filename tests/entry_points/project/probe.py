@@ -123,7 +123,7 @@ def outcome(task, *calls):
             ENTRIES[sys.argv[1]](task, {"tag": str(tag)} | ({} if x is None else {"x": x}))
         except penstock.InvalidArgument as error:
             refusal = str(error)
-        except (penstock.PenstockError, CancelledError):
+        except penstock.PenstockError, CancelledError:
             if task not in (lab.stuck, lab.failing, lab.choosy, lab.jittered):
                 raise
         client.jobs(task.queue, status="unfinished").wait(60)

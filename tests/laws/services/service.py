@@ -70,7 +70,7 @@ class Service:
     async def handle_one(self, message):
         try:
             await self.handle([message])
-        except (penstock.QueueFull, penstock.NotFound):
+        except penstock.QueueFull, penstock.NotFound:
             self.chain = object()  # The program was told that its send failed, so later sends may overtake that one.
             raise
 

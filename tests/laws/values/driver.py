@@ -75,7 +75,7 @@ def _fails_in_pydantic(annotation, value):
         adapter.validate_json(adapter.dump_json(value, round_trip=True))
     except pydantic.ValidationError:
         return True
-    except (pydantic.PydanticUserError, ValueError):  # pydantic cannot describe the class or write the value.
+    except pydantic.PydanticUserError, ValueError:  # pydantic cannot describe the class or write the value.
         return False
     return False
 

@@ -75,7 +75,7 @@ def killpg(group, number, real=os.killpg):
         try:
             with open(f"{HOME}/processes/{pid}/stat", "rb") as file:
                 state, _, its_group = file.read().rpartition(b")")[2].split()[:3]
-        except (OSError, ValueError):
+        except OSError, ValueError:
             continue
         if int(its_group) == group:
             states.add(state)

@@ -61,7 +61,7 @@ async def _fetch_statuses(view: View, jobs: Iterable[str]) -> dict[str, str]:
 async def _fetch_status(view: View, job: str) -> str:
     try:
         return await view.client.job(job).status()
-    except (NotFound, PermissionDenied):  # The job's queue was deleted, or the user may not read it.
+    except NotFound, PermissionDenied:  # The job's queue was deleted, or the user may not read it.
         return JobStatus.UNKNOWN
 
 
@@ -129,7 +129,7 @@ def _list_due_times(info: ScheduleInfo) -> list[int]:
         start = datetime.fromtimestamp(info.next_ms / 1000, ZoneInfo(info.tz))
         times = islice(CronSim(info.cron or "", start), UPCOMING - 1)
         return [info.next_ms, *(round(due_time.timestamp() * 1000) for due_time in times)]
-    except (CronSimError, ZoneInfoNotFoundError):
+    except CronSimError, ZoneInfoNotFoundError:
         return [info.next_ms]
 
 

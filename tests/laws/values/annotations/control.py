@@ -33,7 +33,7 @@ def is_carried(case: Case) -> bool:
         try:
             adapter, value = _load_control(case)
             arrived = adapter.validate_json(adapter.dump_json(value))
-        except (ValueError, pydantic.PydanticUserError):
+        except ValueError, pydantic.PydanticUserError:
             return False
     return describe(arrived) == describe(value)
 
@@ -45,7 +45,7 @@ def fits_strictly(module: types.ModuleType, value: object) -> bool:
             adapter = pydantic.TypeAdapter(module.ANNOTATION)
             adapter.rebuild(_types_namespace=vars(module))
             adapter.validate_python(value, strict=True)
-        except (ValueError, pydantic.PydanticUserError):
+        except ValueError, pydantic.PydanticUserError:
             return False
     return True
 
