@@ -2,5 +2,5 @@
 
 
 def is_annotate_function(name: str) -> bool:
-    """Return whether a class attribute is the function that computes annotations. Its closure holds the class's line number."""
+    """Return whether a class attribute computes annotations. Its closure holds the line number of the class."""
     return name.startswith("__annotate")

@@ -10,12 +10,11 @@ from __future__ import annotations
 import ast
 import sys
 import typing
+from annotationlib import Format, get_annotations
 from collections.abc import Iterator
 from functools import lru_cache
 from types import FunctionType
 from typing import Any, Final
-
-from annotationlib import Format, get_annotations
 
 EVALUATORS: Final = frozenset({"get_type_hints", "get_annotations", "TypeAdapter"})
 

@@ -52,7 +52,7 @@ def _find_token(lines: Iterable[str]) -> Token:
     return Token.parse(text)  # No token was found, so this raises the error that says what is wrong.
 
 
-def _read_hidden(prompt: str) -> Generator[str, None, None]:
+def _read_hidden(prompt: str) -> Generator[str]:
     """Yield typed lines until an empty one. `getpass` would discard all but the first of several pasted lines."""
     import termios
 

@@ -52,7 +52,7 @@ class AsyncAckReceipt(BaseAckReceipt):
     wait = make_async(AckReceipt.wait)
     settled = make_async(AckReceipt.settled)
 
-    def __await__(self) -> Generator[Any, Any, None]:
+    def __await__(self) -> Generator[Any, Any]:
         return self.wait().__await__()
 
 
@@ -223,7 +223,7 @@ class AsyncConsumer(AsyncMethods, BaseConsumer[AsyncMessage, AsyncAckReceipt], A
     close = make_async(Consumer.close)
 
 
-class _Messages(AsyncGenerator[AsyncMessage, None]):
+class _Messages(AsyncGenerator[AsyncMessage]):
     """An iteration over a consumer. Unlike a real generator, it survives a cancelled wait."""
 
     def __init__(self, consumer: AsyncConsumer) -> None:

@@ -6,11 +6,10 @@ import inspect
 import sys
 import types
 import typing
+from annotationlib import Format, get_annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Final
-
-from annotationlib import Format, get_annotations
 
 _WRAPPERS: Final = (typing.Annotated, typing.Final, typing.Required, typing.NotRequired)
 

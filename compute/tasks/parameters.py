@@ -7,14 +7,13 @@ whether it looks into `args` (it "needs positions") or into `kwargs` (it "needs 
 from __future__ import annotations
 
 import inspect
+from annotationlib import Format
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from inspect import Parameter
 from keyword import iskeyword
 from types import FunctionType, MethodType
 from typing import Any, Final
-
-from annotationlib import Format
 
 from .wrapper_code import WrapperCode, body_of, inner_of
 from .wrapper_flow import library_of

@@ -308,4 +308,7 @@ def test_kill_workers_stops_a_call_that_ignores_signals(same):
     script = STOPPING.replace('Path("pid.new', ignoring + '"pid.new').replace(
         "(BrokenProcessPool, CancelledError)", "BrokenProcessPool"
     )
-    assert same.run("study", script, arguments=["kill_workers"]).stdout == STOPPED
+    assert (
+        same.run("study", script, arguments=["kill_workers"]).stdout
+        == "the call has no result\nnew calls are refused\n"
+    )
