@@ -11,7 +11,7 @@ import stat
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from ..common.errors import InvalidArgument
 from ..common.text.decoding import read_text
@@ -32,8 +32,6 @@ from .config import (
     Security,
     Storage,
 )
-
-Section = TypeVar("Section")
 
 
 def load(path: str | Path) -> Config:
@@ -244,7 +242,7 @@ def _check_endpoints(peer: Peer, others: list[Peer], name: str) -> None:
         used_endpoints.add(endpoint)
 
 
-def _parse_section(defaults: Section, name: str, table: Mapping[str, Any]) -> Section:
+def _parse_section[Section](defaults: Section, name: str, table: Mapping[str, Any]) -> Section:
     settings = [setting for setting in dataclasses.fields(defaults) if "read" in setting.metadata]  # type: ignore[arg-type]
     fields = {setting.metadata["key"] or setting.name: setting for setting in settings}
     parsed: dict[str, Any] = {}

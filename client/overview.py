@@ -7,7 +7,7 @@ Sorting, filtering and summing happen in the client.
 import re
 from collections.abc import Callable, Iterable, Mapping
 from fnmatch import translate
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from ..protocol.access import DEAD_SUFFIX
 from ..protocol.queue_options import QUEUE
@@ -16,8 +16,6 @@ from .connection.base_connection import BaseConnection
 from .connection.steps import Steps
 from .connection.sync_methods import SyncMethods
 from .session.request import Request
-
-V = TypeVar("V", bound="BaseOverview")
 
 
 class QueueCounts(NamedTuple):
@@ -251,7 +249,7 @@ def make_name_filter(pattern: str) -> Callable[[str], bool]:
     return lambda name: substring in name.lower()
 
 
-def open_overview(connection: BaseConnection, overview_class: type[V]) -> Steps[V]:
+def open_overview[V: "BaseOverview"](connection: BaseConnection, overview_class: type[V]) -> Steps[V]:
     overview = overview_class(connection)
     yield from overview._refresh()
     return overview

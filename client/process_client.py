@@ -14,7 +14,7 @@ from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, ExitStack
 from inspect import signature
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from ..common.errors import InvalidArgument, PenstockError
 from .base_client import BaseClient
@@ -34,7 +34,7 @@ log = logging.getLogger("penstock")
 RETRY_FOR: Final = "4s"  # a web request should fail soon while the broker is down
 _VARIABLES: Final = ("PENSTOCK_ENDPOINT", "PENSTOCK_TOKEN", "PENSTOCK_TOKEN_FILE")
 
-Connecting: TypeAlias = tuple[object, Future[Client]]  # (the settings, a future for the client that uses them)
+type Connecting = tuple[object, Future[Client]]  # (the settings, a future for the client that uses them)
 
 
 class Outbox(Protocol):

@@ -26,7 +26,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import cache, lru_cache, wraps
-from typing import Any, ParamSpec, Protocol, TypeVar
+from typing import Any, Protocol
 
 from opentelemetry import context as contexts
 from opentelemetry import trace
@@ -41,8 +41,6 @@ from ..protocol.headers import ONLY_TASK, TASK, client_header
 from ..protocol.version import VERSION
 from .types.headers import TRACE, TRACE_STATE, Header, Headers, trace_id
 
-P = ParamSpec("P")
-R = TypeVar("R")
 TraceContext = tuple[str, str]  # a message's (traceparent, tracestate)
 
 W3C = TraceContextTextMapPropagator()
@@ -72,7 +70,7 @@ class Traced(Protocol):
     def headers(self) -> Mapping[str, Any] | None: ...
 
 
-def logging_errors(function: Callable[P, R]) -> Callable[P, R | None]:
+def logging_errors[**P, R](function: Callable[P, R]) -> Callable[P, R | None]:
     """Wrap a function so that it logs any exception and returns None instead of raising it."""
 
     @wraps(function)

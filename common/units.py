@@ -12,12 +12,12 @@ import unicodedata
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from functools import lru_cache
-from typing import Final, TypeAlias
+from typing import Final
 
 from .errors import InvalidArgument, shown
 
-Duration: TypeAlias = float | str | timedelta
-Moment: TypeAlias = datetime | float | str
+type Duration = float | str | timedelta
+type Moment = datetime | float | str
 # The limit for a duration. Anything longer is a mistake, and could overflow the protocol's integers.
 SECONDS_MAX = 1e12
 MOMENT_MAX_MS = 253_402_214_400_000  # 9999-12-31. Later times cannot be represented as dates in some time zones.

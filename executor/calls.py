@@ -522,7 +522,7 @@ class CallMaker:
         if (
             module_count != len(sys.modules)
             or len(cached_constants) != len(constants)
-            or not all(map(is_, cached_constants, constants))
+            or not all(map(is_, cached_constants, constants, strict=True))
         ):
             findings = self._new_findings()
             # The None says that the value is a function. A small pickle needs no stored values, so the lists stay

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import inspect
 import os
+from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from concurrent import futures
 from contextlib import suppress
@@ -16,7 +17,7 @@ from functools import partial
 from importlib import import_module
 from operator import index, length_hint
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Self, Unpack
 
 import penstock.executor
 
@@ -49,6 +50,7 @@ from .study import study_in
 if TYPE_CHECKING:
     from ..client.client import Client as Client
     from ..client.code.program import BundleSettings
+    from .futures.futures import Begun
     from .futures.futures import JobFuture as JobFuture
     from .stages import Stage as Stage
     from .submitter import Submitter
@@ -57,7 +59,6 @@ else:  # Programs may import these classes from this module.
         globals(), {"...client.client": "Client", "..futures.futures": "JobFuture", "..stages": "Stage"}
     )
 
-T = TypeVar("T")
 
 SEEN_KEYWORDS_MAX = 1_000  # An executor checks at most this many different pairs of a function and its keywords.
 NOT_HERE = {
@@ -450,7 +451,7 @@ class Executor(futures.Executor):
         return f"<{type(self).__name__} {location}, {'shut down, ' * self._submitter.is_closed}{pending} pending>"
 
     @explain_keywords
-    def map(
+    def map[T](
         self,
         fn: Callable[..., T],
         *iterables: Iterable[Any],
@@ -488,7 +489,7 @@ class Executor(futures.Executor):
         return self.starmap(fn, calls, timeout, chunksize, buffersize, unordered, reuse, progress)
 
     @explain_keywords
-    def starmap(
+    def starmap[T](
         self,
         fn: Callable[..., T],
         iterable: Iterable[Iterable[Any]],
@@ -503,7 +504,6 @@ class Executor(futures.Executor):
 
         The other arguments are the same as for `map`.
         """
-        from .futures.futures import Begun
         from .map_results import yield_as_completed, yield_in_order
         from .specs import force_rerun
 
@@ -531,7 +531,8 @@ class Executor(futures.Executor):
         # `begin` submits the first calls, and adds their futures to its argument. It returns an iterator that submits
         # the other calls.
         if not progress:
-            calls = begin(begun := Begun())
+            begun: Begun = deque()
+            calls = begin(begun)
             return yield_as_completed(begun, deadline) if unordered else yield_in_order(begun, calls, deadline)
 
         from .map_progress import CountedCalls

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent import futures
-from typing import Any, TypeVar
+from typing import Any
 
 from ..client.connection.base_connection import BaseConnection
 from ..client.jobs.inputs import (
@@ -18,8 +18,6 @@ from ..client.jobs.inputs import (
 )
 from .futures.futures import JobFuture, call_of
 from .specs import StageSpec, WithOptions
-
-T = TypeVar("T")
 
 
 def link_arguments(
@@ -54,7 +52,7 @@ def link_arguments(
 
     value = replace_instances((args, kwargs), JobFuture, replace_once)
     if not contains(value, Handle):
-        return *value, None
+        return value[0], value[1], None
 
     (args, kwargs), inputs = with_references(value, is_pickled)
     check_broker(connection, inputs.sources)
@@ -80,12 +78,12 @@ class Stage(futures.Executor):
         future: JobFuture = self._executor.submit(WithOptions(fn, self._spec), *args, **kwargs)
         return future
 
-    def map(self, fn: Callable[..., T], *iterables: Iterable[Any], **options: Any) -> Iterator[T]:
+    def map[T](self, fn: Callable[..., T], *iterables: Iterable[Any], **options: Any) -> Iterator[T]:
         """Like `Executor.map`, with the options of this stage."""
         results: Iterator[T] = self._executor.map(WithOptions(fn, self._spec), *iterables, **options)
         return results
 
-    def starmap(self, fn: Callable[..., T], *arguments: Any, **options: Any) -> Iterator[T]:
+    def starmap[T](self, fn: Callable[..., T], *arguments: Any, **options: Any) -> Iterator[T]:
         """Like `Executor.starmap`, with the options of this stage."""
         results: Iterator[T] = self._executor.starmap(WithOptions(fn, self._spec), *arguments, **options)
         return results

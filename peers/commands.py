@@ -8,7 +8,7 @@ existing command needs a new protocol version, which all nodes must support firs
 docs/internals/decisions/0039-upgrades.md.
 """
 
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from ..protocol.limits import OFFSET_MAX
 from ..protocol.runs import RunFields
@@ -17,9 +17,9 @@ Ranges = tuple[tuple[int, int], ...]  # Ranges of offsets, each as (first, count
 # The job kinds of a batch of messages. A job kind is a task with its resource needs, written as a `JobKind.text`. That
 # is usually just the task name, or None for a message without a task. A single value applies to all messages, and a
 # tuple has one value per message. () means that the kinds are unknown, as in entries written by earlier versions.
-JobKinds: TypeAlias = str | tuple[str | None, ...] | None
+type JobKinds = str | tuple[str | None, ...] | None
 # The run records of jobs (`protocol/runs.py`), sorted by offset. From protocol 4 on.
-Runs: TypeAlias = tuple[RunFields, ...]
+type Runs = tuple[RunFields, ...]
 
 
 class Noop(NamedTuple):
@@ -148,10 +148,10 @@ class Ack(NamedTuple):
     ranges: Ranges
 
 
-Keys: TypeAlias = tuple[str | None, ...] | None
+type Keys = tuple[str | None, ...] | None
 # A batch of messages that a completion publishes: (queue, count, bytes, keys, job kinds). Entries from older versions
 # have no job kinds.
-Output: TypeAlias = tuple[str, int, int, Keys, JobKinds]
+type Output = tuple[str, int, int, Keys, JobKinds]
 
 
 class Complete(NamedTuple):
@@ -815,7 +815,7 @@ class AddRecord(NamedTuple):
     """
 
 
-Command: TypeAlias = tuple[Any, ...]  # An instance of one of the command classes in this module.
+type Command = tuple[Any, ...]  # An instance of one of the command classes in this module.
 
 KINDS: dict[int, type[Any]] = {
     1: Noop,

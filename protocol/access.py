@@ -7,7 +7,7 @@ right on a queue or topic also applies to its dead-letter queue, and to the tabl
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from ..common.errors import InvalidArgument, shown
 from ..common.moved import keep_stored_names
@@ -114,8 +114,8 @@ def _with_origins(name: str) -> Iterator[str]:
         yield name
 
 
-Grants: TypeAlias = tuple[Grant, ...]
-Scope: TypeAlias = Grants | None  # The grants to which a key is restricted, or None if it has all rights of its user.
+type Grants = tuple[Grant, ...]
+type Scope = Grants | None  # The grants to which a key is restricted, or None if it has all rights of its user.
 
 # The built-in roles, which cannot be changed. Admins can define additional roles.
 ROLES: Mapping[str, Grants] = {

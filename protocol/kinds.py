@@ -324,7 +324,7 @@ class Row(Kind):
 
     def fits(self, value: Any) -> bool:
         checks = self._checks
-        return type(value) is tuple and len(value) == len(checks) and all(map(call, checks, value))
+        return type(value) is tuple and len(value) == len(checks) and all(map(call, checks, value, strict=True))
 
 
 class Ranges(ListOf):

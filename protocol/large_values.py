@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import msgpack
 
@@ -47,8 +47,8 @@ class Ref(NamedTuple):
     size: int
 
 
-Piece: TypeAlias = bytes | Ref
-Buffer: TypeAlias = bytes | bytearray | memoryview
+type Piece = bytes | Ref
+type Buffer = bytes | bytearray | memoryview
 
 
 class InPieces(NamedTuple):

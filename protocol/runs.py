@@ -9,7 +9,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Sequence
 from operator import itemgetter
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from .kinds import Kind
 from .limits import DELIVERED_MAX, OFFSET_MAX, WORKERS_MAX
@@ -23,7 +23,7 @@ HOST_MAX: Final = 64  # The most characters of a host name.
 RANKS_MAX: Final = 1 << 16  # The most ranks of one job. A record of several jobs has at most WORKERS_MAX ranks.
 RUNS_REVISION: Final = 11  # The first revision of the client protocol that has run records.
 
-RunFields: TypeAlias = tuple[Any, ...]  # The fields of a `Run`, as they arrive in a request or are read from disk.
+type RunFields = tuple[Any, ...]  # The fields of a `Run`, as they arrive in a request or are read from disk.
 _FIRST: Final = itemgetter(0)
 
 

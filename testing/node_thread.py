@@ -12,7 +12,6 @@ import threading
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future, wait
-from typing import TypeVar
 
 from ..broker.node.outbox import Message
 from ..broker.node.turn_context import Limits
@@ -28,7 +27,6 @@ from .nodes import Nodes
 # out.
 STEP_MS = WAIT_MAX_MS // 2
 
-T = TypeVar("T")
 log = logging.getLogger("penstock.testing")
 
 
@@ -57,7 +55,7 @@ class NodeThread:
         self._thread = threading.Thread(target=self._run, name="penstock-testing", daemon=True)
         self._thread.start()
 
-    def call(self, function: Callable[[], T]) -> T:
+    def call[T](self, function: Callable[[], T]) -> T:
         """Run `function` in the thread that runs the nodes, and return its result."""
         future: Future[T] = Future()
 

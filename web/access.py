@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack
 from functools import lru_cache
 from ipaddress import ip_address
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Final
 from urllib.parse import urlsplit
 
 from fastapi import Depends, Request, Response
@@ -48,7 +48,7 @@ HEADERS: Final = {
 _STATIC_HEADERS: Final = [(name.lower().encode(), value.encode()) for name, value in HEADERS.items()]
 _DYNAMIC_HEADERS: Final = [*_STATIC_HEADERS, (b"cache-control", b"no-store")]
 
-RefusalHandler: TypeAlias = Callable[[Request, PenstockError], Awaitable[Response]]
+type RefusalHandler = Callable[[Request, PenstockError], Awaitable[Response]]
 
 
 class Access:

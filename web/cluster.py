@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from ..client.async_client import AsyncClient
 from ..client.connection.closing import log
@@ -12,8 +11,6 @@ from ..client.connection.credentials import query_mechanism
 from ..client.login.keys import get_published_address
 from ..common.errors import PenstockError, Timeout
 from ..protocol.users.addresses import Address
-
-T = TypeVar("T")
 
 
 class Cluster:
@@ -39,7 +36,7 @@ class Cluster:
         """
         return await self._has_node() or (await self._has_moved() and await self._has_node())
 
-    async def reach(self, connect: Callable[[str], Awaitable[T]]) -> T:
+    async def reach[T](self, connect: Callable[[str], Awaitable[T]]) -> T:
         """Call `connect` with the address. If it times out and the broker has moved, retry with the new address."""
         try:
             return await connect(str(self.address))

@@ -41,7 +41,7 @@ class Connection(HttpToolsProtocol):
         self._expect_headers()
         self._mark_idle()
 
-    def data_received(self, data: bytes) -> None:
+    def data_received(self, data: bytes | memoryview) -> None:
         """Parse `data`, and enforce the time and size limits while a request's headers are incomplete."""
         super().data_received(data)
         # Headers usually arrive in one piece, and then need no timer.

@@ -11,7 +11,7 @@ import threading
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from ...client import Client
 from ...client.connection.queue_ref import QueueRef
@@ -25,7 +25,7 @@ MESSAGES_BYTES_MAX: Final = 16 << 20
 HEADERS_BYTES: Final = 2 << 10  # The estimated size of a message without its body.
 POLL_INTERVAL_S: Final = 1.0  # The minimum seconds between polls of the broker.
 
-Message: TypeAlias = Mapping[str, Any]  # A message in kombu's format.
+type Message = Mapping[str, Any]  # A message in kombu's format.
 
 
 class SentTasks:

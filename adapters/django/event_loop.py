@@ -11,7 +11,7 @@ from concurrent.futures import Executor, wait
 from contextlib import contextmanager
 from contextvars import copy_context
 from functools import partial
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from asgiref.sync import AsyncToSync, SyncToAsync, async_to_sync, sync_to_async
 from django.db import connections
@@ -20,7 +20,6 @@ from ...common.errors import Timeout
 from ...compute.tasks.current_job import cancellable
 from .tenants import get_tenants, warn_of_outer_schema, with_tenants
 
-T = TypeVar("T")
 BUSY_TIMEOUT_S: Final = 5.0
 
 
@@ -67,14 +66,14 @@ def _has_connections(thread: Executor | None) -> bool:
     return has_transaction
 
 
-def _with_schema(function: Callable[[], T]) -> Callable[[], T]:
+def _with_schema[T](function: Callable[[], T]) -> Callable[[], T]:
     """Wrap a function so that it has the schema of the code that has called `asyncio.run`, in any thread."""
     with _hide_loop():  # The code around the loop of an ASGI server belongs to no request.
         outer_tenants = {} if SyncToAsync.thread_sensitive_context.get(None) else get_tenants()
     return partial(with_tenants, function, outer_tenants, get_tenants())
 
 
-async def await_in_request(function: Callable[[], T]) -> T:
+async def await_in_request[T](function: Callable[[], T]) -> T:
     """Call a function where the caller's database connections are. Unlike `in_request`, let the event loop go on."""
     if can_query():
         return function()
@@ -89,7 +88,7 @@ async def await_in_request(function: Callable[[], T]) -> T:
     return cast(T, await sync_to_async(function)())
 
 
-def in_request(function: Callable[[], T], is_optional: bool = False) -> T:
+def in_request[T](function: Callable[[], T], is_optional: bool = False) -> T:
     """Call a function where the caller's database connections are, which for a coroutine is another thread.
 
     This is `sync_to_async` for code that cannot await. That thread may be waiting for the blocked event loop, so raise

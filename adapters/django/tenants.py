@@ -8,14 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack
-from typing import Any, TypeVar
+from typing import Any
 
 from django.conf import settings
 from django.db import connections
 
 from ...common.warnings import warn_once
-
-T = TypeVar("T")
 
 
 def get_tenants() -> dict[str, Any]:
@@ -38,7 +36,7 @@ def warn_of_outer_schema() -> None:
         )
 
 
-def with_tenants(function: Callable[[], T], outer_tenants: Mapping[str, Any], loop_tenants: Mapping[str, Any]) -> T:
+def with_tenants[T](function: Callable[[], T], outer_tenants: Mapping[str, Any], loop_tenants: Mapping[str, Any]) -> T:
     """Call a function with the tenants from outside the event loop, unless this thread has tenants of its own.
 
     Both mappings give the tenant for each database alias: `outer_tenants` for the code around `asyncio.run`, and

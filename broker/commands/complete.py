@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from itertools import islice
-from typing import Any, TypeAlias
+from typing import Any
 
 from ...common.errors import InvalidArgument
 from ...peers import commands as cmd
@@ -25,7 +25,7 @@ from .endings import check_room, holder_of, record_outcome
 from .measure import sizes_in
 from .publish import Bodies, add, add_all
 
-TakenJobs: TypeAlias = tuple[Queue, Group, list[Span]]  # Ranges of jobs that were removed from their lease.
+type TakenJobs = tuple[Queue, Group, list[Span]]  # Ranges of jobs that were removed from their lease.
 
 
 class Additions:

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from itertools import accumulate
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from ...common.errors import AlreadyExists, InvalidArgument
 from ...peers import commands as cmd
@@ -50,7 +50,7 @@ from ..state.state import State
 from . import publish
 
 DONE = -1  # A special `due_ms` value that marks messages which a group has finished.
-Part: TypeAlias = cmd.StoredMessages | cmd.EndedJobs
+type Part = cmd.StoredMessages | cmd.EndedJobs
 
 
 class _Translator:

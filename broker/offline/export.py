@@ -16,7 +16,7 @@ from pathlib import Path
 from random import Random
 from secrets import token_hex
 from tempfile import TemporaryDirectory
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from ...common.errors import NotFound
 from ...common.units import MOMENT_MAX_MS
@@ -53,7 +53,7 @@ from ..storage.value_files import ValueFiles
 from ..tables.table import ONCE
 from .backup import back_up
 
-Record: TypeAlias = dict[str, Any]
+type Record = dict[str, Any]
 FORMAT: Final = 4
 CACHE_BYTES: Final = 32 << 20
 # Stored message properties that are left out of the exported `options`, because the export has them in another form.

@@ -18,7 +18,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from collections.abc import Set as AbstractSet
 from functools import lru_cache
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from ...common.errors import InvalidArgument
 from ...peers.commands import JobKinds
@@ -42,8 +42,8 @@ BLOCK: Final = 1 << BLOCK_BITS
 UNKNOWN: Final = ()  # The job kind of messages whose task and resource needs are not known. Every pull accepts them.
 
 # The numbers of some job kinds (indexes into `KindIndex.names`), in ascending order.
-Numbers: TypeAlias = Sequence[int]
-Ranges: TypeAlias = Iterable[tuple[int, int]]  # Half-open ranges of offsets.
+type Numbers = Sequence[int]
+type Ranges = Iterable[tuple[int, int]]  # Half-open ranges of offsets.
 
 
 class JobFilter(NamedTuple):

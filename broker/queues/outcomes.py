@@ -10,7 +10,7 @@ among a million others reads only the blocks that contain dead jobs.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import msgpack
 
@@ -81,7 +81,7 @@ class Locator(NamedTuple):
         return self.first + self.count
 
 
-Step: TypeAlias = dict[int, Outcome]  # The outcomes of one log entry, keyed by their first offset.
+type Step = dict[int, Outcome]  # The outcomes of one log entry, keyed by their first offset.
 
 
 def _step_of(raw: bytes) -> Step:

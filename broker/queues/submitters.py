@@ -19,7 +19,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Callable, Iterator
 from itertools import accumulate, groupby, pairwise
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 import msgpack
 
@@ -32,7 +32,7 @@ NAME_MAX = 100  # Client names are truncated to this many characters.
 RUNS_MAX = 1024  # The most runs (ranges of messages with the same submitter and job kind) that are stored in one row.
 SWEPT_ROWS = 4  # For each row that a checkpoint adds, it looks at so many older rows.
 UNKNOWN = ""
-Submitter: TypeAlias = str | tuple[str, int]  # A client's name, or (name, user id) if there are users.
+type Submitter = str | tuple[str, int]  # A client's name, or (name, user id) if there are users.
 
 
 class Origin(NamedTuple):

@@ -6,14 +6,12 @@ from array import array
 from collections.abc import Callable, Iterator
 from heapq import heappop, heappush
 from itertools import takewhile
-from typing import TypeVar
 
-T = TypeVar("T", int, tuple[int, int])
 BUCKET_BITS = 10  # Future timers are grouped into buckets of 2**10 ms, which is about one second.
 SEARCHED_MAX = 64  # The most timers that `next_ms` searches for the exact next due time.
 
 
-def ascending(heap: list[T]) -> Iterator[T]:
+def ascending[T: (int, tuple[int, int])](heap: list[T]) -> Iterator[T]:
     """Yield the values of a heap in order without modifying it. The heap must not change during the iteration."""
     frontier = [(heap[0], 0)] if heap else []
     while frontier:

@@ -8,13 +8,12 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterator
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgpack
 
 from .row_store import END, READ_MAX, Changes, RowStore, fields_of
 
-Value = TypeVar("Value")
 Key = tuple[int, ...]
 
 # The first byte of each type of key in the LMDB table `cells`. Each comment says what the row is and what follows in
@@ -61,7 +60,7 @@ def read_cells(store: RowStore, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
     return ((key[len(prefix) :], value) for key, value in store.read("cells", prefix, prefix + END, limit=READ_MAX))
 
 
-class PersistentMap(Generic[Value]):
+class PersistentMap[Value]:
     """A dictionary that is kept entirely in memory, and stored in checkpoints with one row per value.
 
     Each key is a tuple of `numbers` integers. `make` builds a value from its stored fields, and `fields` does the

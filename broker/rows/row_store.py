@@ -18,11 +18,10 @@ from heapq import merge
 from itertools import islice
 from operator import itemgetter
 from struct import Struct
-from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol
 
 import msgpack
 
-Value = TypeVar("Value")
 # Maps an LMDB table name and a key to the new row, or to None to delete the row.
 Changes = dict[str, dict[bytes, bytes | None]]
 
@@ -69,7 +68,7 @@ class CheckpointReader(Protocol):
         """
 
 
-class RowKind(NamedTuple, Generic[Value]):
+class RowKind[Value](NamedTuple):
     """Describes one type of row. Its keys start with `prefix`, followed by the id of the owning queue or table.
 
     If rows have a due time, each row has an extra index row without a value, whose key starts with `due_prefix`, the
@@ -124,7 +123,7 @@ class RowCache:
         self._owners.pop(prefix, None)
 
 
-class Rows(Generic[Value]):
+class Rows[Value]:
     """An ordered mapping of the rows of one type that belong to one queue or table, whether in memory or on disk.
 
     A key is either an integer encoded with `number` or a UTF-8 string. `recent` holds the rows that were written since
@@ -341,10 +340,7 @@ class Ranged(Protocol):
     def end(self) -> int: ...
 
 
-Range = TypeVar("Range", bound=Ranged)
-
-
-class Ranges(Rows[Range]):
+class Ranges[Range: Ranged](Rows[Range]):
     """Rows that describe non-overlapping ranges of offsets, keyed by their first offset."""
 
     __slots__ = ()

@@ -70,7 +70,7 @@ def value_at(key: Key, fills_caches: bool = False) -> Any:
 
     The step CALLED calls a cached function, but only if it has a cached result already or `fills_caches` is true.
     """
-    value = sys.modules.get(key[0], MISSING)
+    value: Any = sys.modules.get(key[0], MISSING)
     for name in key[1:]:
         if issubclass(type(value), type | ModuleType):
             value = resolve_global(attributes_of(value) or vars(value), name, MISSING)
@@ -181,7 +181,8 @@ def arguments_of(call: Call) -> tuple[list[Any], dict[str, Any], list[Any]] | No
         ast.parse("lambda *args, **keywords: ([*args], keywords)", mode="eval").body, node.args, node.keywords
     )
     with suppress(Exception):  # A name may have been deleted since.
-        return *eval(compile(ast.fix_missing_locations(ast.Expression(gather)), "<script>", "eval"), main), decorated
+        args, keywords = eval(compile(ast.fix_missing_locations(ast.Expression(gather)), "<script>", "eval"), main)
+        return args, keywords, decorated
     return None
 
 

@@ -12,11 +12,11 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Any, TypeAlias
+from typing import Any
 
 from ...common.errors import NotFound
 
-Reached: TypeAlias = dict[str, dict[int, tuple[Any, str]]]  # classes and their digests, by name and then by `id`
+type Reached = dict[str, dict[int, tuple[Any, str]]]  # classes and their digests, by name and then by `id`
 _DEFINITIONS = ("NewType", "TypeAliasType", "sentinel")
 
 # The classes that the fingerprints of some calls have reached. It is set while those calls are submitted, and while

@@ -690,7 +690,8 @@ def _names_in_queries(function: FunctionType, used: dict[str, Any]) -> set[str]:
     """Return the variables that a function's queries refer to, for queries in its globals, defaults and closure."""
     if not any(LOOK_UPS.intersection(code.co_names) for code in codes_in(function.__code__)):
         return set()
-    values = [*used.values(), function.__defaults__, function.__kwdefaults__, *_contents(function.__closure__)]
+    values: list[Any] = [*used.values(), function.__defaults__, function.__kwdefaults__]
+    values += _contents(function.__closure__)
     containers = (value.values() if type(value) is dict else value for value in values if type(value) in _CONTAINERS)
     return find_query_variables(values).union(*map(find_query_variables, containers))
 

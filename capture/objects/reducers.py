@@ -102,7 +102,7 @@ class Pickler(PortablePickler):
         if kind is typing.ForwardRef:  # It holds all globals of its module.
             options = {"module": obj.__forward_module__, "owner": obj.__owner__, "is_class": obj.__forward_is_class__}
             state = None, {"__extra_names__": obj.__extra_names__}
-            return functools.partial(kind, **options), (obj.__forward_arg__,), state
+            return functools.partial(typing.ForwardRef, **options), (obj.__forward_arg__,), state
         # A `NewType`, a type alias, a sentinel or a type parameter is sent by value unless workers can import it.
         if kind in _DEFINITIONS and not is_importable(obj):
             return self._definition(obj)

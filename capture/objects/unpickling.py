@@ -136,7 +136,7 @@ def set_function(function: FunctionType, state: tuple[Any, Any, Mapping[str, Any
 
     # For each global, `keep` returns either the value that was just unpickled or the worker's earlier value.
     worker_values = {name: keep(name, fingerprints[name], value) for name, value in program_values.items()}
-    if all(map(is_, worker_values.values(), program_values.values())):
+    if all(map(is_, worker_values.values(), program_values.values(), strict=True)):
         return
 
     # Map each unpickled copy to the object that the worker has kept instead. Skip the globals that an initializer has

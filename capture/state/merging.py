@@ -49,7 +49,7 @@ class Filler:
             return self._fill_gap(local, copy)
         if type(copy) is tuple:
             local_items = local if type(local) is tuple and len(local) == len(copy) else [MISSING] * len(copy)
-            return tuple(map(self.fill, local_items, copy))
+            return tuple(map(self.fill, local_items, copy, strict=True))
 
         # Visit each other object once, and fill its parts from the parts of `local` if both have the same type.
         if id(copy) not in self._seen and not isinstance(copy, type | ModuleType | str | int | float):

@@ -289,6 +289,7 @@ class StateSender:
         self._watched = []
         self._arrays = []
         budget = 2 * WATCHED_MAX
+        container: Any
         for container in containers:
             if (budget := budget - 1 - _size(container)) < 0:
                 break

@@ -6,7 +6,7 @@ import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -24,7 +24,6 @@ if TYPE_CHECKING:
 
 LIST_COLUMNS = ("name", "state", "queues", "working", "waiting", "max_nodes", "jobs")
 ALLOCATION_COLUMNS = ("tag", "state", "reason", "job", "nodes", "made_ms", "since_ms", "note")
-F = TypeVar("F", bound=Callable[..., Any])
 
 name_argument = click.argument("name")
 table_option = click.option(
@@ -177,7 +176,7 @@ SETTINGS = (
 )
 
 
-def settings_options(function: F) -> F:
+def settings_options[F: Callable[..., Any]](function: F) -> F:
     for add_option in reversed(SETTINGS):
         function = add_option(function)
     return function

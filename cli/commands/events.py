@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import sys
 import time
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import click
 
@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from ...client import Event
     from ...client.connection.streams import Reader
 
-E = TypeVar("E")
 
 MISSING_EVENTS = 6  # The exit code when --timeout expires before all requested events arrive.
 COLUMNS = ("cursor", "at", "type", "queue", "first", "count", "more")
@@ -71,7 +70,7 @@ def events(options: Options, patterns: tuple[str, ...], after: str, about: str |
     return OK if received_count and received_count >= number else MISSING_EVENTS
 
 
-def receive(stream: Reader[E], deadline: float) -> E | None:
+def receive[E](stream: Reader[E], deadline: float) -> E | None:
     """Return the next event or table change, or None if the stream was stopped or `deadline` has passed.
 
     If no broker answers, print one note and keep trying. Raise that error if there is still no broker at `deadline`.

@@ -62,7 +62,7 @@ def list_(options: Options) -> None:
     """
     with options.connect_for_reading() as client:
         infos = client.list_topics()
-        rows = [info_row(info) | {"lag": info.lag} for info in infos]
+        rows: list[dict[str, Any]] = [info_row(info) | {"lag": info.lag} for info in infos]
         if not options.json:
             rows = [row | {"groups": len(row["groups"])} for row in rows]
         output.print_rows(rows, COLUMNS, options.json)

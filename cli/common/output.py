@@ -20,7 +20,7 @@ import sys
 import time
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -34,7 +34,6 @@ if TYPE_CHECKING:
     from rich.progress import Progress
     from rich.text import Text
 
-T = TypeVar("T")
 Row = Mapping[str, Any]
 CELL_MAX: Final = 60  # Table cells are truncated to this many characters, unless the terminal is wide.
 WRAPPED_MIN: Final = 30  # Spare columns are omitted before a cell is wrapped at fewer characters than this.
@@ -263,7 +262,7 @@ def make_progress_bar() -> Progress:
 
 
 @contextmanager
-def show_count(items: Iterable[T], name: str) -> Iterator[Iterator[T]]:
+def show_count[T](items: Iterable[T], name: str) -> Iterator[Iterator[T]]:
     """Yield an iterator over `items` that shows a running count on stderr, on a terminal and after one second."""
     due_s = time.monotonic() + COUNTER_INTERVAL_S
     is_shown = False

@@ -14,7 +14,7 @@ import time
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any
 from zlib import crc32
 
 from ...common.errors import InvalidArgument, PenstockError, PermissionDenied, shown
@@ -32,8 +32,7 @@ if TYPE_CHECKING:
 END = "end"
 ROW_FIELDS = {"key", "value", "packed", "expires"}
 # A table row read from a file: its value, the seconds until it expires, and the length of its line.
-FileRow: TypeAlias = tuple[Any, float | None, int]
-T = TypeVar("T")
+type FileRow = tuple[Any, float | None, int]
 EXAMPLE = 'give lines such as {"key": "pizza", "value": 10}'
 VALUE_LEVELS = 1024  # The deepest nesting of lists and dictionaries that msgpack supports.
 BATCH_BYTES = 4 << 20  # The most bytes of the input file that are imported in one request.
@@ -209,7 +208,7 @@ def _seconds_until(expires: Any) -> float:
     return remaining_s
 
 
-def split_into_batches(items: Iterable[T], size_of: Callable[[T], int], count_max: int) -> Iterator[list[T]]:
+def split_into_batches[T](items: Iterable[T], size_of: Callable[[T], int], count_max: int) -> Iterator[list[T]]:
     """Split `items` into lists that each fit into one request. `size_of` returns an item's size in bytes."""
     part: list[T] = []
     size = 0

@@ -12,7 +12,7 @@ from __future__ import annotations
 import json
 from base64 import b64decode, b64encode
 from collections.abc import Iterable, Iterator
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import msgpack
 
@@ -21,7 +21,7 @@ from ...protocol.headers import OPTIONS
 from ...protocol.incarnations import INCARNATION, INCARNATIONS
 from ...protocol.limits import PARENTS_MAX, RESTORED_MAX
 
-Record: TypeAlias = dict[str, Any]
+type Record = dict[str, Any]
 BODIES_MAX: Final = 1_000  # The most messages in one request.
 BODIES_BYTES: Final = 4 << 20
 # The most bytes of metadata in one `restore` request. Metadata goes into the request's header, which is limited to 1

@@ -6,7 +6,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 from ...client.display.running import Running, list_running_jobs
 from ...common.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError
@@ -16,7 +16,6 @@ if TYPE_CHECKING:
     from ...client.types.cluster_info import ClusterInfo
     from ...client.types.info import PoolInfo
 
-T = TypeVar("T")
 HISTORY_LENGTH: Final = 60  # The number of refreshes for which rates are remembered.
 QUEUES, POOLS, NODES, CLIENTS = TABS = ("queues", "pools", "nodes", "clients")
 JOBS: Final = "jobs"  # The name of the `penstock top` page that shows the running jobs of one queue.
@@ -53,7 +52,7 @@ def take_sample(client: Client, overview: Overview, pages: Collection[str], open
     """
     refused: dict[str, str] = {}
 
-    def fetch(page: str, request: Callable[[], T]) -> T | None:
+    def fetch[T](page: str, request: Callable[[], T]) -> T | None:
         """Return the result of `request`, or None if the page is not needed or the broker refuses it."""
         if page not in pages and page != NODES:
             return None

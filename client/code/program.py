@@ -106,7 +106,7 @@ class Program:
         # Scan again at regular intervals, and at once if a call refers to a module that no call has referred to before.
         is_scan_due = time.monotonic() >= self._next_scan_s or not self._names.issuperset(names)
         # Reloading a module gives it a new spec object.
-        is_reloaded = not all(map(is_, self._specs, map(_SPEC, self._modules.values())))
+        is_reloaded = not all(map(is_, self._specs, map(_SPEC, self._modules.values()), strict=False))
 
         bundle = self._bundle
         # The stamps are a cheap summary of the modules, files and variables, which changes if any of them does.

@@ -12,7 +12,7 @@ import logging
 import warnings
 import weakref
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from ...common.errors import Closed, InvalidArgument, PenstockError
 from ...common.sockets.shared_context import ContextShare
@@ -26,7 +26,6 @@ from .steps import AllOf, Step, Steps, Wait, raise_in
 
 log = logging.getLogger("penstock")
 
-T = TypeVar("T")
 
 STARVED_MS = 5  # After this time without a turn, sending and receiving let the event loop run.
 EARLY_JOBS = 24  # This many jobs are sent at once, so that the broker stores them while other tasks prepare theirs.
@@ -114,7 +113,7 @@ class AsyncConnection(BaseConnection):
         if self._loop.is_closed():
             raise InvalidArgument("the event loop of this client has ended", "connect in the loop that uses it")
 
-    async def run(self, steps: Steps[T]) -> T:
+    async def run[T](self, steps: Steps[T]) -> T:
         """Run a generator of requests and waits, and return its result.
 
         Each step that the generator yields is carried out, and its result or error is passed back into the generator.

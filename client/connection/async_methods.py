@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator
 from functools import wraps
 from types import CoroutineType, TracebackType
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Self, overload
 
 from ...common.errors import PenstockError
 from .closing import raise_or_log
@@ -21,11 +21,6 @@ if TYPE_CHECKING:
     from .queue_ref import QueueRef
     from .steps import Steps
 
-P = ParamSpec("P")
-R = TypeVar("R")
-T = TypeVar("T")
-F = TypeVar("F", bound=Callable[..., Any])
-
 
 class AsyncMethods:
     """The base class of the asyncio classes, in which `_run` returns a coroutine."""
@@ -34,7 +29,7 @@ class AsyncMethods:
     if TYPE_CHECKING:  # `typing.get_type_hints` could not resolve this name.
         _connection: AsyncConnection
 
-    def _run(self, steps: Steps[T], consistency: Consistency = "primary") -> Coroutine[Any, Any, T]:
+    def _run[T](self, steps: Steps[T], consistency: Consistency = "primary") -> Coroutine[Any, Any, T]:
         connection = self._connection
         return (connection if consistency == "primary" else connection.reader(consistency)).run(steps)
 
@@ -48,14 +43,16 @@ class AsyncTiedMethods(AsyncMethods):
         _terms: int
         _check_kept: Callable[[], Steps[None]]
 
-    def _run(self, steps: Steps[T], consistency: Consistency = "primary") -> Coroutine[Any, Any, T]:
+    def _run[T](self, steps: Steps[T], consistency: Consistency = "primary") -> Coroutine[Any, Any, T]:
         return super()._run(self._ref.tie(steps, self), consistency)
 
 
 @overload
-def make_async(method: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, R]]: ...
+def make_async[**P, R](
+    method: Callable[Concatenate[Any, P], R],
+) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, R]]: ...
 @overload
-def make_async(
+def make_async[**P, T](
     method: Callable[Concatenate[Any, P], object], result: type[T]
 ) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]: ...
 def make_async(method: Callable[..., Any], result: Any = None) -> Any:
@@ -68,7 +65,7 @@ def make_async(method: Callable[..., Any], result: Any = None) -> Any:
     return copy_signature(method, call, result)
 
 
-def make_opening(
+def make_opening[**P, T](
     method: Callable[Concatenate[Any, P], object], result: type[T]
 ) -> Callable[Concatenate[Any, P], Opening[T]]:
     """Wrap a synchronous method so that its result works with `await`, `async with` or `async for`.
@@ -92,7 +89,7 @@ def copy_signature(method: Callable[..., Any], wrapper: Any, result: Any) -> Any
     return wrapper
 
 
-class Opening(Generic[T]):
+class Opening[T]:
     """The result of an asyncio method that opens something, such as `connect_async` or `AsyncClient.consumer`.
 
     Use `async with` to close the object at the end of the block, or `await` to get the object and close it yourself. A
@@ -142,7 +139,7 @@ class AsyncClosing:
             raise_or_log(close_error, error, closable._name())
 
 
-def copy_docstring(method: Callable[..., Any]) -> Callable[[F], F]:
+def copy_docstring[F: Callable[..., Any]](method: Callable[..., Any]) -> Callable[[F], F]:
     """Return a decorator that copies the docstring of `method` to another function."""
 
     def decorate(function: F) -> F:

@@ -18,7 +18,7 @@ import logging
 import math
 import threading
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from ...common.errors import Closed, PenstockError
 from ..session.merging import Submission
@@ -44,8 +44,6 @@ REST_MS = 200
 _REQUEST_TYPES = (Request, Submission)  # the usual steps, which `run` recognizes faster than `_run_step` does
 
 log = logging.getLogger("penstock")
-
-T = TypeVar("T")
 
 
 class Connection(BaseConnection):
@@ -129,7 +127,7 @@ class Connection(BaseConnection):
         self._io_loop.ended_waits.append(request)
         (self._wake_io if self._leader in (None, self._io_ident) else self._wake_app).set()
 
-    def run(self, steps: Steps[T]) -> T:
+    def run[T](self, steps: Steps[T]) -> T:
         """Run a generator of requests and waits in this thread, and return its result. The lock must not be held."""
         notice_fork()
         try:

@@ -6,7 +6,7 @@ import select
 import socket
 import weakref
 from contextlib import suppress
-from typing import Any, TypeAlias
+from typing import Any
 
 from .wakeup import Wakeup
 
@@ -62,7 +62,7 @@ def _close(*sockets: socket.socket) -> None:
         end.close()
 
 
-Poll: TypeAlias = "select.poll | SelectPoll"
+type Poll = select.poll | SelectPoll
 
 
 def new_poll() -> Poll:

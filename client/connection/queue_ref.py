@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from ...protocol.incarnations import INCARNATION, INCARNATIONS
 from ..session.request import Request
 from .steps import AllOf, Steps, raise_in
 
-T = TypeVar("T")
 log = logging.getLogger("penstock")
 
 
@@ -65,7 +64,7 @@ class QueueRef:
         reply = yield Request("job_status", {"queue": self.name, "offsets": [], **self.args})
         self.incarnation = reply.body.get(INCARNATION, self.incarnation)
 
-    def tie(self, steps: Steps[T], holder: Holder | None = None) -> Steps[T]:
+    def tie[T](self, steps: Steps[T], holder: Holder | None = None) -> Steps[T]:
         """Run the generator `steps`, and make its requests about this queue raise NotFound if it was deleted.
 
         To *tie* a request is to add the queue's incarnation to its arguments. An unknown incarnation is taken from the

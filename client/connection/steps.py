@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Generator, Sequence
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple
 
 from ...common.errors import InvalidArgument, PenstockError
 from ...common.units import Duration, duration_ms
@@ -21,8 +21,6 @@ from ...protocol.kinds import Text
 from ...protocol.limits import ONCE_MAX
 from ..session.request import OneWayRequest, Request
 from .clock import monotonic
-
-T = TypeVar("T")
 
 # The type of an idempotency key to which a request number is appended. It is 10 characters shorter than the usual
 # limit.
@@ -49,8 +47,8 @@ class AllOf(NamedTuple):
     requests: Sequence[Request]
 
 
-Step: TypeAlias = Request | AllOf | Wait
-Steps: TypeAlias = Generator[Step, Any, T]
+type Step = Request | AllOf | Wait
+type Steps[T] = Generator[Step, Any, T]
 
 
 class Deadline:
@@ -98,7 +96,7 @@ class ProgressTimeout(Deadline):
         request.patience_ms = self._timeout_ms
 
 
-def raise_in(steps: Steps[T], error: BaseException) -> Step:
+def raise_in[T](steps: Steps[T], error: BaseException) -> Step:
     """Raise `error` inside the generator `steps`, and return the generator's next step.
 
     If the generator handles a request's error, the error loses its traceback. The request refers to the error, and the
@@ -117,7 +115,7 @@ def raise_in(steps: Steps[T], error: BaseException) -> Step:
             error.__traceback__ = None
 
 
-def once_each(once: str | None, steps: Steps[T]) -> Steps[T]:
+def once_each[T](once: str | None, steps: Steps[T]) -> Steps[T]:
     """Run the generator `steps`, and give each of its write requests an idempotency key derived from `once`.
 
     Running the generator again with the same `once` then changes nothing. Raises InvalidArgument if the key was used
@@ -152,7 +150,7 @@ def once_each(once: str | None, steps: Steps[T]) -> Steps[T]:
         return result
 
 
-def within(deadline: Deadline, steps: Steps[T]) -> Steps[T]:
+def within[T](deadline: Deadline, steps: Steps[T]) -> Steps[T]:
     """Run the generator `steps`, and make each request that it yields fail with Timeout at the deadline."""
     try:
         step = next(steps)

@@ -10,7 +10,7 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Iterator
 from types import TracebackType
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 from ...common.units import Duration
 from ..session.request import Request
@@ -19,12 +19,10 @@ from .base_connection import BaseConnection
 from .steps import Deadline, Steps
 from .sync_methods import SyncMethods
 
-E = TypeVar("E")
-
 LONG_POLL_MS = 30_000  # how long the broker may hold a request before it answers that nothing is new
 
 
-class Stream(ABC, Generic[E]):
+class Stream[E](ABC):
     """A source of items from the broker, such as events. `parked` is the latest request, which may be a long poll."""
 
     def __init__(self) -> None:
@@ -58,7 +56,7 @@ class Stream(ABC, Generic[E]):
             connection.notify()
 
 
-class BaseReader(Generic[E]):
+class BaseReader[E]:
     """The base class of `Reader` and `AsyncReader`, which buffers fetched items until the application takes them."""
 
     def __init__(self, connection: BaseConnection, stream: Stream[E]) -> None:
@@ -84,7 +82,7 @@ class BaseReader(Generic[E]):
         self._stream.stop(self._connection)
 
 
-class Reader(SyncMethods, BaseReader[E], Iterator[E]):
+class Reader[E](SyncMethods, BaseReader[E], Iterator[E]):
     """An iterator over a stream, which runs until `stop` is called or its `with` block ends."""
 
     def receive(self, timeout: Duration | None = None) -> E | None:
@@ -117,7 +115,7 @@ class Reader(SyncMethods, BaseReader[E], Iterator[E]):
         return item
 
 
-class AsyncReader(AsyncMethods, BaseReader[E]):
+class AsyncReader[E](AsyncMethods, BaseReader[E]):
     """The asyncio version of `Reader`."""
 
     receive = make_async(Reader[E].receive)

@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from .base_connection import Consistency
 from .connection import Connection
 from .queue_ref import QueueRef
 from .steps import Steps
-
-T = TypeVar("T")
 
 
 class SyncMethods:
@@ -23,7 +20,7 @@ class SyncMethods:
     __slots__ = ()
     _connection: Connection
 
-    def _run(self, steps: Steps[T], consistency: Consistency = "primary") -> T:
+    def _run[T](self, steps: Steps[T], consistency: Consistency = "primary") -> T:
         connection = self._connection
         return (connection if consistency == "primary" else connection.reader(consistency)).run(steps)
 
@@ -36,5 +33,5 @@ class TiedMethods(SyncMethods):
     _terms: int
     _check_kept: Callable[[], Steps[None]]
 
-    def _run(self, steps: Steps[T], consistency: Consistency = "primary") -> T:
+    def _run[T](self, steps: Steps[T], consistency: Consistency = "primary") -> T:
         return super()._run(self._ref.tie(steps, self), consistency)

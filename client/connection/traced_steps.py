@@ -4,18 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TypeAlias, TypeVar
 
 from ...protocol import wire
 from ..types.headers import Headers
 from .base_connection import BaseConnection
 from .steps import Steps
 
-T = TypeVar("T")
-Pack: TypeAlias = Callable[[list[bytes], Headers], bytes]  # builds a request's payload, like `wire.pack_payload`
+type Pack = Callable[[list[bytes], Headers], bytes]  # builds a request's payload, like `wire.pack_payload`
 
 
-def trace_steps(
+def trace_steps[T](
     connection: BaseConnection, operation: str, queue: str, steps: Callable[[Pack], Steps[T]], first: int = 0
 ) -> Steps[T]:
     """Run a generator of requests that sends messages, and record it as a tracing span if tracing is on.

@@ -8,14 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from rich.cells import cell_len, set_cell_size
 from rich.text import Text
 
 from ...common.errors import visible
 
-R = TypeVar("R")
 Part = str | tuple[str, str]  # A string, or a string and its style.
 GAP: Final = 2  # The number of spaces between columns.
 PROGRESS_WIDTH: Final = 13  # The width of a job's progress bar and percentage, in cells.
@@ -26,7 +25,7 @@ DIM = "dim"
 
 
 @dataclass(frozen=True)
-class Column(Generic[R]):
+class Column[R]:
     """A table column.
 
     `text` and `style` return the content and style for a row. On a narrow terminal, the column with the highest
@@ -105,7 +104,9 @@ def compute_widths(columns: Sequence[Column[Any]], width: int) -> dict[int, int]
     return width_by_index
 
 
-def render_table(columns: Sequence[Column[R]], rows: Iterable[R], width: int, selected: R | None = None) -> list[Text]:
+def render_table[R](
+    columns: Sequence[Column[R]], rows: Iterable[R], width: int, selected: R | None = None
+) -> list[Text]:
     """Return a header line followed by one line for each row. The row that equals `selected` is highlighted."""
     width_by_index = compute_widths(columns, width)
     titles = (fit(columns[index].title, cells, columns[index].is_left) for index, cells in width_by_index.items())

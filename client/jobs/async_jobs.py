@@ -5,18 +5,18 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Iterable
-from typing import Any, Generic, Self
+from typing import Any, Self
 
 from ...common.units import Duration
 from ..connection.async_methods import AsyncMethods, AsyncTiedMethods, copy_docstring, make_async
 from .completed import BaseCompleted, Completed
-from .job import BaseJob, Job, T
+from .job import BaseJob, Job
 from .job_array import BaseJobArray, JobArray
 from .outcomes import JobOutcome
 from .schedules import BaseSchedules, Schedules
 
 
-class AsyncJob(AsyncTiedMethods, BaseJob, Generic[T]):
+class AsyncJob[T = Any](AsyncTiedMethods, BaseJob):
     """The asyncio version of `Job`: a handle for one job, whose methods you await.
 
     Attributes:

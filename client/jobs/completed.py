@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Iterator
-from typing import Any, Generic
+from typing import Any
 
 from ...common.units import Duration
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import Deadline, Steps
 from ..connection.sync_methods import SyncMethods
-from .completions import WAIT_MS, Completions, J
+from .completions import WAIT_MS, Completions
 from .job import BaseJob, Job
 
 
-class BaseCompleted(Generic[J]):
+class BaseCompleted[J: BaseJob]:
     """The base class of `Completed` and `AsyncCompleted`.
 
     `check` is an optional generator of requests that runs before the first wait, to check that the jobs exist.

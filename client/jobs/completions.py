@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from ...common.errors import NotFound, PermissionDenied, Timeout, make_overdue
 from ...common.units import Duration
@@ -31,8 +31,6 @@ from .outcomes import JobOutcome, complete_outcomes
 WAIT_MS = 1_000  # how long to wait for outcomes before checking for jobs that finished without a stored outcome
 OUTCOMES_MAX = 5_000  # the maximum number of outcomes in one reply
 OTHERS_BYTES = 64 << 10  # a waiting program tolerates this many bytes of other programs' results in one reply
-
-J = TypeVar("J", bound=BaseJob)
 
 
 def decode_outcomes(queue: str, reply: Request) -> Steps[list[JobOutcome]]:
@@ -123,7 +121,7 @@ class OutcomeStream:
         return outcomes
 
 
-class Completions(Generic[J]):
+class Completions[J: BaseJob]:
     """A set of jobs that are returned as they finish.
 
     Any thread may add jobs. `over` is true once all have finished.

@@ -7,7 +7,7 @@ import operator
 import re
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from ...common.errors import InvalidArgument, shown
 from ...common.warnings import warn_once
@@ -15,8 +15,6 @@ from ...protocol.headers import OWN_TENANT
 from ...protocol.message_options import PROPERTIES
 from .. import types
 from ..types.headers import build_header
-
-F = TypeVar("F", bound=Callable[["NewJob"], object])
 
 
 class NewJob:
@@ -45,7 +43,7 @@ call_hook: Callable[[Callable[[], object]], object] = operator.call  # Django's 
 RANDOM: Final = re.compile(r"[0-9a-f-]{24}")  # An id with such a part, as in a UUID, is unique among all tenants.
 
 
-def on_enqueue(function: F) -> F:
+def on_enqueue[F: Callable[["NewJob"], object]](function: F) -> F:
     """Register a function that runs whenever this process submits jobs. It may set their headers and their tenant.
 
     ```python

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from ...common.errors import InvalidArgument, PenstockError, Timeout
 from ...protocol.headers import COMMAND, pool_option
@@ -42,10 +42,8 @@ EXPLAIN_TIMEOUT_S = 1.0  # after a timeout, spend at most this many seconds aski
 
 log = logging.getLogger("penstock.idle")  # the command line disables this logger and prints its own warning
 
-T = TypeVar("T")
 
-
-def with_idle_warning(connection: BaseConnection, queue: str, offset: int, steps: Steps[T]) -> Steps[T]:
+def with_idle_warning[T](connection: BaseConnection, queue: str, offset: int, steps: Steps[T]) -> Steps[T]:
     """Run `steps`, which wait for a job, and log a warning meanwhile if no pool takes the job."""
     from ..connection.background import Background
 
@@ -166,7 +164,7 @@ def find_first_untaken(queue: str, spans: Sequence[Span]) -> Steps[int | None]:
     return None
 
 
-def explain_on_timeout(deadline: Deadline, queue: str, offset: int, steps: Steps[T]) -> Steps[T]:
+def explain_on_timeout[T](deadline: Deadline, queue: str, offset: int, steps: Steps[T]) -> Steps[T]:
     """Run `steps`, which wait for a job. If they raise Timeout, add a hint that says why the job has not finished.
 
     A timeout of 0 only polls the job, so it gets no explanation.

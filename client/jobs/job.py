@@ -15,7 +15,7 @@ from __future__ import annotations
 from contextlib import suppress
 from copy import copy
 from importlib import import_module
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 from ...common.errors import Closed, InvalidArgument, NoQuorum, NotFound, Timeout, make_overdue
 from ...common.units import Duration
@@ -38,8 +38,6 @@ from .idle import explain_on_timeout, with_idle_warning
 from .inputs import Handle, Source
 from .outcomes import LONG_POLL_MS, JobOutcome, Unpacker, complete_outcomes
 from .read_ahead import read_ahead_of
-
-T = TypeVar("T", default=Any)  # the type of the job's result
 
 
 @explain_attributes("Job")
@@ -233,7 +231,7 @@ class BaseJob(Handle):
         return f"<{type(self).__name__} {self.id}>"
 
 
-class Job(TiedMethods, BaseJob, Generic[T]):
+class Job[T = Any](TiedMethods, BaseJob):
     """A thread-safe handle for one job. `Client.submit`, `Task.enqueue` and `Client.job` return one.
 
     The broker keeps a job's result for the queue's `result_ttl`, which is one day by default. If the queue is

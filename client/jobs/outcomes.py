@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
-from typing import Any, TypeAlias
+from typing import Any
 
 from ...common.errors import JobCancelled, JobFailed, NotFound, PenstockError
 from ...protocol import values, wire
@@ -27,7 +27,7 @@ _DONE = JobStatus.DONE.value
 _CANCELLED = JobStatus.CANCELLED.value
 EXPLAINED_MAX = 200
 
-Unpacker: TypeAlias = Callable[[bytes], Any]  # turns the bytes of a result into its value
+type Unpacker = Callable[[bytes], Any]  # turns the bytes of a result into its value
 
 
 class JobOutcome:

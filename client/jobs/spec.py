@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
-from typing import Any, Final, NamedTuple, Protocol, TypeVar, cast
+from typing import Any, Final, NamedTuple, Protocol, cast
 
 from ...common.errors import InvalidArgument, shown
 from ...common.warnings import warn_once
@@ -53,7 +53,6 @@ Arguments = tuple[Sequence[Any], Any]  # the positional and keyword arguments of
 
 # For each queue that has tasks in this process, a function that returns their `JobSpec.unpack` by the names in jobs.
 decoders: dict[str, Callable[[], dict[str, Any]]] = {}
-Options = TypeVar("Options", bound=Mapping[str, Any])
 
 
 class TaskLike(Protocol):
@@ -288,7 +287,7 @@ def warn_of_partial(function: Any) -> None:
         warn_once(f"a partial of {function.func!r} runs without the task's queue and options: pass the task itself")
 
 
-def with_lists(options: Options) -> Options:
+def with_lists[Options: Mapping[str, Any]](options: Options) -> Options:
     """Return the options with lists in place of iterators of parents, because they are read more than once."""
     if "after" not in options and "afters" not in options:
         return options

@@ -11,7 +11,7 @@ import zlib
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from hashlib import sha256
-from typing import TYPE_CHECKING, Any, BinaryIO, Final, TypeVar
+from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 import msgpack
 
@@ -35,7 +35,6 @@ from .files import UNCHECKED, Files
 if TYPE_CHECKING:  # Worker processes must not import ZeroMQ before they need it.
     from ..connection.base_connection import BaseConnection
 
-T = TypeVar("T")
 
 LARGE_VALUE_BYTES: Final = 1 << 20  # An argument of at least this size is a value of its own, which jobs can share.
 ITEMS_MAX: Final = 256  # A longer list or dictionary is one value, whatever it contains.
@@ -47,7 +46,7 @@ def stub_threshold(connection: BaseConnection) -> int:
     return min(LARGE_VALUE_BYTES, connection.session.max_message * 3 // 4)
 
 
-def with_stubs(
+def with_stubs[T](
     connection: BaseConnection, queue: str, bodies: list[bytes], steps: Callable[[list[bytes]], Steps[T]]
 ) -> Steps[T]:
     """Store the large arguments in these bodies, and then run `steps` with the bodies to send. Raises TooLarge.

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Generator
-from typing import Any, Concatenate, ParamSpec
+from typing import Any, Concatenate
 
 from ...common.units import Duration
 from ..connection.async_methods import AsyncClosing, AsyncMethods, copy_docstring, copy_signature, make_async
@@ -22,8 +22,6 @@ from .producer import BaseProducer, Producer
 from .receipt import AckReceipt, BaseAckReceipt, BaseReceipt, Receipt
 from .refusals import SENDER, find_sender
 from .tracked_sends import TASK_ACTOR, SendTracker
-
-P = ParamSpec("P")
 
 
 class AsyncReceipt(BaseReceipt):
@@ -56,7 +54,7 @@ class AsyncAckReceipt(BaseAckReceipt):
         return self.wait().__await__()
 
 
-def _with_backpressure(
+def _with_backpressure[**P](
     method: Callable[Concatenate[Any, P], Receipt],
 ) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, AsyncReceipt]]:
     """Turn a sending method of `Producer` into a coroutine that waits while too many batches are unanswered.

@@ -15,7 +15,7 @@ from __future__ import annotations
 import sys
 import threading
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Any
 
 from ...common.errors import Closed, InvalidArgument, Timeout, shown
 from ...common.units import Duration, duration_ms
@@ -36,17 +36,14 @@ from .prefetch import Prefetcher
 from .receipt import BaseAckReceipt, make_timeout
 from .tracked_sends import THREAD_ACTOR, Outputs, SendTracker, Trail
 
-M = TypeVar("M", bound=BaseMessage)
-R = TypeVar("R", bound=BaseAckReceipt)
-
 ROOM_REVISION = 9  # the first protocol revision that filters jobs by a consumer's `room`; older nodes deliver all jobs
 
 # A task filter: a list of task names (None matches jobs without a task), a list for each queue, or None for all jobs.
-TaskNames: TypeAlias = Sequence[str | None] | Mapping[str, Sequence[str | None] | None] | None
+type TaskNames = Sequence[str | None] | Mapping[str, Sequence[str | None] | None] | None
 
 
 @correct_guesses("Consumer", "subscribe nak poll commit")
-class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
+class BaseConsumer[M: BaseMessage, R: BaseAckReceipt](metaclass=HidingGuesses):
     """The base class of `Consumer` and `AsyncConsumer`. `MESSAGE` and `RECEIPT` are the classes that it returns."""
 
     MESSAGE: type[M]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
-from typing import TypeVar
 
 from ...common.errors import InvalidArgument, NotFound, PermissionDenied
 from ...protocol.headers import FROM_PARENTS
@@ -15,10 +14,8 @@ from .message import BaseMessage
 
 log = logging.getLogger("penstock")
 
-M = TypeVar("M", bound=Sequence[BaseMessage])
 
-
-def with_whole_bodies(messages: M) -> Steps[M]:
+def with_whole_bodies[M: Sequence[BaseMessage]](messages: M) -> Steps[M]:
     """Replace each body that is a stub by the large body that it refers to, and return the messages.
 
     A message keeps its stub, with a warning, if the download fails. A warning is also logged for a leased job whose

@@ -6,7 +6,7 @@ import json
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import cache
-from typing import TYPE_CHECKING, Any, TypeVar, overload
+from typing import TYPE_CHECKING, Any, overload
 
 from ...common.errors import InvalidArgument
 from ...protocol import values
@@ -17,8 +17,6 @@ from .delivery import Delivery, Span
 
 if TYPE_CHECKING:
     from ..tracing import Tracing
-
-T = TypeVar("T")
 
 
 @cache
@@ -51,7 +49,7 @@ class BaseMessage(metaclass=HidingGuesses):
         return values.unpack(self.body)
 
     @overload
-    def json(self, cls: type[T]) -> T: ...
+    def json[T](self, cls: type[T]) -> T: ...
     @overload
     def json(self, cls: Any = None) -> Any: ...
     def json(self, cls: Any = None) -> Any:

@@ -17,7 +17,7 @@ import logging
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Unpack
 
 from ...common.errors import Closed, InvalidArgument, PenstockError, TooLarge, shown
 from ...common.units import Duration, duration_ms, size_bytes
@@ -56,7 +56,6 @@ from .tracked_sends import SendTracker, find_tracker
 if TYPE_CHECKING:
     from .large_messages import Resender
 
-R = TypeVar("R", bound=BaseReceipt)
 
 NEVER_MS = 2**62
 CLOSE_HINT = "close the producer before exiting to get errors as exceptions"
@@ -117,7 +116,7 @@ _json_encoder = _JsonEncoder()
 
 
 @correct_guesses("Producer", "publish produce")
-class BaseProducer(Generic[R], metaclass=HidingGuesses):
+class BaseProducer[R: BaseReceipt](metaclass=HidingGuesses):
     """The base class of `Producer` and `AsyncProducer`."""
 
     RECEIPT: type[R]

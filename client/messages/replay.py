@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from datetime import datetime
-from typing import Any, TypeAlias
+from typing import Any
 
 from ...common.errors import Closed, InvalidArgument
 from ...common.units import Duration, duration_ms, moment_ms, normalize_text
@@ -20,8 +20,8 @@ from ..session.request import Request
 from ..types.moments import parse_position
 from .delivery import Delivery, DeliveryOwner
 
-Start: TypeAlias = int | float | datetime | str
-Stop: TypeAlias = int | float | datetime | str
+type Start = int | float | datetime | str
+type Stop = int | float | datetime | str
 
 PAGE_SIZE = 5_000  # the maximum number of messages in one reply
 PARK_MS = 20_000  # how long the broker may hold a request that finds no message

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from ...common.errors import LeaseLost, PenstockError, SessionExpired
 from ...common.units import Duration
@@ -18,8 +18,6 @@ from ..connection.sync_methods import SyncMethods
 from ..session.request import Request
 
 LEASE = Milliseconds(100, DELAY_MAX_MS)  # a lease below 100 ms could not be renewed in time
-
-H = TypeVar("H", bound="BaseHold")
 
 
 class BaseHold:
@@ -79,7 +77,7 @@ class BaseHold:
         self._renewal.cancel()
 
 
-def open_hold(connection: BaseConnection, lease: Duration, cls: type[H]) -> Steps[H]:
+def open_hold[H: "BaseHold"](connection: BaseConnection, lease: Duration, cls: type[H]) -> Steps[H]:
     """Acquire a lease without messages, and return it as an instance of `cls`."""
     lease_ms = LEASE.pack(lease, "lease")
     sent_ms = connection.now_ms()

@@ -7,7 +7,7 @@ row is deleted when its lease ends.
 
 from __future__ import annotations
 
-from typing import Any, TypeVar
+from typing import Any
 
 from ...common.errors import LeaseLost, PenstockError, make_overdue
 from ...common.units import Duration
@@ -26,8 +26,6 @@ from .transaction import BaseTransaction
 
 PARK_MS = 10_000  # a client that waits for the lock checks this often that its own row still exists
 PERMITS = Integer(1, ROWS_MAX)
-
-L = TypeVar("L", bound="BaseLock")
 
 
 class BaseLock(BaseHold):
@@ -58,7 +56,7 @@ class BaseLock(BaseHold):
         return f"the lock {self.row!r}"
 
 
-def acquire(
+def acquire[L: "BaseLock"](
     connection: Any, table: str, key: str, lease: Duration, permits: int, timeout: Duration | None, cls: type[L]
 ) -> Steps[L]:
     """Wait in line for a lock, and return the lock as an instance of `cls` once it is acquired. Raises Timeout.

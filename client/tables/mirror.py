@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from ...common.errors import Closed, PenstockError
 from ...common.units import Duration
@@ -24,8 +24,6 @@ from .watch import RowStream
 PAUSE_S = 1.0  # the pause in seconds after a temporary error
 CATCH_UP_MS = 100  # how long a request for changes waits at the broker while a caller is in `Mirror.wait`
 VERSION = Integer(0, OFFSET_MAX)
-
-M = TypeVar("M", bound="BaseMirror")
 
 
 class BaseMirror(Mapping[str, Any]):
@@ -129,7 +127,7 @@ class BaseMirror(Mapping[str, Any]):
         yield from ()
 
 
-def open_mirror(connection: BaseConnection, table: str, prefix: str, cls: type[M]) -> Steps[M]:
+def open_mirror[M: "BaseMirror"](connection: BaseConnection, table: str, prefix: str, cls: type[M]) -> Steps[M]:
     """Start following a table, and return the mirror once its copy is complete."""
     mirror = cls(connection, table, prefix)
     try:

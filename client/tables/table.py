@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from ...common.units import Duration
 from ...protocol.queue_options import TABLE
@@ -17,8 +17,6 @@ from .mirror import Mirror, open_mirror
 from .rows import Leased, Row, Scan, check_table, get_rows
 from .transaction import BaseTransaction
 from .watch import RowStream, RowWatch
-
-T = TypeVar("T", bound="BaseTable")
 
 
 class BaseTable:
@@ -60,7 +58,7 @@ class BaseTable:
         return Scan(self._connection, self.name, prefix, after, reverse, limit)
 
 
-def create_table(
+def create_table[T: "BaseTable"](
     connection: BaseConnection, name: str, options: Mapping[str, Any], exist_ok: bool, cls: type[T]
 ) -> Steps[T]:
     """Create a table, and return its handle as an instance of `cls`."""

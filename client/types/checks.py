@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from types import CoroutineType
-from typing import Any, TypeVar
+from typing import Any
 
 from ...common.errors import InvalidArgument, shown
 
-T = TypeVar("T")
 
-
-def check_list(items: Iterable[T], name: str, expected: str) -> list[T]:
+def check_list[T](items: Iterable[T], name: str, expected: str) -> list[T]:
     """Return `items` as a list. Raise InvalidArgument if it is a string, bytes, a mapping, or not iterable.
 
     For the error message, `name` is the name of the argument, and `expected` describes the expected items.
@@ -19,7 +17,7 @@ def check_list(items: Iterable[T], name: str, expected: str) -> list[T]:
     return items if type(items) is list else list(check_iterable(items, name, expected))
 
 
-def check_iterable(items: Iterable[T], name: str, expected: str) -> Iterable[T]:
+def check_iterable[T](items: Iterable[T], name: str, expected: str) -> Iterable[T]:
     """Check `items` as `check_list` does, and return it unread."""
     if is_frame(items):
         raise InvalidArgument(f"{name} is a data frame, which would yield its columns", f"give a list of {expected}")

@@ -143,4 +143,6 @@ class ClusterInfo:
             MemberInfo(**{name: item[name] for name in MemberInfo.__slots__ if name in item})
             for item in body["members"]
         )
-        return cls(**{name: body[name] for name in cls.__slots__ if name in body} | {"members": members})
+        fields = {name: body[name] for name in cls.__slots__ if name in body}
+        fields["members"] = members
+        return cls(**fields)

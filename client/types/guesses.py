@@ -11,12 +11,9 @@ import re
 from abc import ABCMeta
 from collections.abc import Callable, Collection, Container, Iterable
 from functools import wraps
-from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol, cast
 
 from ...common.errors import InvalidArgument
-
-C = TypeVar("C", bound=type)
-F = TypeVar("F", bound=Callable[..., Any])
 
 PROBED: Final = ("func", "module_path")  # Penstock itself looks for these attributes of tasks, which may be missing.
 
@@ -46,7 +43,7 @@ def check_names(options: Iterable[str], accepted: Container[str], function: Call
             refuse_option(name, function.__qualname__, list_options(function))
 
 
-def explain_keywords(function: F) -> F:
+def explain_keywords[F: Callable[..., Any]](function: F) -> F:
     """Decorate a function without `**options`, so that Python's TypeError for an unknown keyword gets a hint."""
 
     @wraps(function)
@@ -81,7 +78,7 @@ def suggest_attribute(owner: str, name: str) -> str:
     return f": write {advice}" if advice else ""
 
 
-def explain_attributes(owner: str) -> Callable[[C], C]:
+def explain_attributes[C: type](owner: str) -> Callable[[C], C]:
     """Return a class decorator that adds hints for missing attributes. For classes on hot paths, see `Guess`.
 
     `owner` selects the class's entry in the table of hints.
@@ -149,7 +146,7 @@ def _drop_guesses(holder: object, names: Iterable[str]) -> list[str]:
     return [name for name in names if type(inspect.getattr_static(holder, name, None)) is not Guess]
 
 
-def correct_guesses(owner: str, names: str) -> Callable[[C], C]:
+def correct_guesses[C: type](owner: str, names: str) -> Callable[[C], C]:
     """Return a class decorator that adds a `Guess` for each of the `names`, which are separated by spaces.
 
     The class needs the metaclass `HidingGuesses`.

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, TypeAlias, TypedDict
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, TypedDict
 
 from ...common.errors import InvalidArgument, shown
 from ...common.units import Duration, Moment
@@ -34,7 +34,7 @@ class Jobs(Protocol):
     def id(self) -> str: ...
 
 
-After: TypeAlias = Jobs | str | Iterable[Jobs | str]
+type After = Jobs | str | Iterable[Jobs | str]
 
 
 class OwnRetryOptions(TypedDict, total=False):

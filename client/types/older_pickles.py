@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import MISSING, fields
-from typing import Any, TypeVar
-
-T = TypeVar("T", bound=type)
+from typing import Any
 
 
-def load_older_pickles(cls: T) -> T:
+def load_older_pickles[T: type](cls: T) -> T:
     """Decorate a frozen dataclass with slots, whose pickle is a list of values. New fields must come last."""
     setattr(cls, "__setstate__", _set_state)  # noqa: B010
     return cls

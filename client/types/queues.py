@@ -8,14 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any, Generic, Literal, TypedDict, TypeVar
+from typing import Any, Literal, TypedDict
 
 from ...common.units import Duration
 from ...protocol.queue_options import OPTIONS, REJECT, TABLE
 from .histogram import Histogram
 from .older_pickles import load_older_pickles
 
-T = TypeVar("T")
 Size = int | str
 
 
@@ -190,7 +189,7 @@ class TenantInfo:
     leased: int
 
 
-class _OptionAttribute(Generic[T]):
+class _OptionAttribute[T]:
     """A descriptor that exposes one entry of `options` as an attribute of the same name."""
 
     def __set_name__(self, owner: type, name: str) -> None:

@@ -14,7 +14,7 @@ from decimal import Decimal
 from enum import Enum
 from functools import lru_cache, partial
 from pathlib import PurePath
-from typing import Any, Final, Literal, NamedTuple, TypeVar
+from typing import Any, Final, Literal, NamedTuple
 from uuid import UUID
 
 from ...common.errors import InvalidArgument
@@ -24,7 +24,6 @@ AS_STRINGS: Final = (UUID, Decimal, PurePath)
 SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
 
 Fields = Literal["all", "needed", "set"]
-T = TypeVar("T")
 
 NEWER_FORMS: Final = "+"  # Among the `classes` of a reading, this asks for the conversions of `NewerForm`.
 UNRESTORABLE: Final = "?"  # This precedes the name of a lost class that cannot be restored.
@@ -58,7 +57,7 @@ MARKED_RESULT: Final = Reading(is_json=False, classes=_AllClasses())
 SOFTLY_MARKED_RESULT: Final = Reading(is_json=False, classes=_AllClasses())
 
 
-def cache_by_class(function: Callable[[Any], T]) -> Callable[[Any], T]:
+def cache_by_class[T](function: Callable[[Any], T]) -> Callable[[Any], T]:
     """Remember what a function returns for each class, because it is called for every value."""
     return lru_cache(maxsize=1_000)(function)
 

@@ -19,7 +19,7 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import cache, partial
-from typing import NoReturn, TypeAlias
+from typing import NoReturn
 
 from ...common import own_main
 from ...common.system import system
@@ -72,8 +72,8 @@ class ForkedProcess:
         self.send_signal(signal.SIGKILL)
 
 
-Child: TypeAlias = subprocess.Popen[bytes] | ForkedProcess
-Main: TypeAlias = Callable[[socket.socket, list[str]], object]
+type Child = subprocess.Popen[bytes] | ForkedProcess
+type Main = Callable[[socket.socket, list[str]], object]
 
 _waiting: list[ForkedProcess] = []
 

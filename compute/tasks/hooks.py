@@ -14,7 +14,7 @@ from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextma
 from contextvars import Context, copy_context
 from functools import cached_property
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ...common.errors import InvalidArgument, shown
 from .current_job import CurrentJob
@@ -22,9 +22,6 @@ from .parameters import signature_of
 
 if TYPE_CHECKING:
     import asyncio
-
-F = TypeVar("F", bound=Callable[..., Any])
-T = TypeVar("T")
 
 
 class Hook(NamedTuple):
@@ -40,7 +37,7 @@ registered: Final[list[Hook]] = []
 around_messages: Final[list[Callable[[], Any]]] = []
 
 
-def around_job(function: F) -> F:
+def around_job[F: Callable[..., Any]](function: F) -> F:
     """Register a generator function that runs around each job of the pool. The task runs at its `yield`.
 
     ```python
@@ -71,7 +68,7 @@ def around_job(function: F) -> F:
     return function
 
 
-def around_worker(function: F) -> F:
+def around_worker[F: Callable[..., Any]](function: F) -> F:
     """Register a generator function that runs once in each worker process. All jobs run at its `yield`.
 
     Each job starts with the context variables as they were after the import and these hooks. The code after the `yield`
@@ -169,7 +166,7 @@ class Hooks:
             if "runner" in vars(self):
                 self.runner.close()
 
-    def call(self, job: CurrentJob, function: Callable[[], T], hooks: Sequence[Hook] | None = None) -> T:
+    def call[T](self, job: CurrentJob, function: Callable[[], T], hooks: Sequence[Hook] | None = None) -> T:
         """Call a function inside the `around_job` hooks, and return its result.
 
         Each recursive call enters the first of `hooks`, which are all job hooks by default.
@@ -186,7 +183,7 @@ class Hooks:
                 raise
         raise task_error  # a hook suppressed the error, but the job still has no result
 
-    async def acall(
+    async def acall[T](
         self, job: CurrentJob, function: Callable[[], Awaitable[T]], hooks: Sequence[Hook] | None = None
     ) -> T:
         """Await a function inside the `around_job` hooks, all of them in the current asyncio task.
@@ -281,7 +278,7 @@ class _SyncAdapter:
         except BaseException as error:
             self._exited.set_exception(error)
 
-    def _wait(self, future: Future[T]) -> T:
+    def _wait[T](self, future: Future[T]) -> T:
         if self._runs_loop:
             done = self._loop.create_future()
             future.add_done_callback(lambda _: done.set_result(None))

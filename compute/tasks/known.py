@@ -19,14 +19,14 @@ from contextlib import contextmanager
 from functools import lru_cache, partial
 from itertools import pairwise
 from types import CodeType
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 from weakref import ref
 
 from ...client.code import comparing
 from ...client.jobs import other_code
 from ...client.jobs.spec import decoders
 
-AnyTask: TypeAlias = Any  # A `Task`, whose module imports this module.
+type AnyTask = Any  # A `Task`, whose module imports this module.
 
 _tasks_by_queue: dict[str, dict[str, AnyTask]] = {}  # The latest task, by queue and name.
 _unnamed: dict[tuple[str, str], list[ref[AnyTask]]] = {}  # All tasks without `name=`, by queue and name.

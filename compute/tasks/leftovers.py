@@ -7,7 +7,7 @@ import inspect
 import sys
 from collections.abc import Collection, Coroutine
 from contextvars import copy_context
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 FINISH_S: Final = 5  # The time for which a failed job waits for its running steps.
 CLEANUP_S: Final = 1  # The time that the `finally` blocks of cancelled steps get.
@@ -19,7 +19,6 @@ CANCELLED_STEPS_WARNING: Final = (
     "penstock: the job has failed, and has cancelled {} of its steps that were still running after {} seconds\n"
 )
 
-T = TypeVar("T")
 
 _warned: set[str] = set()
 
@@ -39,7 +38,7 @@ async def end_steps(steps: Collection[asyncio.Task[Any]], may_finish: bool) -> N
             await asyncio.wait(cancelled, timeout=CLEANUP_S)
 
 
-def run_job(runner: asyncio.Runner, job: Coroutine[Any, Any, T]) -> T:
+def run_job[T](runner: asyncio.Runner, job: Coroutine[Any, Any, T]) -> T:
     """Run a job alone in the loop, and return its result. Warn once of each coroutine that it leaves unfinished.
 
     These coroutines are not cancelled, because they may serve connections that later jobs share.

@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from hashlib import sha256
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from ...client.values.saved_types import SavedTypes
 from ...common.errors import (
@@ -51,7 +51,6 @@ RECLAIM_S = 15.0  # After an outage, the pool gets this long to reclaim the job'
 RETRY_DELAY_S = 1.0
 STARTED = "penstock.started"  # The name of the value that `save_first_id` saves.
 
-T = TypeVar("T")
 Saved = tuple[bytes, Any]  # a packed value, and its entry in `SavedTypes`
 
 
@@ -128,7 +127,7 @@ class JobOrigin:
 
         return self.read(lambda client: client._run(read_inline(job.queue, job.offset, body)))
 
-    def read(self, request: Callable[[Client], T]) -> T:
+    def read[T](self, request: Callable[[Client], T]) -> T:
         """Return what `request` reads from the broker, even if an outage outlasts the client's session."""
         while True:
             try:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import wraps
 from types import TracebackType
-from typing import Concatenate, ParamSpec, Self, TypeVar
+from typing import Concatenate, Self
 
 import penstock
 
@@ -17,12 +17,10 @@ LEASE = "10s"  # A short lease is enough, because `dequeue` acks immediately.
 DELIVERY_S = 30.0  # Seconds to wait for a message that is known to exist. A killed consumer may still hold its lease.
 ODD = "backslashreplace"  # The error handler for invalid UTF-8, since other programs may send bytes to the same topic.
 
-P = ParamSpec("P")
-R = TypeVar("R")
-ClientT = TypeVar("ClientT", bound="Client")
 
-
-def asking(method: Callable[Concatenate[ClientT, P], R]) -> Callable[Concatenate[ClientT, P], R]:
+def asking[ClientT: "Client", **P, R](
+    method: Callable[Concatenate[ClientT, P], R],
+) -> Callable[Concatenate[ClientT, P], R]:
     """Decorate a method that calls the broker, so that it raises NoBroker on a timeout and Stopped after `close`."""
 
     @wraps(method)

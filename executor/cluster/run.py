@@ -97,7 +97,8 @@ class Run:
                 MANAGERS[manager_name].list_job_nodes(run_program, os.environ) if manager_name == "slurm" else []
             )
         fields |= {"cpus": 1} if job_id else {}
-        settings = Allocator(**fields | {"ranks": settings.ranks or gpus or None}, manager=manager_name)
+        fields["ranks"] = settings.ranks or gpus or None
+        settings = Allocator(**fields, manager=manager_name)
         run = cls(directory, settings, job_id, request["path"], request["jobs_per_process"], address)
         _ = run.listen  # This raises InvalidArgument if the address is invalid.
         return run

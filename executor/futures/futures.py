@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Any, ClassVar, TypeAlias
+from typing import Any, ClassVar
 
 from ...capture.objects import namesakes
 from ...client.connection.queue_ref import QueueRef
@@ -160,7 +160,7 @@ class StoredResult(Sample):
         return future
 
 
-Begun: TypeAlias = deque[JobFuture | StoredResult]  # the calls of a `map` whose results have not been read
+type Begun = deque[JobFuture | StoredResult]  # the calls of a `map` whose results have not been read
 
 
 def as_call(begun: JobFuture | StoredResult) -> Call | StoredResult:

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from copy import copy
 from functools import partial
-from typing import Any, BinaryIO, TypeVar
+from typing import Any, BinaryIO
 
 from ...capture.objects import namesakes
 from ...client.connection.connection import Connection
@@ -29,8 +29,6 @@ from .old_slots import load_result
 log = logging.getLogger("penstock")
 
 OPEN_FILES_MAX = 200  # the most results of a closed executor that are kept as open files
-
-T = TypeVar("T")
 
 
 def make_broken_pool_error(cause: Exception) -> Exception:
@@ -191,7 +189,7 @@ class ResultLoader:
                     continue
             value.error()  # This loads the result, and keeps any exception for later.
 
-    def _download(self, steps: Callable[[], Steps[T]]) -> T:
+    def _download[T](self, steps: Callable[[], Steps[T]]) -> T:
         """Read a part of a large result. Keep trying during an outage, as for the outcomes themselves."""
         while True:
             try:
@@ -201,7 +199,7 @@ class ResultLoader:
                     raise
                 log.warning("a result of %r cannot be read: %s; trying again", self._queue, error)
 
-    def _run_after_close(self, steps: Steps[T]) -> T:
+    def _run_after_close[T](self, steps: Steps[T]) -> T:
         """Read from a shared broker with a new connection, because a future outlives its executor."""
         closed_connection = self._connection
         if closed_connection.session.files is not None:

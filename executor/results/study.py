@@ -12,7 +12,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from ...capture.code.own_files import LOCK, OWN
 from ...client.client import Client
@@ -33,8 +33,6 @@ from .study_jobs import StudyJobs
 from .study_table import StudyTable
 from .table import Point, ResultTable
 
-T = TypeVar("T")
-
 # A program that is killed may have submitted jobs for this long after the last row of its record.
 UNRECORDED_MS: Final = 2_000
 RETRY_S: Final = 25.0
@@ -48,7 +46,7 @@ class Selection(NamedTuple):
     has_earlier_results: bool = False
 
 
-def read_study(directory: str | os.PathLike[str], selection: Selection, use_table: Callable[[ResultTable], T]) -> T:
+def read_study[T](directory: str | os.PathLike[str], selection: Selection, use_table: Callable[[ResultTable], T]) -> T:
     """Call `use_table` with the table of a study, and return its result. Raises NotFound.
 
     If the study's program ends while its rows are read, `use_table` is called again with a new table.

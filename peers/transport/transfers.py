@@ -4,15 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import Enum
-from typing import Final, TypeVar
+from typing import Final
 
 from ...common.flow import ByteCounts, Flow
 from ..raft.messages import AppendEntries
 from ..raft.state import FOREVER_MS
 
 CHECKS_PER_TIMEOUT: Final = 10  # How often the connections are checked in one election timeout.
-
-M = TypeVar("M")
 
 
 class Direction(Enum):
@@ -77,7 +75,7 @@ class Transfers:
         self._quiet_checks.update(dict.fromkeys(silent, 0))
         return silent
 
-    def screen(self, message: M, now_ms: int) -> M | AppendEntries:
+    def screen[M](self, message: M, now_ms: int) -> M | AppendEntries:
         """Return a message that was sent to this node alone, in the form in which Raft should see it.
 
         A heartbeat that has overtaken the broadcasts names entries that are still arriving. It must not reveal a gap,

@@ -57,7 +57,7 @@ class EventLoop(asyncio.SelectorEventLoop):
             task._log_destroy_pending = False  # type: ignore[attr-defined]
             # Closing fails if the coroutine's clean-up awaits something, which is no longer possible.
             with suppress(BaseException):
-                task.get_coro().close()
+                task.get_coro().close()  # type: ignore[union-attr]  # Only a finished task has none.
         super().close()
 
     # A real loop wakes itself through a socket pair. This loop uses a flag instead.

@@ -7,11 +7,10 @@ import inspect
 from collections.abc import Callable
 from enum import Enum
 from types import ModuleType
-from typing import Any, NamedTuple, TypeVar, overload
+from typing import Any, NamedTuple, overload
 
 from ...common.errors import InvalidArgument
 
-F = TypeVar("F", bound=Callable[[], Any])
 MARK_ATTRIBUTE = "__penstock_simulation__"
 COPIES_MAX = 20
 
@@ -33,7 +32,7 @@ class Marked(NamedTuple):
     copies: int
 
 
-def setup(function: F) -> F:
+def setup[F: Callable[[], Any]](function: F) -> F:
     """Mark a function that runs first in each simulation, without faults, for example to create queues.
 
     The function takes no arguments, and may be defined with `async def`. It is returned unchanged.
@@ -42,14 +41,14 @@ def setup(function: F) -> F:
 
 
 @overload
-def process(function: F, /) -> F: ...
+def process[F: Callable[[], Any]](function: F, /) -> F: ...
 
 
 @overload
-def process(*, copies: int = 1) -> Callable[[F], F]: ...
+def process[F: Callable[[], Any]](*, copies: int = 1) -> Callable[[F], F]: ...
 
 
-def process(function: F | None = None, /, *, copies: int = 1) -> F | Callable[[F], F]:
+def process[F: Callable[[], Any]](function: F | None = None, /, *, copies: int = 1) -> F | Callable[[F], F]:
     """Mark a function as a process of the simulated application, such as a service, a consumer or a customer.
 
     Write `@process` or `@process(copies=2)`. If the process is killed, or raises a Penstock error, it is restarted. Any
@@ -72,7 +71,7 @@ def process(function: F | None = None, /, *, copies: int = 1) -> F | Callable[[F
     return (lambda decorated: _set_mark(decorated, mark)) if function is None else _set_mark(function, mark)
 
 
-def invariant(function: F) -> F:
+def invariant[F: Callable[[], Any]](function: F) -> F:
     """Mark a function that asserts what must be true once the application is idle, whatever faults occurred.
 
     The function takes no arguments, and may be defined with `async def`. It is returned unchanged.
@@ -80,7 +79,7 @@ def invariant(function: F) -> F:
     return _set_mark(function, Mark(Role.INVARIANT))
 
 
-def _set_mark(function: F, mark: Mark) -> F:
+def _set_mark[F: Callable[[], Any]](function: F, mark: Mark) -> F:
     if not callable(function):
         raise InvalidArgument(f"{function!r} is no function", f"write @penstock.testing.{mark.role.value} above one")
     setattr(function, MARK_ATTRIBUTE, mark)

@@ -18,7 +18,7 @@ def test_a_shared_pool_is_measured_and_compared(monkeypatch: pytest.MonkeyPatch)
 
 
 def test_a_wrong_value_fails_its_case() -> None:
-    backwards = Runner(lambda _, starts, sizes: (array[::-1] for array in map(ramp, starts, sizes)))
+    backwards = Runner(lambda _, starts, sizes: (array[::-1] for array in map(ramp, starts, sizes, strict=False)))
     assert measure(backwards, "results", 0) == "RuntimeError: a value is wrong or missing"
 
 

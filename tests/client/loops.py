@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager
-from typing import Any, TypeAlias
+from typing import Any
 
 import pytest
 import uvloop
@@ -20,9 +20,9 @@ LIMIT_S = 20.0
 WHOLE_S = 200.0  # a test
 FACTORIES = {"asyncio": asyncio.new_event_loop, "uvloop": uvloop.new_event_loop}
 
-Run: TypeAlias = Callable[[Coroutine[Any, Any, None]], None]
-Scene: TypeAlias = Callable[[AsyncClient, str], Coroutine[Any, Any, None]]
-Play: TypeAlias = Callable[[Scene], None]
+type Run = Callable[[Coroutine[Any, Any, None]], None]
+type Scene = Callable[[AsyncClient, str], Coroutine[Any, Any, None]]
+type Play = Callable[[Scene], None]
 
 
 def run_in(name: str, main: Coroutine[Any, Any, None]) -> None:

@@ -41,7 +41,7 @@ UNTRACED: Any = SimpleNamespace(tracing=None, tracker=None, session=SimpleNamesp
 T = TypeVar("T")
 
 
-def play(steps: Steps[T], *answers: dict[str, object] | PenstockError) -> tuple[T, list[Request]]:
+def play[T](steps: Steps[T], *answers: dict[str, object] | PenstockError) -> tuple[T, list[Request]]:
     """Take the steps with these answers, one for each request: what came of it, and what was asked."""
     asked: list[Request] = []
     left = iter(answers)

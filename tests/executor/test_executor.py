@@ -99,9 +99,13 @@ def test_calls_return_what_the_function_returns(executor: Executor) -> None:
     assert executor.submit(pow, 2, 8).result(LIMIT_S) == 256
     assert executor.submit(int, "ff", base=16).result(LIMIT_S) == 255
     assert executor.submit(divmod, 7, 2).result(LIMIT_S) == (3, 1)
-    assert list(executor.map(pow, range(10), range(10))) == list(map(pow, range(10), range(10)))
-    assert list(executor.map(pow, range(40), range(40), chunksize=6)) == list(map(pow, range(40), range(40)))
-    assert list(executor.starmap(pow, zip(range(9), range(9), strict=True))) == list(map(pow, range(9), range(9)))
+    assert list(executor.map(pow, range(10), range(10))) == list(map(pow, range(10), range(10), strict=False))
+    assert list(executor.map(pow, range(40), range(40), chunksize=6)) == list(
+        map(pow, range(40), range(40), strict=False)
+    )
+    assert list(executor.starmap(pow, zip(range(9), range(9), strict=True))) == list(
+        map(pow, range(9), range(9), strict=False)
+    )
     assert set(executor.map(abs, range(-9, 9), unordered=True)) == set(range(10))
 
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from random import Random
 from types import TracebackType
-from typing import Generic, Protocol, Self, TypeVar
+from typing import Protocol, Self, TypeVar
 
 from kit.waiting import wait_until
 
@@ -51,7 +51,7 @@ class Place(Protocol):
 Daemon = TypeVar("Daemon", bound=Place)
 
 
-class Workers(Generic[Daemon]):
+class Workers[Daemon: Place]:
     """Worker processes on one broker or cluster, with their histories in `folder`/history. Leaves no process behind."""
 
     def __init__(self, daemon: Daemon, seed: int = SEED) -> None:
@@ -153,7 +153,7 @@ def waiting(endpoint: str | list[str], *queues: str) -> int:
     return sum(info.ready + info.delayed + info.leased for info in infos)
 
 
-def drained(workers: Workers[Daemon], *queues: str) -> None:
+def drained[Daemon: Place](workers: Workers[Daemon], *queues: str) -> None:
     """Wait until the workers that are left have emptied these queues."""
 
     def empty() -> bool:
@@ -163,7 +163,7 @@ def drained(workers: Workers[Daemon], *queues: str) -> None:
     wait_until(empty, f"the queues {queues} are empty")
 
 
-def judge(workers: Workers[Daemon]) -> Figures:
+def judge[Daemon: Place](workers: Workers[Daemon]) -> Figures:
     """The verdict over everything that happened; the queues are empty."""
     events = workers.history()
     violations = check(for_groups(events, LOG), jobs=[JOBS])
@@ -178,7 +178,7 @@ def make_queues(endpoint: str | list[str]) -> None:
         client.create_topic(LOG, max_failures=None)
 
 
-def end(workers: Workers[Daemon], what: str) -> Figures:
+def end[Daemon: Place](workers: Workers[Daemon], what: str) -> Figures:
     """Let everybody go on for a while, empty the queues, and judge what happened."""
     progress(workers, PROGRESS_MAX)
     workers.stop(*(name for role, name in workers.members() if role in ("produce", "publish", "submit")))
@@ -190,7 +190,7 @@ def end(workers: Workers[Daemon], what: str) -> Figures:
     return found
 
 
-def progress(workers: Workers[Daemon], size: int) -> None:
+def progress[Daemon: Place](workers: Workers[Daemon], size: int) -> None:
     """Wait until as much more has happened."""
     wanted = workers.size() + size
 
@@ -201,7 +201,7 @@ def progress(workers: Workers[Daemon], size: int) -> None:
     wait_until(happened, f"{size} bytes more of history")
 
 
-def see_all_results(workers: Workers[Daemon]) -> None:
+def see_all_results[Daemon: Place](workers: Workers[Daemon]) -> None:
     """A last witness: every outcome that the broker kept."""
     with penstock.connect(workers.daemon.endpoint) as client:
         outcomes = client.drain(JOBS, timeout=30)

@@ -124,7 +124,7 @@ def _attack(daemon: PrivateDaemon, frames: int, actors: list[Actor]) -> int:
     return sent
 
 
-def _ask(daemon: PrivateDaemon, actor: Actor, act: Callable[[], T]) -> T:
+def _ask[T](daemon: PrivateDaemon, actor: Actor, act: Callable[[], T]) -> T:
     """Let a client attack or settle. Raises Fault with its latest requests if that fails or the broker dies."""
     try:
         result = act()

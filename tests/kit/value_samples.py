@@ -6,7 +6,7 @@ import itertools
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from pathlib import Path
-from typing import Generic, TypeVar
+from typing import TypeVar
 from uuid import UUID
 
 import numpy
@@ -35,7 +35,7 @@ class Line:
 
 
 @dataclasses.dataclass
-class Box(Generic[T]):
+class Box[T]:
     item: T
 
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from functools import cache, wraps
 from inspect import cleandoc
 from types import NoneType
-from typing import Any, Final, Generic, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Any, Final, TypeAliasType, Union, get_args, get_origin, get_type_hints
 
 from fastapi import APIRouter, Depends, Request, Response
 from fastapi.datastructures import DefaultPlaceholder
@@ -20,18 +20,16 @@ from ...common.errors import shown
 from ..errors import PROBLEM, Malformed
 from ..plain import json_text
 
-T = TypeVar("T")
-
 
 @dataclass(frozen=True)
-class Page(Generic[T]):
+class Page[T]:
     """One page of a list. Pass `next` as `after` to get the following page. `next` is null on the last page."""
 
     items: list[T]
     next: str | None = None
 
 
-def page_of(items: Iterable[T], limit: int, after: str) -> Page[T]:
+def page_of[T](items: Iterable[T], limit: int, after: str) -> Page[T]:
     """Return the first `limit` items, sorted by name, whose names come after `after`."""
     remaining = sorted((item for item in items if _get_name(item) > after), key=_get_name)
     return Page(remaining[:limit], _get_name(remaining[limit - 1]) if len(remaining) > limit else None)
@@ -68,6 +66,9 @@ def to_schema_type(kind: Any) -> Any:
     if kind is bytes:
         return Packed
 
+    if isinstance(kind, TypeAliasType):
+        return to_schema_type(kind.__value__)
+
     origin = get_origin(kind)
     args = get_args(kind)
     if origin is Page:
@@ -86,7 +87,9 @@ def to_schema_type(kind: Any) -> Any:
 
 @cache
 def _build_model(name: str, kind: Any, item: Any) -> type[BaseModel]:
-    hints = get_type_hints(kind, localns={"T": item})
+    hints = get_type_hints(kind)
+    if kind is Page:
+        hints["items"] = list[item]
     names = [field.name for field in dataclasses.fields(kind)] if dataclasses.is_dataclass(kind) else kind._fields
     fields: dict[str, Any] = {field_name: (to_schema_type(hints[field_name]), ...) for field_name in names}
     model: type[BaseModel] = create_model(name, __doc__=cleandoc(kind.__doc__ or ""), **fields)

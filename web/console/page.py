@@ -12,7 +12,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 from urllib.parse import quote, unquote, urlsplit
 from weakref import WeakKeyDictionary
 
@@ -60,8 +60,8 @@ class Secret(NamedTuple):
     then: str
 
 
-Page: TypeAlias = Callable[..., Awaitable[dict[str, Any]]]
-Action: TypeAlias = Callable[..., Awaitable[Done | Secret]]
+type Page = Callable[..., Awaitable[dict[str, Any]]]
+type Action = Callable[..., Awaitable[Done | Secret]]
 
 
 def page(path: str, template: str) -> Callable[[Page], Page]:

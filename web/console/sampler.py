@@ -11,14 +11,12 @@ import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Hashable
 from heapq import nlargest
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from ...client.async_client import AsyncClient
 from ...client.overview import AsyncOverview
 from ..callers import Turns
 from .works import Work
-
-T = TypeVar("T")
 
 INTERVAL_S: Final = 2.0  # Seconds between refreshes of an open page.
 # Seconds for which an answer from the broker is reused. Message rates over shorter periods would be noisy.
@@ -64,7 +62,7 @@ class Sampler:
         self._opened_at = self._refreshed_at = 0.0  # When the overview was first fetched and last refreshed.
         self._queries: dict[Hashable, _Query] = {}  # The cache of `fetch_cached`.
 
-    async def fetch_cached(self, key: Hashable, fetch: Callable[[], Awaitable[T]]) -> T:
+    async def fetch_cached[T](self, key: Hashable, fetch: Callable[[], Awaitable[T]]) -> T:
         """Return the cached answer for the key `key`, or call `fetch` if there is no fresh answer."""
         self._discard_queries(time.monotonic() - FRESH_S)
         query = self._queries.get(key)
@@ -89,7 +87,7 @@ class Sampler:
             key: query for key, query in self._queries.items() if query.asked_at > until or not query.future.done()
         }
 
-    def get_or_create(self, name: str, make: Callable[[], T]) -> T:
+    def get_or_create[T](self, name: str, make: Callable[[], T]) -> T:
         """Return the value stored under `name`, calling `make` to create it the first time."""
         if name not in self._state:
             self._state[name] = make()

@@ -7,13 +7,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from ...client.alerts import is_late
 from ...client.overview import QueueCounts, sum_counts
 from .view import View
-
-T = TypeVar("T")
 
 PAGE_SIZE: Final = 50  # The number of rows per page.
 STATES: Final[Mapping[str, tuple[str, Callable[[QueueCounts], bool]]]] = {
@@ -26,7 +24,7 @@ STATES: Final[Mapping[str, tuple[str, Callable[[QueueCounts], bool]]]] = {
 _SEPARATOR = re.compile(r"[-._]")
 
 
-class Part(NamedTuple, Generic[T]):
+class Part[T](NamedTuple):
     """One page of a list. `rows` starts at index `start`, and `found` is the length of the whole list."""
 
     rows: Sequence[T]
@@ -43,7 +41,7 @@ class Part(NamedTuple, Generic[T]):
         return max(0, self.start - self.size)
 
 
-def part_of(rows: Sequence[T], start: int) -> Part[T]:
+def part_of[T](rows: Sequence[T], start: int) -> Part[T]:
     start = start if start < len(rows) else 0
     return Part(rows[start : start + PAGE_SIZE], start, len(rows))
 

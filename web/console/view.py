@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 from fastapi import Request
 
@@ -14,8 +14,6 @@ from ...protocol.operations import OPERATIONS
 from ..settings import Settings
 from .sampler import Sampler
 from .templates import query_text
-
-T = TypeVar("T")
 
 
 class View:
@@ -55,7 +53,7 @@ class View:
     def _without(self, names: Iterable[str]) -> dict[str, str]:
         return {name: value for name, value in self.args.items() if name not in names}
 
-    def get_or_create(self, name: str, make: Callable[[], T]) -> T:
+    def get_or_create[T](self, name: str, make: Callable[[], T]) -> T:
         """Call `make` the first time, and reuse its result for as long as this page stays open.
 
         Pages use this, for example, to keep their rows in the same order from one refresh to the next.
@@ -65,7 +63,7 @@ class View:
         value: T = self.state[name]
         return value
 
-    async def fetch_once(self, name: str, fetch: Callable[[], Awaitable[T]]) -> T:
+    async def fetch_once[T](self, name: str, fetch: Callable[[], Awaitable[T]]) -> T:
         """Await `fetch` the first time, and reuse its answer for as long as this page stays open."""
         if name not in self.state:
             self.state[name] = await fetch()

@@ -5,7 +5,7 @@ import enum
 import json
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
-from typing import Any, Generic, Literal, TypeVar
+from typing import Any, Literal, TypeVar
 from uuid import UUID
 
 import pydantic
@@ -86,7 +86,7 @@ T = TypeVar("T")
 
 
 @dataclasses.dataclass
-class Envelope(Generic[T]):
+class Envelope[T]:
     content: T
 
 

@@ -152,7 +152,7 @@ async def change(view: View, form: FormData, name: str) -> Done:
         raise InvalidArgument("a schedule has either a cron line or an interval", "fill in one of them")
 
     # Start with the options of the schedule's jobs, and override them with the form. An empty field unsets an option.
-    options = to_client_options(options_of(info.headers, info.properties)) | {
+    options: dict[str, Any] = to_client_options(options_of(info.headers, info.properties)) | {
         name: value or None for name, value in fields.items()
     }
     options |= {"tz": fields["tz"] or "UTC", "missed": fields["missed"] or "once", "overlap": "overlap" in form}
