@@ -4,8 +4,6 @@ The root of the repository is the package, but Python and type checkers look for
 hook creates `.editable/penstock/`, with a link to each file and directory that a wheel would contain.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

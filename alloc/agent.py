@@ -5,8 +5,6 @@ stores the decision, and then carries it out. No state is kept in memory between
 submitting a batch job but before storing its id, the next agent recognizes the job by its name.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import secrets

@@ -4,8 +4,6 @@ An allocation is a job of the batch manager (Slurm or PBS) in which pools run. S
 that has not ended yet asks the agent, the process that submits allocations, to cancel it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, fields, replace
 from typing import Any, Final, NamedTuple

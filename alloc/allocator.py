@@ -1,7 +1,5 @@
 """The settings of an allocator."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import zlib

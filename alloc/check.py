@@ -1,7 +1,5 @@
 """Implements `penstock alloc check`, which follows one short allocation until its ranks are ready."""
 
-from __future__ import annotations
-
 import secrets
 import time
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Provides the endpoints and the token with which an allocation's pools connect to the broker."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final

@@ -1,7 +1,5 @@
 """The agent's decisions, as pure functions of what it has observed. They use no clock and run no processes."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

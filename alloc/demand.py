@@ -3,8 +3,6 @@
 A pool divides its node into equal shares, one per rank. See `ranks_for`.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """What the agent learns from past allocations: failures, the size of a node, and jobs that no pool takes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, fields, replace
 from math import inf

@@ -1,7 +1,5 @@
 """The interface that the agent needs from a batch manager, and the code that runs the manager's commands."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """The batch managers that Penstock supports."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Mapping, Sequence
 from typing import Final

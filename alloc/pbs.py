@@ -3,8 +3,6 @@
 This code follows the manual and the source of OpenPBS, and has been tested only against stand-ins for these commands.
 """
 
-from __future__ import annotations
-
 import getpass
 import re
 import shlex

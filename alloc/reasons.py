@@ -1,7 +1,5 @@
 """Implements `penstock alloc explain`, which says why an allocator does not have more nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 

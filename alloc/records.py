@@ -13,8 +13,6 @@ Each row has only one writer, so there are no conflicting updates. Every write b
 holding the lock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Builds the batch script of an allocation."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Support for Slurm: batch scripts, `sbatch`, `squeue` and `scancel`. Tested with Slurm 22.05."""
 
-from __future__ import annotations
-
 import logging
 import re
 import shlex

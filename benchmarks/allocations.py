@@ -6,8 +6,6 @@ jobs took, compared with an ideal cluster whose nodes are available from the sta
 allocator ever exceeds its node limit.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import statistics

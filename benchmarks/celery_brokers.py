@@ -7,8 +7,6 @@ One process sends tasks, and a Celery worker with two processes runs them. Run t
 Redis is included if `redis-server` and its Python client are installed.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import statistics

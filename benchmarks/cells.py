@@ -1,7 +1,5 @@
 """Formats the tables of the performance page. Each cell has the median of the rounds and their range."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from statistics import median
 

@@ -1,7 +1,5 @@
 """Measures how long confirmations pause when the process of the primary is killed under load."""
 
-from __future__ import annotations
-
 import click
 from cells import format_cell
 

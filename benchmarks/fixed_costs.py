@@ -4,8 +4,6 @@ Penstock and its control run alternately, each with two workers. The ratio is Pe
 control's.
 """
 
-from __future__ import annotations
-
 import argparse
 import multiprocessing
 import os

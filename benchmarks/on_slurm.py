@@ -4,8 +4,6 @@ It uses the two-node Slurm of the tests, which needs root. Each system may use b
 runs from the start of the script's process to its last result.
 """
 
-from __future__ import annotations
-
 import time
 from importlib.util import find_spec
 

@@ -5,8 +5,6 @@ process use for open browser tabs. Each tab is simulated by opening an event str
 receive messages, so that there is something to refresh. The CPU usage of this traffic without tabs is subtracted.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

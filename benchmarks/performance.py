@@ -3,8 +3,6 @@
 The tables go to standard output, and the progress goes to standard error. Systems that are not installed are left out.
 """
 
-from __future__ import annotations
-
 import os
 import platform
 import subprocess

@@ -3,8 +3,6 @@
 A preloaded library, which needs a C compiler, delays the flushes of all servers in the same way.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

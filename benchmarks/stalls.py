@@ -5,8 +5,6 @@ therefore measures the CPU time of each turn of a real broker, while clients sen
 Time spent waiting for the disk is not included.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import time
 from collections.abc import Callable, Iterator

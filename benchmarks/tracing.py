@@ -6,8 +6,6 @@ each runs in its own process, because OpenTelemetry can be set up only once per 
 spans.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

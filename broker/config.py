@@ -4,8 +4,6 @@ Each setting is a field of one of the section classes below. The field has a def
 `config_file.py` uses to parse and check the value.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from dataclasses import dataclass, field
 from pathlib import Path

@@ -3,8 +3,6 @@
 Invalid values and unknown keys are rejected, and so are settings that are valid on their own but contradict each other.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import os
 import stat

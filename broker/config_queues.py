@@ -1,7 +1,5 @@
 """Parses the sections [queues.NAME] and [topics.NAME] of the configuration."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from difflib import get_close_matches

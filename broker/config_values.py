@@ -3,8 +3,6 @@
 Each reader takes a value and its key. If the value is invalid, it raises InvalidArgument with the key and a hint.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Callable

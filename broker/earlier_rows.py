@@ -7,8 +7,6 @@ Rows that become a NamedTuple, and log commands (`commands.py`), need no functio
 last and have defaults. `tests/upgrade` opens data directories of all releases.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

@@ -5,8 +5,6 @@ and a class without such declarations keeps the digest that it had in 0.8.0. Tha
 incompletely, so those classes get a mark, and their wrong results are not reused.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Set
 from enum import Enum, Flag

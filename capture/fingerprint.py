@@ -8,8 +8,6 @@ the rest changes nothing. Installed libraries count only by name.
 namespace, as users see it. A *query* is a string such as "x > @LIMIT", with which pandas reads a variable by name.
 """
 
-from __future__ import annotations
-
 import ast
 import dis
 import inspect
@@ -169,7 +167,9 @@ class Fingerprint:
                 parameter.kind is parameter.VAR_KEYWORD
                 for parameter in inspect.signature(self.function).parameters.values()
             )
-        except TypeError, ValueError, NameError:  # The function has no signature, as `dict` has none.
+        except TypeError, ValueError:  # The function has no signature, as `dict` has none.
+            return True
+        except NameError:  # An annotation cannot be evaluated. Another answer would change the ids of stored calls.
             return True
 
     def _digest_flat(self, flat: tuple[Any, ...], ignores_order: bool) -> tuple[bytes, bool, bool]:

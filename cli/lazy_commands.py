@@ -6,8 +6,6 @@ imports a module when its command is looked up. For the same reason, commands im
 inside their functions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from importlib import import_module
 from keyword import iskeyword

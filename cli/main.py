@@ -10,8 +10,6 @@ and looks up the exit code in `common/exit_codes.py`. A traceback therefore alwa
 To add a command, write it in a module of `commands/` and list it in `SECTIONS`.
 """
 
-from __future__ import annotations
-
 import atexit
 import gc
 import os

@@ -1,7 +1,5 @@
 """Alerts for operators, derived from the statistics that a client can request."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Container, Iterable, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple

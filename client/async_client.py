@@ -1,7 +1,5 @@
 """The asyncio client, which has the methods of `Client` as coroutines."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import suppress
 from inspect import isawaitable

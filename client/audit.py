@@ -1,7 +1,5 @@
 """Reading and verification of the audit log."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

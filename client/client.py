@@ -4,8 +4,6 @@ Each method builds a generator of requests (its "steps") and passes it to `_run`
 the replies.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import count
@@ -33,8 +31,7 @@ from .jobs.job import Job
 from .jobs.job_array import JobArray
 from .jobs.outcomes import JobOutcome
 from .jobs.schedules import Schedules
-from .jobs.spec import TaskLike, check_job_names
-from .jobs.submit import Gather
+from .jobs.spec import Gather, TaskLike, check_job_names
 from .jobs.support import ARRAY, CALL, JOB
 from .messages.base_consumer import TaskNames
 from .messages.batch import BATCH_BYTES, BATCH_MAX

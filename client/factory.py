@@ -1,7 +1,5 @@
 """The functions `connect` and `connect_async`, which return a client once a node has answered."""
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

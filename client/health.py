@@ -1,7 +1,5 @@
 """The readiness check that decides whether a node can serve clients."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

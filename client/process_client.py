@@ -4,8 +4,6 @@ Threads share one client, and each event loop has an asynchronous client of its 
 again after a fork or a change of the settings.
 """
 
-from __future__ import annotations
-
 import atexit
 import logging
 import os
@@ -13,10 +11,10 @@ import threading
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, ExitStack
-from inspect import signature
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from ..common.errors import InvalidArgument, PenstockError
+from ..common.signatures import read_signature
 from .base_client import BaseClient
 from .client import Client
 from .connection.forks import after_fork_in_child, notice_fork
@@ -222,7 +220,7 @@ def set_default_client(
     Raises:
         InvalidArgument: An option is unknown, options are combined with a `Client`, or the client is an `AsyncClient`.
     """
-    parameters = signature(connect).parameters
+    parameters = read_signature(connect).parameters
     if unknown := options.keys() - parameters.keys():
         refuse_option(min(unknown), "set_default_client", parameters)
     if isinstance(endpoint, BaseClient) and (options or not isinstance(endpoint, Client)):

@@ -1,7 +1,5 @@
 """Decides whether a client or pool creates OpenTelemetry spans. By default, the tracing module is not even imported."""
 
-from __future__ import annotations
-
 import logging
 import os
 from functools import cache

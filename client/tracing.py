@@ -13,8 +13,6 @@ These spans may come from different hosts, so clock skew must not produce a span
 sampler or span processor may raise exceptions; they are logged, and never fail a job.
 """
 
-from __future__ import annotations
-
 import atexit
 import logging
 import os

@@ -1,12 +1,11 @@
 """The administration of users, roles, tokens and connected clients, available as `Client.users`."""
 
-from __future__ import annotations
-
+import builtins
 import time
 from collections.abc import Iterable
 from concurrent.futures import Future
 from threading import Thread
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ..common.errors import InvalidArgument, NotFound
 from ..common.sockets.curve import new_keys, raw
@@ -15,6 +14,7 @@ from ..protocol.access import PASSWORD, TOKEN
 from ..protocol.refusal_texts import describe_missing
 from ..protocol.users.addresses import Token
 from ..protocol.users.passwords import check_password, password_keys
+from . import types
 from .connection import operations
 from .connection.async_methods import AsyncMethods, make_async
 from .connection.base_connection import BaseConnection
@@ -23,9 +23,6 @@ from .connection.sync_methods import SyncMethods
 from .login.keys import get_known_address
 from .session.request import Request
 
-if TYPE_CHECKING:
-    from .types.users import ClientInfo, RoleInfo, TokenInfo, UserInfo
-
 
 class BaseUsers:
     """The request logic that `Users` and `AsyncUsers` share."""
@@ -33,14 +30,12 @@ class BaseUsers:
     def __init__(self, connection: BaseConnection) -> None:
         self._connection: Any = connection
 
-    def _add(self, name: str, password: str | None, roles: Iterable[str]) -> Steps[UserInfo]:
-        from .types.users import UserInfo
-
+    def _add(self, name: str, password: str | None, roles: Iterable[str]) -> Steps[types.UserInfo]:
         public = None if password is None else (yield from self._derive_public_key(name, password))
         reply = yield Request("user_set", {"name": name, "create": True, "roles": _check_strings(roles, "roles")})
         if public is not None:
             yield Request("key_add", {"public": public, "kind": PASSWORD, "user": name})
-        return UserInfo.from_body(reply.body)
+        return types.UserInfo.from_body(reply.body)
 
     def _set_password(self, name: str, password: str) -> Steps[tuple[str, ...]]:
         public = yield from self._derive_public_key(name, password)
@@ -76,44 +71,34 @@ class BaseUsers:
         yield Wait(future.done)
         return future.result()
 
-    def _change(self, name: str, **changes: Any) -> Steps[UserInfo]:
-        from .types.users import UserInfo
-
+    def _change(self, name: str, **changes: Any) -> Steps[types.UserInfo]:
         reply = yield Request("user_set", {"name": name, **changes})
-        return UserInfo.from_body(reply.body)
+        return types.UserInfo.from_body(reply.body)
 
     def _remove(self, op: str, name: str) -> Steps[tuple[str, ...]]:
         """Remove a user or a role, and return the names of the schedules that stop as a result."""
         reply = yield Request(op, {"name": name})
         return tuple(reply.body.get("stopped_schedules", ()))
 
-    def _list(self) -> Steps[list[UserInfo]]:
-        from .types.users import UserInfo
+    def _list(self) -> Steps[list[types.UserInfo]]:
+        return [*map(types.UserInfo.from_body, (yield from operations.ask("users"))["items"])]
 
-        return [*map(UserInfo.from_body, (yield from operations.ask("users"))["items"])]
-
-    def _get(self, name: str) -> Steps[UserInfo]:
+    def _get(self, name: str) -> Steps[types.UserInfo]:
         for user in (yield from self._list()):
             if user.name == name:
                 return user
         raise NotFound(describe_missing("user", name), "look at the list of users for the name")
 
-    def _roles(self) -> Steps[list[RoleInfo]]:
-        from .types.users import RoleInfo
+    def _roles(self) -> Steps[list[types.RoleInfo]]:
+        return [*map(types.RoleInfo.from_body, (yield from operations.ask("roles"))["items"])]
 
-        return [*map(RoleInfo.from_body, (yield from operations.ask("roles"))["items"])]
-
-    def _set_role(self, name: str, grants: Iterable[str]) -> Steps[RoleInfo]:
-        from .types.users import RoleInfo
-
+    def _set_role(self, name: str, grants: Iterable[str]) -> Steps[types.RoleInfo]:
         reply = yield Request("role_set", {"name": name, "grants": _check_strings(grants, "grants")})
-        return RoleInfo.from_body(reply.body)
+        return types.RoleInfo.from_body(reply.body)
 
-    def _tokens(self, user: str | None) -> Steps[list[TokenInfo]]:
-        from .types.users import TokenInfo
-
+    def _tokens(self, user: str | None) -> Steps[list[types.TokenInfo]]:
         keys = (yield from operations.ask("keys", **({} if user is None else {"user": user})))["items"]
-        return [TokenInfo.from_body(key) for key in keys if key["kind"] == TOKEN]
+        return [types.TokenInfo.from_body(key) for key in keys if key["kind"] == TOKEN]
 
     def _add_token(self, name: str, scope: Iterable[str] | None, ttl: Duration | None, user: str | None) -> Steps[str]:
         """Create a key pair, register its public key as a token, and return the token's string with the secret key."""
@@ -139,15 +124,13 @@ class BaseUsers:
     def _has_passwords(self) -> Steps[bool]:
         return bool((yield from operations.ask("whoami"))["passwords"])
 
-    def _clients(self) -> Steps[list[ClientInfo]]:
+    def _clients(self) -> Steps[list[types.ClientInfo]]:
         """Return all connected clients, which are read page by page."""
-        from .types.users import ClientInfo
-
-        clients: list[ClientInfo] = []
+        clients: list[types.ClientInfo] = []
         has_more = True
         while has_more:
             body = yield from operations.ask("clients", after=clients[-1].id if clients else 0)
-            clients += map(ClientInfo.from_body, body["items"])
+            clients += map(types.ClientInfo.from_body, body["items"])
             has_more = bool(body["more"])
         return clients
 
@@ -159,7 +142,7 @@ class Users(SyncMethods, BaseUsers):
     tokens. `clients` and `kick_client` also work on a broker without users.
     """
 
-    def add(self, name: str, password: str | None = None, roles: Iterable[str] = ()) -> UserInfo:
+    def add(self, name: str, password: str | None = None, roles: Iterable[str] = ()) -> types.UserInfo:
         """Add a user, and return the user's description.
 
         Args:
@@ -175,11 +158,11 @@ class Users(SyncMethods, BaseUsers):
         """
         return self._run(self._add(name, password, roles))
 
-    def get(self, name: str) -> UserInfo:
+    def get(self, name: str) -> types.UserInfo:
         """Return the user with this name. Raises `NotFound` if there is none."""
         return self._run(self._get(name))
 
-    def set_roles(self, name: str, roles: Iterable[str]) -> UserInfo:
+    def set_roles(self, name: str, roles: Iterable[str]) -> types.UserInfo:
         """Replace the roles of a user, and return the user's description.
 
         The user's schedules stop if the user loses the right to push to their queues, and resume when the right
@@ -199,14 +182,14 @@ class Users(SyncMethods, BaseUsers):
         """End all logins of a user. The password and tokens remain valid. Raises `NotFound` for an unknown user."""
         return self._run(operations.command("key_remove", user=name, logins=True))
 
-    def disable(self, name: str) -> UserInfo:
+    def disable(self, name: str) -> types.UserInfo:
         """Disconnect a user and refuse new connections, and return the user's description.
 
         Raises `NotFound` for an unknown user, and `InvalidArgument` for the last admin.
         """
         return self._run(self._change(name, disabled=True))
 
-    def enable(self, name: str) -> UserInfo:
+    def enable(self, name: str) -> types.UserInfo:
         """Let a disabled user connect again, with the same keys as before. Raises `NotFound` for an unknown user."""
         return self._run(self._change(name, disabled=False))
 
@@ -218,11 +201,11 @@ class Users(SyncMethods, BaseUsers):
         """
         return self._run(self._remove("user_remove", name))
 
-    def roles(self) -> list[RoleInfo]:
+    def roles(self) -> builtins.list[types.RoleInfo]:
         """Return all roles, starting with the built-in roles."""
         return self._run(self._roles())
 
-    def set_role(self, name: str, grants: Iterable[str]) -> RoleInfo:
+    def set_role(self, name: str, grants: Iterable[str]) -> types.RoleInfo:
         """Create a role or replace its grants, and return the role.
 
         `grants` is a list such as `["push:forecast", "manage:lab.*"]`. Raises `InvalidArgument` if a grant is invalid
@@ -238,7 +221,7 @@ class Users(SyncMethods, BaseUsers):
         """
         return self._run(self._remove("role_remove", name))
 
-    def tokens(self, user: str | None = None) -> list[TokenInfo]:
+    def tokens(self, user: str | None = None) -> builtins.list[types.TokenInfo]:
         """Return the tokens of a user. By default, return your own tokens, or all tokens if you are an admin.
 
         Raises `NotFound` for an unknown user.
@@ -302,7 +285,7 @@ class Users(SyncMethods, BaseUsers):
         """
         return self._run(operations.command("passwords_allow", allowed=allowed))
 
-    def clients(self) -> list[ClientInfo]:
+    def clients(self) -> builtins.list[types.ClientInfo]:
         """Return the clients that are connected to the primary, including this client, sorted by id.
 
         `read_only` clients are not listed. Raises `PermissionDenied` if you lack the right.
@@ -318,7 +301,7 @@ class Users(SyncMethods, BaseUsers):
         return self._run(operations.command("client_kick", session=id))
 
     # This method is defined last, because it would shadow the built-in `list` in later annotations.
-    def list(self) -> list[UserInfo]:
+    def list(self) -> builtins.list[types.UserInfo]:
         """Return all users, sorted by name."""
         return self._run(self._list())
 

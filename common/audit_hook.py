@@ -1,7 +1,5 @@
 """One audit hook for all listeners, because each further hook slows down functions such as `id` and `deepcopy`."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterable
 from typing import Any, Final

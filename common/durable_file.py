@@ -4,8 +4,6 @@ The contents are written to `NAME.new`, which is synced and then renamed. Then t
 first sync, the name could refer to an empty file, and without the second, to the old file.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager

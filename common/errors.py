@@ -1,7 +1,5 @@
 """The exceptions that Penstock raises, and their encoding in the protocol."""
 
-from __future__ import annotations
-
 import re
 import reprlib
 from collections.abc import Mapping, Sequence

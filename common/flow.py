@@ -4,8 +4,6 @@ libzmq shows only whole messages, so a large message that is still arriving look
 every byte.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 BULK_BYTES: Final = 4_096  # This is more than heartbeats and pings add up to between two samples.

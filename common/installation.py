@@ -5,8 +5,6 @@ the libraries of its extras are in the public index, and its metadata lists them
 which works however Penstock was installed.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import sys

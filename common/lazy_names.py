@@ -1,7 +1,5 @@
 """Lets a package import each of its public names on first use (PEP 562)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from importlib import import_module
 from importlib.util import find_spec

@@ -5,8 +5,6 @@ pickle or a fingerprint keeps its old path as its *stored name*. Stored results 
 load new calls. See docs/internals/decisions/0046-promises.md.
 """
 
-from __future__ import annotations
-
 import sys
 from importlib import import_module
 from importlib.machinery import ModuleSpec

@@ -4,8 +4,6 @@ stderr may be a pipe or terminal that nobody is reading, for example after Ctrl-
 thread does the writing.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

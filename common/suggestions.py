@@ -1,7 +1,5 @@
 """Adapts suggested commands to `penstock look`, whose broker is gone when the user types them."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

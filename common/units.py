@@ -5,8 +5,6 @@ case are ignored, except that `M` is refused in a duration because it could mean
 is refused. `text/moments.py` parses times, and docs/reference/values.md lists all accepted formats.
 """
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Shows warnings that the user must see, however the program has configured logging."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from functools import lru_cache

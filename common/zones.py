@@ -4,8 +4,6 @@ A time is sent in ISO format, which has an offset from UTC but no zone. The rece
 arithmetic ignores daylight saving time.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from datetime import datetime, time, timezone, tzinfo
 from typing import Final

@@ -4,8 +4,6 @@ A block is a job whose body has the flag `block`, and whose only argument is a l
 Whatever a block has not run, for example because a call has crashed the worker, is submitted again as single jobs.
 """
 
-from __future__ import annotations
-
 import io
 import pickle
 from collections.abc import Callable, Iterable, Iterator, Sequence

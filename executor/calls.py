@@ -18,8 +18,6 @@ These terms are used below:
 - A "study" is a directory in which an executor keeps results for later runs of the program.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import socket

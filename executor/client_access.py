@@ -6,8 +6,6 @@ those members.
 
 # ruff: noqa: SLF001
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """The program's side of `Executor.cluster`: its settings, and the test of whether a call can fit on its nodes."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Mapping, Sequence

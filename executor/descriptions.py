@@ -3,8 +3,6 @@
 No code of the user's objects runs for this, not even `__repr__`.
 """
 
-from __future__ import annotations
-
 import sys
 import weakref
 from collections.abc import Iterator, Mapping, Sequence

@@ -5,9 +5,6 @@ the arguments, and `Submitter` does the work. Its modules are imported on first 
 in the meantime.
 """
 
-from __future__ import annotations
-
-import inspect
 import os
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -33,6 +30,7 @@ from ..client.types.message_options import JobOptions
 from ..common.errors import InvalidArgument, PenstockError, shown
 from ..common.lazy_names import lazy_names
 from ..common.moved import keep_stored_names
+from ..common.signatures import read_signature
 from ..common.units import Duration
 from ..common.warnings import warn_once
 from ..protocol.headers import FUNCTION, PICKLED
@@ -665,7 +663,7 @@ def _warn_of_options(function: Any, keywords: Collection[str], seen: set[tuple[o
     if hasattr(wrapped, "__signature__"):  # A wrapper may accept more than it declares.
         return
     try:
-        parameters = inspect.signature(function, follow_wrapped=False).parameters
+        parameters = read_signature(function, follow_wrapped=False).parameters
     except TypeError, ValueError:  # Some compiled functions have no signature.
         return
     if any(parameter.kind is parameter.VAR_KEYWORD for parameter in parameters.values()):

@@ -1,7 +1,5 @@
 """Counts the calls of a `map` with `progress=True`, and shows them in the display that the command line has."""
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Iterable, Iterator

@@ -4,8 +4,6 @@
 calls. The calls that a block does not run become *single* jobs, whose futures are in the block's `single_futures`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection, Iterator
 from concurrent.futures import Future

@@ -4,8 +4,6 @@ A value is stored in the broker under its hash, or in a file if this process can
 found by a *sample*, which is a cheap checksum of parts of the data. Different values may have the same sample.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

@@ -4,8 +4,6 @@ A *spec* has the queue, the options and the reuse settings of jobs. Its `source`
 function. A *stage* is the result of `Executor.options`. `broker` is the executor's private broker, if it has one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from types import FunctionType

@@ -1,7 +1,5 @@
 """What an executor needs for pipelines: calls with other calls as arguments, and stages with options of their own."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent import futures
 from typing import Any

@@ -1,7 +1,5 @@
 """Study directories, in which `Executor.local` keeps its broker's data from one run to the next."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import socket

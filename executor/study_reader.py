@@ -1,7 +1,5 @@
 """Gives read-only access to a study, whether its program is running or not. The program is never kept waiting."""
 
-from __future__ import annotations
-
 import shutil
 import socket
 import threading

@@ -1,7 +1,5 @@
 """The entries of the replicated log, their checksummed disk format, and Raft's persistent state."""
 
-from __future__ import annotations
-
 import struct
 import zlib
 from typing import Any, NamedTuple

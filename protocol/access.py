@@ -4,8 +4,6 @@ A user has roles, and a role is a list of grants. Nothing is allowed without a g
 right on a queue or topic also applies to its dead-letter queue, and to the table that stores its jobs' code bundles.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 

@@ -4,8 +4,6 @@ A bundle is the code of a submitting program, stored in a table that belongs to 
 short digest of the source files of a bundle or a pool.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from functools import lru_cache

@@ -5,8 +5,6 @@ empty for a queue that was created before protocol 6. So a reply or a stored job
 queue. See docs/internals/decisions/0060-references.md.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

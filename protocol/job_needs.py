@@ -8,8 +8,6 @@ A consumer's request states how much **room** it has for one job. So a pool gets
 broker need not know about its ranks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import lru_cache
 from math import ceil

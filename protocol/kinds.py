@@ -5,8 +5,6 @@ receives with `fits`, and clients convert user input with `pack`. Command-line f
 the tests' invalid requests are derived from the same objects.
 """
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from operator import call

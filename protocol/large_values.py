@@ -9,8 +9,6 @@ A large value is an immutable string of bytes with the id `OWNER/NAME`. A job na
 A stub is a msgpack extension, so a reader that does not know it raises an error instead of returning it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple

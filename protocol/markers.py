@@ -1,7 +1,5 @@
 """Recognizes tasks, futures and jobs, for code that must not import their classes."""
 
-from __future__ import annotations
-
 from typing import Any, Final, TypeGuard
 
 MISPLACED: Final = "a future or job must be an argument, or be inside its lists, tuples and dictionaries"

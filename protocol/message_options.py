@@ -13,8 +13,6 @@ The retry properties are the same as the queue's retry options, and a message th
 both queues and messages, `max_failures=None` means no limit.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from .access import SEE

@@ -3,8 +3,6 @@
 The broker adds a *watch* when a user asks to be notified. The sender (`cli/notify/`) turns watches into notices.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

@@ -3,8 +3,6 @@
 None of these names is an alias. Import this module only once a name has turned out to be wrong.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final, NamedTuple
 

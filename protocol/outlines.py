@@ -5,8 +5,6 @@ An outline is a short text with one word for each parameter, such as `currency=:
 See docs/internals/decisions/0072-deploys.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from functools import lru_cache
 from typing import Final, NamedTuple

@@ -6,8 +6,6 @@ large inputs twice. The first pass builds nothing: it checks that every declared
 depth. The second pass counts the items of lists and dictionaries as they are built.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

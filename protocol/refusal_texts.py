@@ -3,8 +3,6 @@
 A client that needs to know something new gets a field for it, and not another text.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """The names that clients, pools and the broker share for reusing results."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Final
 

@@ -4,8 +4,6 @@ A record covers several adjacent jobs if they ran together, or if each was too s
 the request that finishes an attempt, and are stored by position. Add new fields at the end.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Sequence
 from operator import itemgetter

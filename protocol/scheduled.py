@@ -5,8 +5,6 @@ cancelled. The ordinary header SCHEDULED then takes their place, in the copy of 
 that fill the gaps of a schedule have that header from the start. Any client can set it, so its value may be invalid.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple

@@ -6,8 +6,6 @@ necessary, too, but no earlier release looks for it. It is the outermost header 
 and otherwise the header of one of the first items. So a converted result can have both marks.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 # A msgpack item starts with a byte, its *code*, which gives its type and the size of its header. A list, dictionary or

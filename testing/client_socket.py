@@ -6,8 +6,6 @@ request with the longest allowed wait, and sends it again without a wait once th
 answers at once.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Any

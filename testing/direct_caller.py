@@ -5,8 +5,6 @@ supervisor. So `DirectCaller` halves the call until the failing job runs alone, 
 jobs, in calls that are sized as in `Search` (`compute/dispatch/waiting_jobs.py`).
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from contextlib import suppress

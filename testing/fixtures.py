@@ -5,8 +5,6 @@ individual fixtures into any conftest.py. pytest does not load them automaticall
 own `client` fixture.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 import pytest

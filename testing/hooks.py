@@ -1,7 +1,5 @@
 """Selects the hooks that a real pool would have for a test's tasks. The test process may have imported many more."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 from collections.abc import Callable, Iterable

@@ -4,8 +4,6 @@ A node that starts on this disk sees all the directory's data, but runs as a sin
 removed from the log. Everything it writes stays in memory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from heapq import merge
 from itertools import islice

@@ -1,7 +1,5 @@
 """An MPI communicator of one rank, for testing tasks with `ranks` without MPI."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable, Sequence
 from typing import Any

@@ -3,8 +3,6 @@
 It is used by `penstock.testing`, by simulations, and by the broker's own tests.
 """
 
-from __future__ import annotations
-
 import copy
 from bisect import bisect_left
 from collections.abc import Iterator

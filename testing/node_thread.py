@@ -5,8 +5,6 @@ to move the clock. An unexpected exception is a bug in the broker and ends the t
 the test fails with the cause rather than with a timeout.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections import deque

@@ -8,8 +8,6 @@ directly to the other nodes, and the node with the longest log becomes the prima
 had not written to its disk.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from random import Random
 

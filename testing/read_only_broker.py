@@ -5,8 +5,6 @@ schedules, expire leases and delete old data. Clients would also learn the addre
 broker knows no other nodes and cannot connect to any.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace

@@ -4,8 +4,6 @@ An application may cache its client, and create its queues only once. So a test 
 client is in use, just as the real broker would.
 """
 
-from __future__ import annotations
-
 import atexit
 import gc
 import logging

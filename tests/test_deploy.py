@@ -1,7 +1,5 @@
 """The files for containers name what exists. No container is built or run here."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

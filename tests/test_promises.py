@@ -1,7 +1,5 @@
 """Every guarantee of docs/reference/guarantees.md has tests, which promises.toml names."""
 
-from __future__ import annotations
-
 import ast
 import re
 import tomllib

@@ -1,7 +1,5 @@
 """The structure of the source stays easy to read: functions are short, and there are no circular imports."""
 
-from __future__ import annotations
-
 import ast
 import importlib
 from collections import defaultdict

@@ -5,8 +5,6 @@ routes are protected by default. A route declares the parameter `client: Caller`
 caller's rights.
 """
 
-from __future__ import annotations
-
 import asyncio
 from base64 import b64decode
 from collections.abc import AsyncIterator, Awaitable, Callable

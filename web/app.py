@@ -1,7 +1,5 @@
 """Builds the ASGI application, with the middleware and error handling that the HTTP API and the console share."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Limits the work that unauthenticated senders can cause, so that they cannot lock out other users."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter, OrderedDict, defaultdict

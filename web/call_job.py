@@ -1,7 +1,5 @@
 """Follows the job of an HTTP call from its submission until it is deleted, which may be after the caller has left."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from contextlib import suppress

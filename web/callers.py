@@ -1,7 +1,5 @@
 """Keeps one broker connection for each key or token in use, so that only the broker decides on permissions."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Coroutine, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager

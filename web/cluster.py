@@ -1,7 +1,5 @@
 """Tracks the address of a broker with users, whose nodes may move while the web server runs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

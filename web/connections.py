@@ -1,7 +1,5 @@
 """Uvicorn's HTTP protocol, with limits for connections that send no request, and a longer keep-alive timeout."""
 
-from __future__ import annotations
-
 import asyncio
 import resource
 from typing import Any, ClassVar, Final

@@ -1,7 +1,5 @@
 """Maps errors to HTTP statuses and problem details (RFC 9457)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from http import HTTPStatus

@@ -1,7 +1,5 @@
 """The routes that need no authentication: health checks, and the broker's address for logging in."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import Final

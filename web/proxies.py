@@ -1,7 +1,5 @@
 """Determines where a request comes from, even if it passed through a reverse proxy."""
 
-from __future__ import annotations
-
 import logging
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network

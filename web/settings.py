@@ -1,7 +1,5 @@
 """The startup settings of `penstock web`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

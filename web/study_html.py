@@ -6,8 +6,6 @@ The command has to work without the extra `web`, so this module uses no template
 timeline from the JSON that is embedded here.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator
 from html import escape

@@ -1,7 +1,5 @@
 """Decompresses request bodies."""
 
-from __future__ import annotations
-
 import asyncio
 import zlib
 from typing import Final

@@ -3,8 +3,6 @@
 The base class provides what all non-AMQP transports share: the message format and the routing rules of exchanges.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime

@@ -4,8 +4,6 @@ Celery opens many connections: for its consumer, for events, and for each thread
 client, which reconnects automatically. A forked child, such as a Celery worker process, creates its own client.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 import select

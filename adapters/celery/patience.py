@@ -4,8 +4,6 @@ A client waits 25 seconds for a broker that does not answer. That suits a worker
 not a web server that calls `delay`. So a thread can set a shorter limit for its own requests.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ Celery sends the tasks of a group one by one, over a connection that it takes fr
 last task. These tasks are therefore sent without waiting, and confirmed together when the connection is returned.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial

@@ -5,8 +5,6 @@ each consuming channel has a `Puller`, which waits at the broker and puts messag
 leases no more than the channel's prefetch count, so that other workers get the rest.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable, Sequence

@@ -5,8 +5,6 @@ whenever Celery imports it. This module uses that moment to add the transport, s
 kombu is only partly imported at that point, so this module may import only its table of transports.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kombu.transport import TRANSPORT_ALIASES

@@ -3,8 +3,6 @@
 A chord is a group of tasks (its header) with a callback (its body), which runs once all header tasks have finished.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress

@@ -8,8 +8,6 @@ Any other queue with `auto_delete` is an ordinary queue, which its last consumer
 binding to the exchange `CONSUMERS`, tied to its connection's lease. Earlier releases can read such rows too.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 import re

@@ -5,8 +5,6 @@ keeps outcomes only for those jobs, not for jobs that workers ack, so `ResultBac
 requests.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """The kombu transport: a connection whose channels share one inbox."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

@@ -4,8 +4,6 @@ Each task's state is a row in a table. In Celery, `_cache` has the metadata of a
 `_maybe_set_cache` stores that metadata and runs the result's callbacks.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

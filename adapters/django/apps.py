@@ -1,7 +1,5 @@
 """Connects Penstock's tasks with Django's transactions and database connections."""
 
-from __future__ import annotations
-
 import logging
 
 from django.apps import AppConfig

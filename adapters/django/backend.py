@@ -5,8 +5,6 @@ a random token, and the id of its `TaskResult` is "QUEUE-TOKEN". A job's body ha
 comes from `enqueue`, `about` with the details for its `TaskResult`.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import time

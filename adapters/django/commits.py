@@ -8,8 +8,6 @@ process is still waiting for another database. So the sweeper first only marks t
 heartbeat thread of the waiting process keeps removing that mark.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import weakref

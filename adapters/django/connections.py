@@ -1,7 +1,5 @@
 """The hooks that give each job and message usable database connections, as Django does for each request."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, contextmanager

@@ -1,7 +1,5 @@
 """Finds a Django project's tasks in each application's `tasks` module and in everything those modules import."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from importlib import import_module

@@ -1,7 +1,5 @@
 """Passes work between an event loop and the thread in which Django runs the queries of its coroutines."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """The handles that `enqueue` and `aenqueue` return inside a transaction. They find their job once it exists."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from functools import partial

@@ -1,7 +1,5 @@
 """The outbox: jobs that were enqueued inside a transaction, and that the broker may not have yet."""
 
-from __future__ import annotations
-
 from django.db import models
 
 

@@ -1,7 +1,5 @@
 """Writes a job that is enqueued inside a transaction into the outbox table, so that it exists only after a commit."""
 
-from __future__ import annotations
-
 import secrets
 import time
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Collects what a pool runs for a Django project: its native tasks, and those of Django's framework."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.conf import settings

@@ -10,8 +10,6 @@ job's deduplication id, and later its offset.
 A queue's incarnation is a string that tells it from an earlier queue with the same name.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

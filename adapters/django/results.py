@@ -1,7 +1,5 @@
 """The job format of a Django task, and the `TaskResult` that describes its job."""
 
-from __future__ import annotations
-
 import builtins
 import re
 from collections.abc import Mapping, Sequence

@@ -4,8 +4,6 @@ A schema belongs to a connection. A coroutine, the synchronous code around its `
 its queries each have connections of their own, and the `on_enqueue` hooks see only one of these sets.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from typing import Any

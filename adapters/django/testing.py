@@ -1,7 +1,5 @@
 """A broker for the tests of a Django project."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import copy_context

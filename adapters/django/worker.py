@@ -1,7 +1,5 @@
 """The tasks module of `manage.py penstock_pool`. Importing it sets Django up, and finds the tasks and handlers."""
 
-from __future__ import annotations
-
 import django
 from django.apps import apps
 

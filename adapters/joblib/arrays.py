@@ -3,8 +3,6 @@
 joblib does the same for its own processes. Here, the directory must be shared by all hosts that run pools.
 """
 
-from __future__ import annotations
-
 import pickle
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """The joblib backend, which submits each batch of calls as a job through an `Executor`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future

@@ -1,7 +1,5 @@
 """Prints the table of MPI batches. Each trial has new processes, so that no pool knows the best size in advance."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """The controls, which run under mpiexec. The first rank prints a rate for each setting that it has tried."""
 
-from __future__ import annotations
-
 import sys
 import time
 from functools import partial

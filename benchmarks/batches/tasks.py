@@ -1,7 +1,5 @@
 """The tasks that Penstock's ranks run."""
 
-from __future__ import annotations
-
 import os
 from typing import Any
 

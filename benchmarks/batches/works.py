@@ -1,7 +1,5 @@
 """The jobs of each row of the table, and the timing that all systems share."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The adapter for beanstalkd. It speaks the text protocol directly, because the Python client cannot pipeline."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The interface that each benchmarked broker implements: a local server with its own data directory, and a client."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """The six measurements. Each client runs in its own process, and connects before the timing starts."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import struct

@@ -1,7 +1,5 @@
 """The adapter for NATS JetStream. It uses a work queue stream that is stored on disk."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Sequence
 from contextlib import closing

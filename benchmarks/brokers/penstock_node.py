@@ -1,7 +1,5 @@
 """The adapters for a single Penstock node, and for three nodes."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The adapter for RabbitMQ. It uses a quorum queue on one node or on three nodes."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice

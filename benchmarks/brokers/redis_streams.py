@@ -1,7 +1,5 @@
 """The adapter for Redis. It uses a stream with a consumer group as the queue."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 

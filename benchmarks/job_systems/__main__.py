@@ -1,7 +1,5 @@
 """`make bench-peers`: measure the job systems that are installed, and print the tables for the documentation."""
 
-from __future__ import annotations
-
 import signal
 import sys
 from collections.abc import Iterator, Mapping, Sequence

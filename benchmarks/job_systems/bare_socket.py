@@ -1,7 +1,5 @@
 """The CPU time of a submission through a bare pyzmq socket, which is the least that any Python client could use."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import zmq

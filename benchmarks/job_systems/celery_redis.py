@@ -1,7 +1,5 @@
 """Celery with two worker processes. Redis is its broker and its result backend, and syncs every write."""
 
-from __future__ import annotations
-
 import gc
 import subprocess
 import sys

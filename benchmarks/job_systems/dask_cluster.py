@@ -1,7 +1,5 @@
 """Dask's distributed scheduler with two single-threaded worker processes, and without its dashboard."""
 
-from __future__ import annotations
-
 import logging
 import pickle
 from collections.abc import Callable, Iterator, Sequence

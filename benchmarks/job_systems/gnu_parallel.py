@@ -1,7 +1,5 @@
 """GNU parallel, which keeps the order of the outputs as Penstock does."""
 
-from __future__ import annotations
-
 from .measure import WORKERS, Metrics, Sizes
 from .xargs import measure_program
 

@@ -1,7 +1,5 @@
 """HyperQueue with a worker that runs two commands at a time. Its Python package cannot turn on the journal."""
 
-from __future__ import annotations
-
 import os
 import select
 import subprocess

@@ -1,7 +1,5 @@
 """The measurements that all job systems share. Each one checks the results of its jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Executor
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """`mpi4py.futures`, with one rank that submits and two ranks that work."""
 
-from __future__ import annotations
-
 from mpi4py.futures import MPIPoolExecutor
 
 from .measure import Metrics, Sizes, executor_metrics

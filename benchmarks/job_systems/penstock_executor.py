@@ -1,7 +1,5 @@
 """Penstock's `Executor` with its default settings."""
 
-from __future__ import annotations
-
 import penstock
 from penstock.cli.local.private_daemon import PrivateDaemon
 

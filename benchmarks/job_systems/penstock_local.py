@@ -1,7 +1,5 @@
 """Penstock's `Executor.local`, which pickles its calls and results."""
 
-from __future__ import annotations
-
 import penstock
 
 from .measure import WORKERS, Metrics, Sizes, executor_metrics

@@ -1,7 +1,5 @@
 """Penstock with its default settings: one broker, and a pool with two ranks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

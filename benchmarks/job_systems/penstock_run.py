@@ -1,7 +1,5 @@
 """`penstock job run --local`, which starts a private broker and a pool for each batch of commands."""
 
-from __future__ import annotations
-
 from penstock.cli.local.processes import PENSTOCK
 
 from .measure import WORKERS, Metrics, Sizes

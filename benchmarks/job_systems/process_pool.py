@@ -1,7 +1,5 @@
 """The standard library's `ProcessPoolExecutor`."""
 
-from __future__ import annotations
-
 from concurrent.futures import ProcessPoolExecutor
 
 from .measure import WORKERS, Metrics, Sizes, executor_metrics

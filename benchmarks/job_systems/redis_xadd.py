@@ -1,7 +1,5 @@
 """The CPU time of redis-py's XADD, which is the yardstick for the cost of a submission."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 from brokers.redis_streams import RedisStreams

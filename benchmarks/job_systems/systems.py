@@ -1,7 +1,5 @@
 """The job systems that can be compared, and how a trial of each system is started."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """`xargs -P`, which only starts the commands. Its rate is the limit for any system that runs them."""
 
-from __future__ import annotations
-
 import subprocess
 
 from .measure import WAIT_S, WORKERS, Metrics, Sizes, command_rate

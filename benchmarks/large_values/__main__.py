@@ -1,7 +1,5 @@
 """`make bench-peers`: measure large arguments and results, and print the tables for the documentation."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The workloads that are timed. The receiver of a value reads all of it, and a wrong value raises RuntimeError."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

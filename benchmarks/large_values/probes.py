@@ -1,7 +1,5 @@
 """Measures what one large result costs: the memory of all processes, and the time that another client has to wait."""
 
-from __future__ import annotations
-
 import multiprocessing
 from multiprocessing.connection import Connection
 from pathlib import Path

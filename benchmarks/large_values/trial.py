@@ -1,7 +1,5 @@
 """Runs some cases on one system, and prints JSON with each case's measurement or the reason why the case failed."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """`make bench-peers`: measure graphs of calls beside Dask's futures, and print the table for the documentation."""
 
-from __future__ import annotations
-
 import sys
 from importlib.util import find_spec
 

@@ -1,7 +1,5 @@
 """Runs the graphs on one system, and prints their seconds as JSON. A wrong result raises RuntimeError."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable

@@ -8,8 +8,6 @@ A case gets further rounds while the interval of its ratio includes the floor. I
 the floor. If the interval still includes the floor after the last round, the case is "undecided", which is no failure.
 """
 
-from __future__ import annotations
-
 import json
 import signal
 import sys

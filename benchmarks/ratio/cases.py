@@ -1,7 +1,5 @@
 """The benchmark cases that can be compared, and the size of one measurement for each case."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any

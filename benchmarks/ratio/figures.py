@@ -1,7 +1,5 @@
 """Computes the ratio of paired measurements and its confidence interval."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from statistics import median

@@ -1,7 +1,5 @@
 """Installs a revision of this repository so that it can run alongside another revision."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

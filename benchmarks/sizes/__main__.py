@@ -1,7 +1,5 @@
 """The command line behind `make bench-sizes`."""
 
-from __future__ import annotations
-
 import click
 
 from penstock.common.sockets.open_files import raise_file_limit

@@ -1,7 +1,5 @@
 """Measures how the CPU time of commands that take a job array or a filter grows with the number of jobs."""
 
-from __future__ import annotations
-
 import resource
 import subprocess
 import sys

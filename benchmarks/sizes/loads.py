@@ -1,7 +1,5 @@
 """Large workloads that a broker must be able to handle. Each workload checks that all of its data has arrived."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

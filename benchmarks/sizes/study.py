@@ -1,7 +1,5 @@
 """Measures the statistics and the timeline of a large study, in which every job has its own run record."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Runs one workload on its own node, and times the loading, the monitoring tools and the joining of a new node."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`make bench-peers`: measure single jobs beside the task queues that are installed, and print a table."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

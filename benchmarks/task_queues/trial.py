@@ -1,7 +1,5 @@
 """Measures all cases for one system, and prints them as JSON. Its arguments are the system and the number of jobs."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -4,8 +4,6 @@ Permissions are checked before a command is proposed (`broker/requests/permissio
 that hold for every caller: there is always an admin, and built-in roles cannot be changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 

@@ -6,8 +6,6 @@ A `Queue` object represents a queue or a topic. A queue has a single consumer gr
 to `state.touched_queues` are written at the next checkpoint. `state.protocol` is the cluster's protocol version.
 """
 
-from __future__ import annotations
-
 from ...common.errors import AlreadyExists, InvalidArgument, LeaseLost, LimitReached
 from ...peers import commands as cmd
 from ...peers.entry import Entry

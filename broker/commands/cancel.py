@@ -6,8 +6,6 @@ A queue has a single consumer group, `groups[""]`, which tracks the state of its
 that the next message will get. A `Span` is a range of messages with the same attempt and failure counts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from ...common.errors import InvalidArgument, NotFound

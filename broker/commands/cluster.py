@@ -1,7 +1,5 @@
 """Commands that concern the whole cluster: a new primary, membership changes, clock changes and skipped log entries."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 
 from ...peers import commands as cmd

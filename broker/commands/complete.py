@@ -1,7 +1,5 @@
 """The `Complete` command, which atomically finishes jobs, stores their results and appends messages to other queues."""
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import islice
 from typing import Any

@@ -4,8 +4,6 @@ The jobs for one call have the same deduplication id, which is the call's finger
 saved values, and only until it is done.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

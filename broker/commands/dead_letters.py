@@ -7,8 +7,6 @@ An `Extent` locates consecutive messages that are stored in one log entry. A `Sp
 attempt and failure counts. A queue has a single consumer group, `groups[""]`.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from ...protocol.access import DEAD_SUFFIX

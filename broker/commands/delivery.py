@@ -5,8 +5,6 @@ Commands give messages as `ranges` of (first offset, count). A `Span` is (first,
 are the consumer's measurements of its jobs, such as their run times. A hold is a lease without messages.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Any
 

@@ -11,8 +11,6 @@ A batch is identified by (queue id, first offset). A queue has a single consumer
 set holds the jobs that wait for their parents.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -8,8 +8,6 @@ A `Span` is a range of messages with the same attempt and failure counts. An `Ex
 one log entry. A queue has a single consumer group, `groups[""]`. `state.applied` is the index of the current log entry.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from functools import partial
 from typing import Any, NamedTuple

@@ -5,8 +5,6 @@ id is the index of the log entry that created it. `arrays.along` splits a range 
 same arrays. A queue has a single consumer group, `groups[""]`, which knows which jobs have finished.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import islice
 

@@ -5,8 +5,6 @@ takes (first offset, count) ranges, and returns the leased messages inside and o
 None if the lease lacks any of these messages. A queue has a single consumer group, `groups[""]`.
 """
 
-from __future__ import annotations
-
 from itertools import groupby
 
 from ...common.errors import InvalidArgument, LeaseLost, LimitReached, NotFound

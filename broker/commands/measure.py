@@ -1,7 +1,5 @@
 """Measuring, which finds out how much each message of a batch counts towards `max_bytes`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import accumulate, pairwise
 

@@ -3,8 +3,6 @@
 An `Extent` locates consecutive messages in one log entry. A queue has a single consumer group, `groups[""]`.
 """
 
-from __future__ import annotations
-
 from heapq import merge
 from typing import Any
 

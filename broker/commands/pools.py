@@ -1,7 +1,5 @@
 """Commands that record when pools start, stop, are lost and are drained."""
 
-from __future__ import annotations
-
 from ...peers import commands as cmd
 from ...peers.entry import Entry
 from ...protocol.limits import OWNER_MAX

@@ -5,8 +5,6 @@ task and resources each job needs. A queue has a single consumer group, `groups[
 tells a queue from an earlier queue with the same name.
 """
 
-from __future__ import annotations
-
 from itertools import groupby
 from typing import Any, NamedTuple
 

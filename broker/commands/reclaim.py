@@ -4,8 +4,6 @@ The lease comes back under its old id, because the running jobs name that id whe
 shows who has held the job since, so a consumer can never take a job that another consumer has had.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from ...peers import commands as cmd

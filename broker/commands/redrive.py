@@ -7,8 +7,6 @@ An `Extent` locates consecutive messages in one log entry, from index `start` of
 consumer group, `groups[""]`. Messages below `queue.dropped` or `topic.trimmed` have been deleted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

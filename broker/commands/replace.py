@@ -1,7 +1,5 @@
 """Debouncing: a new job replaces the job with the same deduplication id, if that job is still waiting."""
 
-from __future__ import annotations
-
 from ...common.errors import AlreadyExists
 from ...peers import commands as cmd
 from ...peers.entry import Entry

@@ -4,8 +4,6 @@ A job that is done or cancelled keeps its outcome, and its copy starts without s
 letter, and its copy continues as after an ordinary retry.
 """
 
-from __future__ import annotations
-
 from ...common.errors import InvalidArgument, NotFound
 from ...peers import commands as cmd
 from ...peers.entry import Entry

@@ -9,8 +9,6 @@ Imported times are wall-clock times, which are converted to log time, the broker
 consecutive messages in one log entry. A queue has a single consumer group, `groups[""]`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from itertools import accumulate
 from typing import Any, NamedTuple

@@ -6,8 +6,6 @@ A `Span` is a range of messages with the same attempt and failure counts. `prope
 gave a batch of messages, such as a priority or a retry delay.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterator
 from typing import Any, NamedTuple

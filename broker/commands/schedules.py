@@ -5,8 +5,6 @@ them, and its `FireSchedule` command carries the current due time and the next o
 schedule is waiting for that due time. So each due time fires once, even if a new primary proposes it again.
 """
 
-from __future__ import annotations
-
 from ...common.errors import AlreadyExists, InvalidArgument, NotFound, QueueFull
 from ...peers import commands as cmd
 from ...peers.entry import Entry

@@ -3,8 +3,6 @@
 `fail_leases` decides what happens to the messages of a client that has disappeared or is too slow.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from ...common.errors import ERRORS, SessionExpired

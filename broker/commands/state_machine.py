@@ -9,8 +9,6 @@ The primary applies an entry as soon as it appends the entry to the log, and hol
 the entry. Replicas apply only committed entries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The options that pools declare for their tasks. They apply to jobs that do not set these options themselves."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from ...common.errors import LimitReached

@@ -4,8 +4,6 @@ A topic has the messages from offset `trimmed` up to `next`. An extent is a rang
 log entry. A group has finished all messages below its `floor`. Log time is the broker's steady clock.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from ...common.errors import AlreadyExists, InvalidArgument

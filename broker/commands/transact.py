@@ -5,8 +5,6 @@ not raise, because that would leave the transaction half applied. If it raises b
 entry (`TurnContext.propose`).
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import Final, NamedTuple
 

@@ -4,8 +4,6 @@ A large value, such as a job's code or a big argument, is stored apart from the 
 by a session or a running job keeps the value from being deleted while no log entry refers to it.
 """
 
-from __future__ import annotations
-
 from ...common.errors import InvalidArgument
 from ...peers import commands as cmd
 from ...peers.entry import Entry

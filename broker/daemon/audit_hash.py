@@ -4,8 +4,6 @@ An attacker with write access to the data directories of all nodes can forge an 
 But the forged hashes differ from the hashes that the system journal, or another machine, has kept.
 """
 
-from __future__ import annotations
-
 import logging
 
 from ..state.audit import AuditLog

@@ -5,8 +5,6 @@ of an unfinished message. Only the kernel knows how many bytes have arrived. The
 have received data, so an idle broker does not need to query any connection.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 

@@ -5,8 +5,6 @@ space, and the kernel can report the lack of it only with SIGBUS. A handler from
 because the failed instruction is repeated forever. So the handler is installed through the C library.
 """
 
-from __future__ import annotations
-
 import ctypes
 import faulthandler
 import logging

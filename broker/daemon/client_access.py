@@ -10,8 +10,6 @@ The realm is a random string that the cluster gets with its first user, so `acce
 users.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import secrets

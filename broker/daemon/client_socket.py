@@ -8,8 +8,6 @@ If authentication is enabled, the socket uses the node's key pair, accepts only 
 public key of each connection in `keys`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import math

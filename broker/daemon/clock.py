@@ -1,7 +1,5 @@
 """The machine's clocks, and warnings about a wall clock that is wrong or has been changed."""
 
-from __future__ import annotations
-
 import logging
 import time
 

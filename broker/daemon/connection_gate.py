@@ -21,8 +21,6 @@ The gate also enforces these limits:
 - If too many requests are unread, the connection with the largest backlog is closed (`backlog.py`).
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
 import math

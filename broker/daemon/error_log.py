@@ -1,7 +1,5 @@
 """Logging of unexpected exceptions, and of replicated log entries that could not be applied."""
 
-from __future__ import annotations
-
 import logging
 
 from ..node.internal_errors import Unexpected

@@ -12,8 +12,6 @@ Requests that the node had no time for in a turn (`Turn.postponed`) wait in a pe
 Each turn takes requests from all lines, no matter how long any one line is.
 """
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Iterable

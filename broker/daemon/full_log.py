@@ -1,7 +1,5 @@
 """Logs a warning when publishes are refused because a disk is full, or when a node with a full disk is left behind."""
 
-from __future__ import annotations
-
 import logging
 import shutil
 

@@ -9,8 +9,6 @@ The C library keeps most of the memory that large requests have used. Returning 
 milliseconds.
 """
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Callable
 from types import TracebackType

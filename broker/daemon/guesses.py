@@ -8,8 +8,6 @@ Correct passwords are delayed too. Otherwise an attacker would not need to wait:
 would be wrong. The keys of logins, tokens and nodes are random, and are never delayed.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Hashable
 

@@ -13,8 +13,6 @@ This order is required for safety. If a vote or a reply were sent before its wri
 it. Then there could be two primaries, or an acknowledged message could be lost.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -1,7 +1,5 @@
 """Loads this node's key pair, which identifies it to other nodes and, if authentication is enabled, to clients."""
 
-from __future__ import annotations
-
 import logging
 import socket
 from pathlib import Path

@@ -14,8 +14,6 @@ nodes that have joined in the meantime (possibly including the primary), as long
 `raft.member_history` lists the membership changes as (log index, members), so its last item is the latest change.
 """
 
-from __future__ import annotations
-
 import logging
 import zlib
 from collections.abc import Collection, Iterable, Mapping

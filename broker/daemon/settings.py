@@ -1,7 +1,5 @@
 """The current settings, the values derived from them, and reloading on SIGHUP."""
 
-from __future__ import annotations
-
 import logging
 from dataclasses import replace
 from zoneinfo import ZoneInfo

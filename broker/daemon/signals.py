@@ -1,7 +1,5 @@
 """Signal handling: SIGTERM and SIGINT stop the broker, and SIGHUP reloads its configuration."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import socket

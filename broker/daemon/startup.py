@@ -1,7 +1,5 @@
 """Startup of a node: loading its data and opening the connections to the other nodes."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -3,8 +3,6 @@
 With the wrong configuration, a node would wait forever for votes that cannot come, or send clients to a wrong address.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from ...peers.node_address import Address

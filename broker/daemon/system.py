@@ -1,7 +1,5 @@
 """Operating system helpers for the open-file limit, releasing memory, and notifying systemd."""
 
-from __future__ import annotations
-
 import ctypes
 import logging
 import os

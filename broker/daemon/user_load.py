@@ -1,7 +1,5 @@
 """Counts each user's connections and request rate on this node."""
 
-from __future__ import annotations
-
 from collections import deque
 
 AVERAGED_S = 10.0  # Rates are averaged over this period, so a user may exceed the rate briefly after being idle.

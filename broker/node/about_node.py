@@ -1,7 +1,5 @@
 """Answers requests about this node and its cluster. Every node answers them itself, even a replica."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import islice
 from typing import Any

@@ -18,8 +18,6 @@ A skipped entry counts as a request that was refused with InternalError. It is l
 disk.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple, Protocol
 

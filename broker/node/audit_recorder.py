@@ -10,8 +10,6 @@ the totals of the last minute.
 An `Act` is the content of one audit record. A `route` names a client's connection.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from typing import Any

@@ -16,8 +16,6 @@ jobs that other pools may get. It then moves to *private* lines, so that it bloc
 string that tells a queue from an earlier queue with the same name. `access.realm` is set if the broker has users.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import suppress

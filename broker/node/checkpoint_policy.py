@@ -11,8 +11,6 @@ A checkpoint is due in any of these cases:
 Part of the log is kept for lagging replicas, because a replica whose next entry has been deleted needs a full snapshot.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from typing import NamedTuple
 

@@ -6,8 +6,6 @@ with a parent in a deleted queue. An *incarnation* is a string that tells a queu
 name. It is empty for queues that were created before protocol 6.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -8,8 +8,6 @@ is checked on every request, so a revoked or expired key stops working on open c
 authentication is enabled.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable, Mapping, Sequence

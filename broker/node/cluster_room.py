@@ -13,8 +13,6 @@ the primary itself is full, it hands its role to a voter with space (`successor`
 again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

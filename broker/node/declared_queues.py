@@ -1,7 +1,5 @@
 """Creates the queues and topics that the configuration declares. It never changes or deletes one."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 

@@ -6,8 +6,6 @@ turn, so other payers do not have to wait. This also holds for a payer that is a
 request may arrive at any moment. `State.work` measures the cost of each request.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from .outbox import Message

@@ -9,8 +9,6 @@ Any other turn, such as one with a vote, a truncation or a checkpoint, waits for
 collected entries together with its own changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -10,8 +10,6 @@ But consumers should be able to work off a backlog, so:
 The remaining commands either free space, or create objects whose number is limited, such as sessions and queues.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ...common.errors import StorageFull

@@ -5,8 +5,6 @@ wait for all of them. Nothing gathers while a client waits for a result from the
 most GATHER_MS, and the pulls of other consumers are never delayed.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ..queues.queue import Queue

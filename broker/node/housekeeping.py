@@ -8,8 +8,6 @@ Nothing here is replicated: a new primary rebuilds it from the state. Each itera
 number of commands, because a primary that is busy for too long misses its heartbeats and loses its role.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterator
 from dataclasses import dataclass, field
 from heapq import heapify, heappop, heappush

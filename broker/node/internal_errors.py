@@ -5,8 +5,6 @@ traceback's code locations, so the same bug has the same id in every request, on
 broker logs the traceback under this id.
 """
 
-from __future__ import annotations
-
 from types import TracebackType
 from typing import NamedTuple
 from zlib import crc32

@@ -9,8 +9,6 @@ user's objects are counted when the user asks for another one. That takes a mill
 requests are rare.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, Protocol
 

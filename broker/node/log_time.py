@@ -9,8 +9,6 @@ years, and advancing log time cannot be undone, because messages would have expi
 DOWNTIME_MAX_MS.
 """
 
-from __future__ import annotations
-
 from ..state.state import State
 
 DOWNTIME_MAX_MS = 24 * 3_600_000

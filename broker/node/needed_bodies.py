@@ -9,8 +9,6 @@ holds the outcomes of the jobs that one log entry finished. The key of either ro
 by a number: an offset for an extent, and the log index for a step.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left
 from collections.abc import Iterator

@@ -18,8 +18,6 @@ class. `now_ms` counts elapsed time and never decreases. The broker sets `wall_a
 the wall clock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial

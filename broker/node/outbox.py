@@ -6,8 +6,6 @@ answered a heartbeat that was sent after the read (ReadIndex in Raft). That stop
 returning stale data. A single node is its own majority and holds nothing back.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Remembers which pools have exited with an error. Like the pools' reports, this is not replicated."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

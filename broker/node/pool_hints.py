@@ -1,7 +1,5 @@
 """Describes what a pool has to know about its leased jobs to deal with failures. Nothing here is stored."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any
 

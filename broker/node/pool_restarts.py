@@ -4,8 +4,6 @@ Only the primary knows of the requests. A client repeats its request until the p
 failover.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Mapping

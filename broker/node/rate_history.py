@@ -4,8 +4,6 @@ The primary takes the counts from the queues every few seconds, so commands do n
 replicated nor stored: it starts again when another node becomes the primary.
 """
 
-from __future__ import annotations
-
 from array import array
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ A version is identified by its outline (`protocol/outlines.py`). Only the primar
 If it forgets a refusal, the pool gets the job once more and refuses it again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final

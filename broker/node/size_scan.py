@@ -12,8 +12,6 @@ messages below `floor` or in `ended` have finished, so the gaps of `ended` are t
 counts the cost of a turn. `has_room` is false if the storage is too full for a command.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

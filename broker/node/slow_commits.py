@@ -5,8 +5,6 @@ primary tells its clients that it is alive, or they would send their data again 
 they leave to look for another primary, and must not be taken for dead (decision 68).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

@@ -12,8 +12,6 @@ one entry finished). The work is done by generators that yield its cost in bytes
 main loop) can stop after any row.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
 from collections.abc import Iterable, Iterator
 from heapq import heappop, heappush

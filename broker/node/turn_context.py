@@ -5,8 +5,6 @@ They change the replicated state only through `propose`, and add replies to `rep
 the end of the turn, when `Node` hands everything to the broker's loop.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 A log entry *holds* the values that it names. Until then, the session or job that writes a value *claims* it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from typing import Final

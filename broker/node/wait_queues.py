@@ -5,8 +5,6 @@ request is only marked with `is_removed` and skipped later, because removing it 
 heap of deadlines, would take linear time. Nothing here is replicated: after a failover, clients repeat their requests.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Iterable, Sequence
 from heapq import heapify, heappop, heappush

@@ -1,7 +1,5 @@
 """Checks the audit log in the data directory of a stopped node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Makes a consistent copy of a node's data, even while the broker is running, and verifies the copy's checksums."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Checks all checksums in the data directory of a stopped node, and reports which messages or results are damaged."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from contextlib import suppress

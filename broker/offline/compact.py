@@ -1,7 +1,5 @@
 """Shrinks the data file of a stopped node. LMDB reuses freed pages, but never returns them to the disk."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -5,8 +5,6 @@ consistent snapshot: the checkpoint plus all later log entries. Queues, topics a
 contents appear.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterator, Mapping
 from heapq import merge

@@ -5,8 +5,6 @@ and uncommitted entries on this node become committed. It works by appending one
 this node the only voter. The next start treats that entry like any other membership change.
 """
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from typing import Any, NamedTuple

@@ -13,8 +13,6 @@ The order matters for safety. Everything that will be lost is first copied to a 
 state, and only then deleted. A crash at any point loses no copy, and the command can be repeated.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Reads a node's data directory without writing anything, not even a lock file, so it works on a read-only disk."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 from collections.abc import Iterator

@@ -25,8 +25,6 @@ The commands in `broker/commands/` move messages between these states: `grant` l
 leased or waiting messages, and `pending.put` takes messages back.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice, takewhile

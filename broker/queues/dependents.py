@@ -5,8 +5,6 @@ children's queue has a `WaitingBatch` for each batch, which counts its unfinishe
 `Dependents.record_ended` creates a `ParentEnd` for each batch, and `broker/commands/dependencies.py` processes it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from typing import NamedTuple

@@ -8,8 +8,6 @@ letters, results and moved jobs work the same way: another queue gets an extent 
 counts the extents that refer to each log entry, and the entry is deleted after the last one is dropped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -12,8 +12,6 @@ hints are divided into *lanes*, one for each priority and kind of job. `numbers`
 pull accepts, and is None for all kinds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from heapq import heapify, heappop, heappush, nlargest
 from typing import TYPE_CHECKING, Final, NamedTuple

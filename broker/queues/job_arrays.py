@@ -4,8 +4,6 @@ The retention scan keeps the outcome of every member of an array. It forgets an 
 its last job. Arrays can overlap, because a submission may return jobs that exist already.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import Any, Final, NamedTuple

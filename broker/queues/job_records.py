@@ -3,8 +3,6 @@
 Jobs that failed together share one record, so an expired lease of a thousand messages needs only one row.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ At most one message per key is leased or waiting for a retry. Later messages wit
 finishes.
 """
 
-from __future__ import annotations
-
 from bisect import insort
 from collections.abc import Callable, Iterable, Sequence
 

@@ -11,8 +11,6 @@ The index does not say whether a message is ready. The numbers of finished messa
 finished. `names` is reset when all messages of the queue have finished.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence

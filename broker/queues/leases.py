@@ -4,8 +4,6 @@ A *shared* lease belongs to all sessions of the user who pulled it. It outlives 
 So a stateless client, such as an HTTP client, can pull in one process and ack in another.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterator
 from operator import itemgetter

@@ -4,8 +4,6 @@ An id is part of a row's key, and LMDB keys are limited to 511 bytes. Producers 
 characters, so `_key` replaces an id that is too long with its hash.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from hashlib import sha256
 from typing import Final, NamedTuple

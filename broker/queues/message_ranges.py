@@ -11,8 +11,6 @@ Each type records something different about a range of offsets:
 Checkpoints store these values by position. Never reorder the fields, and add new fields at the end, with a default.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 from ...protocol.incarnations import INCARNATIONS

@@ -7,8 +7,6 @@ A queue with `max_bytes` measures each batch when it is published. Other queues 
 stored messages later, if their sizes turn out to matter (`broker/node/size_scan.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import accumulate, pairwise
 from typing import Any, Final

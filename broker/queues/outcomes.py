@@ -7,8 +7,6 @@ time. A client can ask to forget individual outcomes earlier.
 among a million others reads only the blocks that contain dead jobs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple
 

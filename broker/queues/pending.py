@@ -11,8 +11,6 @@ Nothing is ever removed from the middle of an index, so an index may list a rang
 lookup checks the range against `PendingChunks` and discards stale entries.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from heapq import heappop, heappush

@@ -8,8 +8,6 @@ ranges between two checkpoints, and every checkpoint would write 57 MB. So if a 
 checkpoint writes a bitmap of the removed ranges in a separate cell, until little of the chunk is left.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator

@@ -9,8 +9,6 @@ queue that happens when all messages of the extent have finished, and in a topic
 Extents below `dropped` are gone. So are the extents in `holes`, whose messages finished before older ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -4,8 +4,6 @@ At startup, each queue's row becomes an `IdleQueue`, which takes microseconds an
 loads the complete `Queue`. To scan all queues without loading them, use `named` or `loaded`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from itertools import islice
 from typing import Any, final

@@ -1,7 +1,5 @@
 """An index that finds the ranges of offsets that overlap a given range."""
 
-from __future__ import annotations
-
 from typing import Final
 
 Range = tuple[int, int]  # A half-open range of offsets: (first, end).

@@ -3,8 +3,6 @@
 The ranges are stored in chunks of packed integers, so adding a range to a set of a million takes microseconds.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator

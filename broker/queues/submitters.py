@@ -14,8 +14,6 @@ known. A later row whose messages are all forgotten becomes a *gap*, a row with 
 adjacent gaps are merged.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterator
 from itertools import accumulate, groupby, pairwise

@@ -6,8 +6,6 @@ one was involved in. Before that count reaches `max_failures`, the message is de
 commands/retries.py). The next crash then counts as a failure of that message only.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

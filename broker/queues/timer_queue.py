@@ -1,7 +1,5 @@
 """A priority queue of (time, offset) pairs, with a heap for the near future and packed buckets for later times."""
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Callable, Iterator
 from heapq import heappop, heappush

@@ -11,8 +11,6 @@ to users are converted with the current offset when they are read. So a clock th
 timestamps behind.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 MOMENT: Final = 1 << 60  # A `due_ms` of at least this value is a wall-clock time with this constant added.

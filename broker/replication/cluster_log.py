@@ -3,8 +3,6 @@
 Each change is logged once. While no client can be served, a warning is repeated every minute.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection, Mapping
 from typing import Final

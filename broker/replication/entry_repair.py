@@ -12,8 +12,6 @@ deliver messages and send log entries that it cannot read. It still votes and ac
 intact data.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable
 

@@ -19,8 +19,6 @@ that follow a snapshot while it is being sent. Without it, the replica would nee
 received this one.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Sequence
 

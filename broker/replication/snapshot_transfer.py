@@ -12,8 +12,6 @@ and only then may `SnapshotService` install the snapshot. A snapshot that ends a
 because it would replace newer entries that this node has acknowledged.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Collection
 from typing import Any, NamedTuple, Protocol

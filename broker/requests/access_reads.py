@@ -1,7 +1,5 @@
 """Read requests for users, roles, keys and the audit log."""
 
-from __future__ import annotations
-
 import json
 from itertools import islice
 from typing import Any

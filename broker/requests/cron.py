@@ -3,8 +3,6 @@
 Time zone data can differ between nodes. So only the primary computes due times, and it writes the results to the log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError

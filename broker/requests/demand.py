@@ -5,8 +5,6 @@ once, and the counts are then updated with each change (`Group.count_unfinished_
 are not counted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -4,8 +4,6 @@ A *drain* keeps the jobs of one queue from one pool, or from all pools of a host
 time during which a pool ran.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ...common.errors import InvalidArgument, LimitReached, NotFound, shown

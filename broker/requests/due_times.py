@@ -3,8 +3,6 @@
 The state forgets such a time when a parent's failure cancels the job, but the job's retry has to keep it.
 """
 
-from __future__ import annotations
-
 from ...peers import commands as cmd
 from ...peers.entry import Entry
 from ..state.state import State

@@ -5,8 +5,6 @@ attaches to the existing job with the same id, but only if that job is unfinishe
 finished jobs, in a log entry that precedes the new jobs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

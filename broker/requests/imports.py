@@ -1,7 +1,5 @@
 """Builds the commands with which `penstock import` stores the data of another broker."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from itertools import islice, pairwise
 from typing import Any, Final

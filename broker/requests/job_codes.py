@@ -5,8 +5,6 @@ submitted with its own code (a bundle), the version is in a header of its result
 or row needs a field for the version.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from itertools import groupby, pairwise

@@ -7,8 +7,6 @@ entry. `queue.groups[""]` is the queue's only consumer group. `State.work` adds 
 A *log time* is a time on the clock that stamps the log's entries. Unlike the wall clock, that clock is never set.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import islice

@@ -5,8 +5,6 @@ each kind in a queue has a number. A `JobFilter` says which kinds a consumer acc
 tenants take turns. `queue.groups[""]` is the queue's only consumer group.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from collections.abc import Set as AbstractSet
 from itertools import islice

@@ -6,8 +6,6 @@ results are copied out of the entry without being unpacked. The outcomes of one 
 `groups[""]` is a queue's only consumer group.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Read requests for jobs: their statuses, individually or as ranges, and their saved values."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final
 

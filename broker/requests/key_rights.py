@@ -5,8 +5,6 @@ or if it has no scope. An issued token has no more rights than its issuer, expir
 revoking a stolen token leaves the thief with nothing.
 """
 
-from __future__ import annotations
-
 from ...common.errors import AlreadyExists, InvalidArgument, PermissionDenied
 from ...common.units import moment_text
 from ...protocol.access import ADMIN, EVERYTHING, LOGIN, PASSWORD, TOKEN, Grant

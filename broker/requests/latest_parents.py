@@ -4,8 +4,6 @@ A retry is a new job with a higher offset. The *distance* is the retry's offset 
 repeats. A *run* of a job is the original job or one of its retries. A `Range` is (queue, first offset, count).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from ...common.errors import InvalidArgument

@@ -3,8 +3,6 @@
 This module does no I/O. The node's connections and clock are passed in as arguments.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

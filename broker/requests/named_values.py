@@ -8,8 +8,6 @@ in. A log entry *holds* the values that it names, which keeps them from being de
 that writes a value *claims* it, which has the same effect.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 

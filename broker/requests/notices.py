@@ -5,8 +5,6 @@ queue has dead jobs. Watches and unsent notices are rows of the table NOTICES, w
 OUTBOX.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Collection
 from itertools import islice

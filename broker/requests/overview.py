@@ -12,8 +12,6 @@ meantime belong to the next refresh, so a refresh finishes even if all queues ar
 Each node keeps this state separately. A client that switches nodes, or whose rights have changed, starts from scratch.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from random import Random

@@ -5,8 +5,6 @@ An *extent* is a batch of messages in one log entry, and a *piece* is an extent 
 entry has lost the bodies that are no longer needed.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Collection
 from contextlib import suppress

@@ -5,8 +5,6 @@ None if there are no users. Replies that cover several queues, or the jobs of se
 may not see.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import Any

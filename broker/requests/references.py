@@ -3,8 +3,6 @@
 A queue's *incarnation* is a string that tells it from earlier queues with the same name.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from ...peers import commands as cmd

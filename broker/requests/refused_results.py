@@ -3,8 +3,6 @@
 This is not replicated. A new primary learns it when the pools offer their results again.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterator
 from typing import Final

@@ -1,7 +1,5 @@
 """Builds the command that submits finished jobs again, from what the broker has kept of their messages."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 

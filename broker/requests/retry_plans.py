@@ -4,8 +4,6 @@ A plain retry moves dead letters in bulk, so the jobs keep their old parents. Th
 or is about to do so in the same retry.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator
 from functools import cache, partial

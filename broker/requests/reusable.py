@@ -1,7 +1,5 @@
 """Finds the jobs whose results a client may reuse instead of submitting the same calls again."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

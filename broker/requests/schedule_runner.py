@@ -1,7 +1,5 @@
 """Runs schedules on the primary: checks new schedules, and proposes the commands that create jobs when due."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any

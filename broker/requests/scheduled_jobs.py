@@ -11,8 +11,6 @@ Retries keep the submitter of a job. So a job counts as scheduled only if its su
 jobs cost no lookup.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import lru_cache
 from itertools import islice

@@ -1,7 +1,5 @@
 """Finds a search string or a number in the arguments of jobs."""
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 

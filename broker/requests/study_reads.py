@@ -4,8 +4,6 @@ A *run* is the record of one attempt to execute a job. A *period* is a time duri
 number of ranks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final
 

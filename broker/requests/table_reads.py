@@ -1,7 +1,5 @@
 """Read requests for table rows. In a reply, `at` is the log index as of which the rows were read."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from ...common.errors import TooLarge

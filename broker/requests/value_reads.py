@@ -1,7 +1,5 @@
 """Reads large values: through a job that names them, or as rows of a code table for pools before 0.5.0."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 

@@ -4,8 +4,6 @@ Collections that change a little with each command, such as job dependencies, ar
 checkpoint writes only what has changed.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterator
 from typing import Any

@@ -9,8 +9,6 @@ ordered mapping of all rows of one type that belong to one queue or table. The o
 work, so that request handlers do not have to.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from collections import defaultdict
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@ The state has one `AccessTable`, which is immutable: each change creates a new t
 derived from the table can detect a change by comparing identity, and the table's own caches never outlive a change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from heapq import heapify, heapreplace

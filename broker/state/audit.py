@@ -5,8 +5,6 @@ records. Old records are deleted as new ones arrive. The retention limits are co
 settings would end up with different states.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 

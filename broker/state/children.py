@@ -10,8 +10,6 @@ that a user has forgotten, and stays only until no child needs it. An *orphan* i
 deleted.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from itertools import islice

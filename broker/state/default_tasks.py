@@ -1,7 +1,5 @@
 """Finds the task of jobs that name no task. The pool that takes such a job runs it with its default task."""
 
-from __future__ import annotations
-
 from ..queues.queue import Queue
 from .state import State
 

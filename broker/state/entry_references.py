@@ -4,8 +4,6 @@ Messages, results and schedules are stored in the log entries that added them. S
 extent, an outcome or a schedule refers to it.
 """
 
-from __future__ import annotations
-
 
 class EntryReferences:
     """The reference counts of log entries.

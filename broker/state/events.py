@@ -4,8 +4,6 @@ All nodes apply the same commands, so they emit the same events at the same posi
 continues from the same position on the new primary.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable
 from fnmatch import fnmatchcase

@@ -4,8 +4,6 @@ The added headers are stored once for a whole batch of messages (an extent). Any
 first message.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from ...protocol.headers import DUE, FIRST_JOB, JOB, ORIGIN_OFFSET, ORIGIN_QUEUE, SCHEDULE

@@ -1,7 +1,5 @@
 """Summarizes why the jobs of a queue died, using the headers of their dead letters."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Any

@@ -4,8 +4,6 @@ The statistics are neither replicated nor stored, and nothing is counted twice (
 the log entries, so no clock is needed. An unused queue costs nothing here.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Iterator

@@ -9,8 +9,6 @@ A *run* is a pool's record of when and for how long it executed a job. A *period
 *Log time* is the time on the clock that stamps the log's entries, and `clock.at` converts it to wall-clock time.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from ...protocol.job_status import JobStatus, began_ms

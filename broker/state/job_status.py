@@ -1,7 +1,5 @@
 """Computes the status of jobs. A job is a message in a queue."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from heapq import merge

@@ -7,8 +7,6 @@ differ from the first request, the reply says so (`differs`). Refused requests a
 nothing and may be tried again.
 """
 
-from __future__ import annotations
-
 from typing import Final
 from zlib import crc32
 

@@ -1,7 +1,5 @@
 """Finds the finished jobs whose outcomes other jobs still need. Only the primary uses this module."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import islice

@@ -3,8 +3,6 @@
 Unlike the pools' reports (`broker/node/pool_reports.py`), the history is replicated and stored.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from ..rows.cells import POOL, PersistentMap

@@ -1,7 +1,5 @@
 """Builds the descriptions of queues, topics, groups and tables that clients can request."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ...protocol.access import DEAD_SUFFIX

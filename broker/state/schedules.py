@@ -1,7 +1,5 @@
 """The stored state of schedules, which create jobs periodically, and the order in which they become due."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from heapq import heapify, heappop, heappush
 from typing import Any, NamedTuple

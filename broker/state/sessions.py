@@ -10,8 +10,6 @@ different requests, the second request is refused instead of appearing to succee
 A client's leases belong to its session and end with it, unless they are shared (`broker/queues/leases.py`).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Any, NamedTuple

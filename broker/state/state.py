@@ -12,8 +12,6 @@ The state also collects the follow-up work that commands create for the primary:
 pulls may find messages, and timers. These are not replicated.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Sequence

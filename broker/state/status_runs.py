@@ -5,8 +5,6 @@ runs, and the jobs of a block are not read individually if they all finished wit
 long a job has executed.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from heapq import merge

@@ -1,7 +1,5 @@
 """Provides the index of a fair queue, and describes its users or tenants."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from ...common.errors import LimitReached

@@ -6,8 +6,6 @@ values without knowing about them. Before an entry names a value, its writer *cl
 The primary deletes the values that have neither a holder nor a claim (`broker/node/value_scan.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from itertools import islice
 from typing import Any, Final, NamedTuple

@@ -1,7 +1,5 @@
 """Tells whether the Slurm or PBS job in which a broker ran has ended, and has thereby ended the broker too."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Writes a checkpoint to the LMDB tables, and deletes the rows and log entries that it makes obsolete."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ..node.checkpoint import Checkpoint, unpack_consensus

@@ -1,7 +1,5 @@
 """Measures how long commits take. Every client waits for them, so a slow disk is logged as a warning."""
 
-from __future__ import annotations
-
 import logging
 import time
 from typing import Any, Final

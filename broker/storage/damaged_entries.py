@@ -5,8 +5,6 @@ fetches them. The file "damaged" in the data directory lists the indexes, so tha
 process found, even if the damage made that process crash.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterable
 from pathlib import Path

@@ -9,8 +9,6 @@ but does not write them if they are at the end of the file. So a file that is sh
 completely.
 """
 
-from __future__ import annotations
-
 import contextlib
 import faulthandler
 import os

@@ -4,8 +4,6 @@ Only one broker may use the directory at a time, only its owner may access it, a
 by mistake.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

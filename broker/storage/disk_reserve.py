@@ -7,8 +7,6 @@ deletes it when it finds the disk full, at startup or later, and recreates it wh
 A small study keeps only a part of the file while it is closed (`DiskReserve.shrink`).
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

@@ -1,7 +1,5 @@
 """The thread that flushes the journal while the primary goes on with its next turns. See `node/flush_overlap.py`."""
 
-from __future__ import annotations
-
 import os
 import time
 from concurrent.futures import Future, ThreadPoolExecutor

@@ -9,8 +9,6 @@ A record holds the entries of one iteration of the main loop, and those that the
 previous flush. It starts on a new block, so a later write cannot tear it.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Iterator

@@ -8,8 +8,6 @@ or is a different file. The records between two LMDB commits (a *run*) share an 
 stores the current run's id and the two positions.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

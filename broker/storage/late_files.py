@@ -4,8 +4,6 @@ A broker works without these files. So if the disk is full, the broker keeps run
 space.
 """
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 

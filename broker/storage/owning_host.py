@@ -4,8 +4,6 @@ The record exists while a process has locked the directory, and after a crash. O
 record is written or believed there, so host names may change freely.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -16,8 +16,6 @@ After a failover, a former primary has uncommitted entries in its state machine.
 checkpoint with `load_state_machine`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from random import Random

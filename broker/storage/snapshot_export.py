@@ -6,8 +6,6 @@ the key and the value. A record is a row exactly as stored, including its checks
 key.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Writes a received snapshot to a new LMDB file, with which `Store.install_snapshot` replaces the current file."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import struct

@@ -5,8 +5,6 @@ has preallocated blocks after its last page: enough for the acks, deletes and ch
 for a publish is also preallocated before the publish is accepted (`Store.room_bytes`).
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

@@ -19,8 +19,6 @@ needs enough free pages for a whole turn (HEADROOM_BYTES), so `grow` enlarges it
 stops LMDB from reusing pages, so read transactions end with each turn, and `grow` closes a snapshot that is being sent.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import time

@@ -1,7 +1,5 @@
 """The files in which a private executor keeps large values. Its processes write them, and the broker deletes them."""
 
-from __future__ import annotations
-
 import logging
 import os
 import shutil

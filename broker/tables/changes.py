@@ -5,8 +5,6 @@ client can continue on any of them. A row that changes again moves to the end of
 value. So a slow client may miss intermediate values, but never the latest one.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Final
 

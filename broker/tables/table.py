@@ -4,8 +4,6 @@ The primary deletes a row some time after its TTL has passed (`find_overdue`). U
 lookups that pass the current time treat it as deleted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 

@@ -4,8 +4,6 @@ Autoreload patches small edits into a module, which leaves no trace in the modul
 each file that it has dealt with.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterable
 from typing import Any

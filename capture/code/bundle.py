@@ -1,7 +1,5 @@
 """The bundle format: an immutable snapshot of a program, which a worker process loads before running its jobs."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 from typing import Any, Final, NamedTuple
 

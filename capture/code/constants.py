@@ -1,7 +1,5 @@
 """Recognizes functions whose pickle cannot have changed, so that an executor does not pickle them for every call."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterable

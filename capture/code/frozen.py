@@ -1,7 +1,5 @@
 """Imports modules from sources that were read earlier, whatever their files contain now."""
 
-from __future__ import annotations
-
 import linecache
 import os
 import sys

@@ -5,8 +5,6 @@ the annotations of classes, both change if the call's function reaches one of th
 fingerprint must ask the same search about that, or an edit would go unnoticed.
 """
 
-from __future__ import annotations
-
 import ast
 import sys
 import typing

@@ -1,7 +1,5 @@
 """Finds and reads a program's own modules: the `.py` files that are neither installed nor part of Python."""
 
-from __future__ import annotations
-
 import ast
 import logging
 import os

@@ -1,7 +1,5 @@
 """Recognizes the files that Penstock keeps in a study directory."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Final

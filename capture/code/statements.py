@@ -7,8 +7,6 @@ A *key* is the path from a module to a value, such as `("config", "RUN", "['solv
 key from which the script has imported it. A *setter* is a function whose name suggests that it changes a setting.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 import sys

@@ -1,7 +1,5 @@
 """Reads the parts of a bundle besides modules: environment variables, data files, the script and library versions."""
 
-from __future__ import annotations
-
 import ast
 import dis
 import glob

@@ -1,7 +1,5 @@
 """The digests of environment variables, and the variables that reuse treats specially."""
 
-from __future__ import annotations
-
 import re
 import sys
 from hashlib import sha256

@@ -6,8 +6,6 @@ times and inode) and a digest. In the name of a listing, a null character separa
 The "setup" is the shell commands that prepare the nodes of a cluster.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

@@ -1,7 +1,5 @@
 """Finds the files and environment variables that a subprocess may use. No hook sees into the subprocess itself."""
 
-from __future__ import annotations
-
 import glob
 import os
 import re

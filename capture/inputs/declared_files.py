@@ -1,7 +1,5 @@
 """Keeps the digests of a study's declared files between runs, so that unchanged files are not read again."""
 
-from __future__ import annotations
-
 import json
 import os
 import threading

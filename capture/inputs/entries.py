@@ -1,7 +1,5 @@
 """Stand-ins for the results of `os.scandir`, because no hook sees the calls of `DirEntry.stat`."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable

@@ -5,8 +5,6 @@ place of a digest, a state may have MISSING or DIRECTORY. The name of a listing 
 glob pattern. A path is *named* if C code or a command may use it, where no hook can see what happens.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Iterable

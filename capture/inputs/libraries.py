@@ -1,7 +1,5 @@
 """Finds the distributions and the compiled code behind the modules that a call uses."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -1,7 +1,5 @@
 """Searches the user's objects for paths and libraries, and notices when these objects change."""
 
-from __future__ import annotations
-
 import gc
 import logging
 import os

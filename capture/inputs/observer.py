@@ -6,8 +6,6 @@ the same. An input is "inheritable" if later calls may depend on it without read
 `setup` is the shell commands that prepare the nodes of a cluster.
 """
 
-from __future__ import annotations
-
 import functools
 import glob
 import os

@@ -1,7 +1,5 @@
 """Decides whether code or a file belongs to the user, a library, the system or Penstock."""
 
-from __future__ import annotations
-
 import os
 import sys
 from enum import Enum, auto

@@ -4,8 +4,6 @@ A record follows a pickled result as a trailer, which `pickle.loads` ignores. Fo
 is a saved value of the job.
 """
 
-from __future__ import annotations
-
 import glob
 import os
 import re

@@ -8,8 +8,6 @@ which is its kind and its name, and a state, which is a file stamp and a digest.
 null character and a glob pattern. *Unwatched* code, such as a C library, can read files without any hook seeing it.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

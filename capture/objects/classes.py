@@ -3,8 +3,6 @@
 A nested class keeps its short name, because `pickle` and stored checkpoints find it by that name in a worker.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from types import FunctionType
 from typing import Any, Final

@@ -4,8 +4,6 @@ A *key* is the name of a module, followed by the attributes that lead to a value
 key that leads to it.
 """
 
-from __future__ import annotations
-
 import io
 import logging
 import pickle

@@ -3,8 +3,6 @@
 Stored jobs and results refer to these functions by name, so do not move them.
 """
 
-from __future__ import annotations
-
 import functools
 import sys
 import typing

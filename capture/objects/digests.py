@@ -3,8 +3,6 @@
 A pickle cannot serve, because it depends on the order of sets, on which strings are shared, and on memory layouts.
 """
 
-from __future__ import annotations
-
 import copyreg
 import logging
 import os

@@ -1,7 +1,5 @@
 """Keeps the workers from repeating each other's random numbers, if they draw from a generator in a global."""
 
-from __future__ import annotations
-
 import ast
 from contextlib import suppress
 from functools import lru_cache

@@ -3,8 +3,6 @@
 Stored jobs refer to `own_or_copy` through the module `pickling`, which older pools have too.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from importlib import import_module
 from typing import Any

@@ -5,8 +5,6 @@ earlier run, or from before a notebook cell defined the class again. So a key al
 result gets the class of that name which the reusing call refers to. Type aliases and `NewType` work in the same way.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterator

@@ -11,8 +11,6 @@ of that call. The "key" of an imported object is its module and the attributes t
 globals of the program's own modules, which is sent apart from calls, starting at the "roots" that pickling has found.
 """
 
-from __future__ import annotations
-
 import dis
 import functools
 import io

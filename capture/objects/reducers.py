@@ -6,8 +6,6 @@ The methods return what `__reduce__` returns: a function, its arguments, and opt
 function that sets the state. NotImplemented leaves an object to the usual pickling.
 """
 
-from __future__ import annotations
-
 import builtins
 import dataclasses
 import functools

@@ -3,8 +3,6 @@
 Stored jobs refer to these functions by name, so do not move them.
 """
 
-from __future__ import annotations
-
 import functools
 import io
 import mmap

@@ -1,7 +1,5 @@
 """Finds out whether a call's function may evaluate annotations, which decides whether their globals are needed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from itertools import chain

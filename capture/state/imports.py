@@ -1,7 +1,5 @@
 """Runs a function as soon as a module has been imported, so that a worker need not import a library to configure it."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Sequence
 from importlib.machinery import ModuleSpec

@@ -4,8 +4,6 @@ A *setter* is a function whose name suggests that it changes a setting. A *key* 
 attributes that lead to a value. In a key, CALLED stands for the result of a cached function.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 import sys

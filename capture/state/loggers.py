@@ -1,7 +1,5 @@
 """Reads and restores the levels of loggers, and their handlers for files and for the standard streams."""
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

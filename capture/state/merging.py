@@ -1,7 +1,5 @@
 """Gives a worker's own object the contents of the program's copy."""
 
-from __future__ import annotations
-
 import pickle
 from collections import OrderedDict, defaultdict
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Pickles one value of a module, without the parts that a worker has itself."""
 
-from __future__ import annotations
-
 import io
 import logging
 import pickle

@@ -12,8 +12,6 @@ one `_RankAnalysis`, keys lack the module. The *roots* of a call are the functio
 uses directly, and their `Reach` is everything that they can reach. A value *has identity* if a copy cannot replace it.
 """
 
-from __future__ import annotations
-
 import ast
 import os
 import re

@@ -8,8 +8,6 @@ first key that leads to it. CACHE is the type of functions with an `lru_cache`. 
 user's own, and workers may import it.
 """
 
-from __future__ import annotations
-
 import ast
 import dis
 import re

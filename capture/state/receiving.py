@@ -10,8 +10,6 @@ for a part that cannot be pickled, such as a lock. `setup` is the shell commands
 and the variable OF_SETUP has the digests of the environment variables that they have set.
 """
 
-from __future__ import annotations
-
 import os
 import pickle
 import re

@@ -4,8 +4,6 @@ If each of these calls continued the program's random numbers, they would all dr
 which global generators it has seeded, and a worker observes from which ones a call draws without seeding them first.
 """
 
-from __future__ import annotations
-
 import _random
 import pickle
 import random

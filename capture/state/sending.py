@@ -6,8 +6,6 @@ a value. The *roots* are the functions, classes, modules and keys that the calls
 `Reach`, which has the `Contents` of each value that they can reach. `contents.result` is the digest of such a value.
 """
 
-from __future__ import annotations
-
 import ast
 import io
 import os

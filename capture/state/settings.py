@@ -1,7 +1,5 @@
 """Reads and restores the settings that Python and common libraries keep outside the user's modules."""
 
-from __future__ import annotations
-
 import sys
 import warnings
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@ The search covers the functions that the script is running now. It never affects
 module, followed by the attributes that lead to a function. A *setter* is a function whose name matches SETTER.
 """
 
-from __future__ import annotations
-
 import ast
 import os
 import re

@@ -4,8 +4,6 @@ A case is a function that returns one row of the output. Each case gets a new br
 an earlier case left behind. The clients run in separate processes.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager

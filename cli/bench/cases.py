@@ -4,8 +4,6 @@ Each benchmark starts client processes, checks with the broker that no message i
 output. `CASES` lists them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import chain

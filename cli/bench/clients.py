@@ -4,8 +4,6 @@ Each calls `ready()` once it is connected, works, and returns `Measurement`. Tim
 processes of a machine share.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 import time

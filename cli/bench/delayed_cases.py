@@ -1,7 +1,5 @@
 """The `penstock bench` benchmarks for delayed messages: a million messages, each with its own due time."""
 
-from __future__ import annotations
-
 import os
 import struct
 import time

@@ -9,8 +9,6 @@ Disk speed varies from second to second, and back-to-back operations are faster 
 comparison fair, each message is followed by one round trip and one commit.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Callable, Iterator

@@ -5,8 +5,6 @@ harms other jobs. Each pool has two ranks unless the benchmark says otherwise. T
 submitted, so that the submission time is not measured.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """The tasks that the pools run in the job benchmarks."""
 
-from __future__ import annotations
-
 import signal
 import time
 from typing import Any, Final

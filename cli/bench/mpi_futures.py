@@ -5,8 +5,6 @@
 One process hands out the jobs, and the other two run them.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable, Sequence

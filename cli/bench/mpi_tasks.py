@@ -1,7 +1,5 @@
 """The tasks that the MPI benchmarks run, including a bare MPI loop that serves as their baseline."""
 
-from __future__ import annotations
-
 from time import monotonic, sleep, thread_time
 from typing import Any
 

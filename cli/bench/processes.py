@@ -1,7 +1,5 @@
 """Runs the client processes of a benchmark. They start working at the same moment and exit with the command."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 from collections.abc import Callable, Sequence

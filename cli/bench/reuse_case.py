@@ -1,7 +1,5 @@
 """The benchmark `reuse`, which measures a study whose results are all stored already."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable

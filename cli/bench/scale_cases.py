@@ -1,7 +1,5 @@
 """The `penstock bench` benchmarks that test scale: many queues, groups, waiting consumers and job types."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Sequence
 from statistics import median

@@ -5,8 +5,6 @@ thousand fails. For each step, the benchmark reports the CPU time per job of the
 reports the peak memory of both, excluding memory-mapped files.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Callable, Iterator

@@ -5,8 +5,6 @@ each on a different page, so a checkpoint takes about as long as a bare LMDB com
 benchmark alternates between the broker and such a commit, because disk speed varies from second to second.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Callable, Iterator

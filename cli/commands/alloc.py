@@ -1,7 +1,5 @@
 """The `penstock alloc` commands manage allocators, which request nodes from Slurm or PBS when jobs are waiting."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The `penstock audit` commands, which list and verify the audit log."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from datetime import datetime
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The `penstock client` commands, which list and disconnect clients."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 import click

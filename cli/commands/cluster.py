@@ -4,8 +4,6 @@ Only the primary knows how far behind each replica is, so `fetch_cluster_info` f
 asks the primary.
 """
 
-from __future__ import annotations
-
 import time
 from dataclasses import replace
 from pathlib import Path

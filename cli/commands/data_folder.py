@@ -1,7 +1,5 @@
 """The commands that work directly on a data directory: check, backup, compact and look."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

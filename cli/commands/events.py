@@ -1,7 +1,5 @@
 """The `penstock events` command, which prints the broker's events as they happen."""
 
-from __future__ import annotations
-
 import math
 import sys
 import time

@@ -1,7 +1,5 @@
 """The `penstock group` commands, which manage the consumer groups of a topic."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

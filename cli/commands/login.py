@@ -4,8 +4,6 @@ A "context" is a login or token that is stored on this machine under a name. Bot
 is true for one that was created with a password. The "realm" of an address is a random string that identifies a broker.
 """
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 from itertools import count

@@ -1,7 +1,5 @@
 """The `penstock push` and `penstock pull` commands, which publish and receive messages."""
 
-from __future__ import annotations
-
 import io
 import signal
 import sys

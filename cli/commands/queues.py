@@ -1,7 +1,5 @@
 """The `penstock queue` commands, which create, show and change queues."""
 
-from __future__ import annotations
-
 from base64 import b64decode
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final

@@ -1,7 +1,5 @@
 """The `penstock completion` command, which prints a script that completes commands, options and queue names."""
 
-from __future__ import annotations
-
 import click
 from click.shell_completion import get_completion_class
 

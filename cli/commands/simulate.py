@@ -1,7 +1,5 @@
 """The `penstock simulate` command, which tests the user's application under injected faults."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

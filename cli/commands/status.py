@@ -1,7 +1,5 @@
 """The commands that ask a broker how it is doing: status and health."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping
 from contextlib import suppress

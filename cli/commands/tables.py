@@ -1,7 +1,5 @@
 """The `penstock table` commands, which create tables and read, change and watch their rows."""
 
-from __future__ import annotations
-
 import math
 import sys
 import time

@@ -1,7 +1,5 @@
 """The `penstock topic` commands, which create, show, change and replay topics."""
 
-from __future__ import annotations
-
 import sys
 from itertools import islice
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """The `penstock export` and `penstock import` commands, which transfer all of a broker's data as JSON lines."""
 
-from __future__ import annotations
-
 import os
 import re
 import stat

@@ -1,7 +1,5 @@
 """The `penstock user`, `penstock role` and `penstock token` commands."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Sequence

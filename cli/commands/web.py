@@ -1,7 +1,5 @@
 """The `penstock web` command, which serves the web console and the HTTP API."""
 
-from __future__ import annotations
-
 import errno
 import re
 import secrets

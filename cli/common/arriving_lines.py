@@ -1,7 +1,5 @@
 """Publishes the lines of stdin as they arrive, for `penstock push QUEUE -`."""
 
-from __future__ import annotations
-
 import io
 import threading
 import time

@@ -1,7 +1,5 @@
 """Maps errors to exit codes, and prints errors."""
 
-from __future__ import annotations
-
 import json
 import signal
 import threading

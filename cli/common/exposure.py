@@ -1,7 +1,5 @@
 """Names the users who can act as admin, because a pool with a node's key runs the code that they choose."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Builds the command-line flags for the options of queues, topics and tables from their definitions in `OPTIONS`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from datetime import timedelta
 from typing import Any, Final

@@ -4,8 +4,6 @@
 the reasons if not.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence

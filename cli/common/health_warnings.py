@@ -4,8 +4,6 @@ An "offer" (`PoolOffer`) is the broker's entry for one pool. Its `runs` are the 
 serves, and `info.code` identifies the version of the code that the pool has loaded.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress

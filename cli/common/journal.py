@@ -3,8 +3,6 @@
 The journal treats a line without a prefix as information, which `journalctl -p warning` hides.
 """
 
-from __future__ import annotations
-
 import io
 import logging
 import sys

@@ -1,7 +1,5 @@
 """Parses JSON typed by people, which may be invalid, almost valid, or nested too deeply."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any, Final

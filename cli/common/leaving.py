@@ -1,7 +1,5 @@
 """Lists what stops working when a user is deleted, and transfers it to another user."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Container, Iterable, Iterator, Sequence
 from itertools import chain, count

@@ -1,7 +1,5 @@
 """Builds the command-line flags for the properties of messages and jobs, such as --delay and --priority."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from datetime import datetime, timedelta
 

@@ -1,7 +1,5 @@
 """Helpers for bulk commands that can fail partway. They report what was stored and how to continue."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final

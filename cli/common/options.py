@@ -5,8 +5,6 @@ A command function receives them as an `Options` object through `@click.pass_obj
 --json`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

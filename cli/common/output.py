@@ -10,8 +10,6 @@ pipes often end at a terminal. Only message bodies (`print_body`) and the output
 unchanged.
 """
 
-from __future__ import annotations
-
 import codecs
 import io
 import json

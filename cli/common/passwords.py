@@ -1,7 +1,5 @@
 """Reads passwords from a prompt or from stdin, but never from arguments, which other users could see."""
 
-from __future__ import annotations
-
 import sys
 
 import click

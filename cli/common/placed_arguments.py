@@ -4,8 +4,6 @@ For example, `penstock job list --queue work` is treated as `penstock job list w
 unknown options get a hint that says what to type.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Container, Iterator, Mapping, Sequence
 from itertools import islice

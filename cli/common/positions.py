@@ -1,7 +1,5 @@
 """Reads positions in a topic from the command line: earliest, latest, an offset, a time, or an age."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import TYPE_CHECKING, Final
 

@@ -5,8 +5,6 @@ repeat an input, such as a file or a filter, you probably mean all of its values
 break command lines that work with earlier releases. The values of --tasks are joined with commas.
 """
 
-from __future__ import annotations
-
 from copy import copy
 from typing import Final
 

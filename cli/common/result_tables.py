@@ -1,7 +1,5 @@
 """Prints or saves the tables of `penstock study results` and `penstock schedule results`."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Suggests what the user probably meant after naming a queue or other object that does not exist."""
 
-from __future__ import annotations
-
 import shlex
 from difflib import get_close_matches
 from typing import Final

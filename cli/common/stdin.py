@@ -1,7 +1,5 @@
 """Reads stdin one line at a time, for passwords and addresses."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from functools import lru_cache

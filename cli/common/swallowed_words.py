@@ -1,7 +1,5 @@
 """Finds options that are accepted, although the user meant something else by them or by the word that they took."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 

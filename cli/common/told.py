@@ -1,7 +1,5 @@
 """Prints the outcome of a command that changes something: a sentence for people, or all properties for scripts."""
 
-from __future__ import annotations
-
 import sys
 
 from . import output

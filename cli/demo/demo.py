@@ -1,7 +1,5 @@
 """`penstock demo`: two demonstrations that start everything they need on this machine."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

@@ -5,8 +5,6 @@ messages are published again, restarts the node, and waits until it has caught u
 compares what the producer and the consumer have recorded.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 from collections.abc import Callable, Iterator

@@ -3,8 +3,6 @@
 The functions are pure, except that `read_history` reads a file.
 """
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from collections.abc import Iterable, Sequence

@@ -5,8 +5,6 @@ is missing if the process is killed. Times are time.monotonic(), which all proce
 `failover_check.py` computes from both histories what was lost or delivered twice.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import time

@@ -3,8 +3,6 @@
 That format lacks results, attempts and submitters, and lists jobs that wait for other jobs last.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final
 

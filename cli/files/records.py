@@ -8,8 +8,6 @@ sent, and a "watch" is a user's request for notices. An "answer" is the stored r
 An "incarnation" is a string that tells a queue from an earlier queue with the same name.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator

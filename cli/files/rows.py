@@ -7,8 +7,6 @@ The last line gives the number of rows: `{"end": 3}`. Without that line the file
 delete the missing rows.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from base64 import b64decode, b64encode

@@ -7,8 +7,6 @@ The first key of a line is its type, and its value is usually a job id, QUEUE/OF
 are defined by the `restore` operation in `protocol/operations.py`.
 """
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode, b64encode
 from collections.abc import Iterable, Iterator

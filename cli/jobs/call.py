@@ -1,7 +1,5 @@
 """The `job call` and `job drain` commands, which wait for jobs and print their results."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

@@ -4,8 +4,6 @@ The "kind" of a column is the type to which its cells are converted. It is infer
 which `_find_traits` lists. A "mark" is a decimal separator. A `Cell` is a tuple of line number, column index and text.
 """
 
-from __future__ import annotations
-
 import math
 import re
 import typing

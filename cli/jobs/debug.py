@@ -1,7 +1,5 @@
 """`penstock job debug`, which runs a job in this process and opens the debugger at its exception."""
 
-from __future__ import annotations
-
 import traceback
 from contextlib import ExitStack
 

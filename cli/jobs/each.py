@@ -1,7 +1,5 @@
 """Applies a command to several job ids, and continues after an id that is refused."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

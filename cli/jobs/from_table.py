@@ -3,8 +3,6 @@
 A "label" is a cell that is shown with the job's result. A column's "kind" is the type as which its cells are read.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterator, Mapping, Sequence

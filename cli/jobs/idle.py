@@ -1,7 +1,5 @@
 """Tells a user who is waiting for jobs why no pool is running them."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable, Iterable, Iterator

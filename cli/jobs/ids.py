@@ -1,7 +1,5 @@
 """Parses job ids as people type or paste them, such as `work/17,` copied from a list, or `work 17`."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -4,8 +4,6 @@ A job is a message whose result is stored. Where a command takes an id, that is 
 QUEUE/FIRST-LAST for several, as `job submit --array` prints it.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import click

@@ -1,7 +1,5 @@
 """The commands `penstock job notify` and `penstock queue notify`, and the option --notify."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import click

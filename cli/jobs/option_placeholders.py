@@ -4,8 +4,6 @@ These options often hold JSON or the templates of other programs. So only known 
 stays as it was typed, including double braces.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

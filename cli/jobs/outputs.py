@@ -4,8 +4,6 @@ If an output is long or is not UTF-8, the job's result has only an "excerpt". Th
 separate value of the job.
 """
 
-from __future__ import annotations
-
 import codecs
 import os
 import shlex

@@ -4,8 +4,6 @@ A value never becomes more than one word, and a placeholder is refused where a s
 as code.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence

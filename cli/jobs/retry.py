@@ -1,7 +1,5 @@
 """`penstock job retry`, which submits finished jobs again."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import click

@@ -1,7 +1,5 @@
 """Explains that a command may have missed jobs because of the user's rights."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from ...protocol.access import EVERYTHING, MANAGE, PULL, READ, Grant, describe_scope, rights_on

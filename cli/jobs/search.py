@@ -1,7 +1,5 @@
 """The `penstock job list` command, and the filter options that other commands use to select jobs."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress

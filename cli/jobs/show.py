@@ -1,7 +1,5 @@
 """Prints one job: its properties and history (`penstock job show`), and its log (`penstock job log`)."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The commands `penstock job stats` and `penstock job timeline`, which show where the time of a study went."""
 
-from __future__ import annotations
-
 import sys
 import textwrap
 from pathlib import Path

@@ -4,8 +4,6 @@ If the --tasks module has a task for the queue, the arguments are checked agains
 is sent.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

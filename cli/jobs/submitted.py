@@ -1,7 +1,5 @@
 """Prints the ids of submitted jobs, including the jobs that were accepted before a submission failed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Implements `penstock job result --csv` and `--parquet`, which save an array's jobs as a table."""
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from collections.abc import Callable, Iterator

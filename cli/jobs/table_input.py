@@ -1,7 +1,5 @@
 """Recognizes the compression and the format of the input of --from, which may be a pipe without a telling name."""
 
-from __future__ import annotations
-
 import gzip
 import io
 import os

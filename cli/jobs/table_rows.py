@@ -1,7 +1,5 @@
 """Decides which rows and columns of a table are jobs and values, and says what it leaves out or has doubts about."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections import deque

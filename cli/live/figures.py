@@ -1,7 +1,5 @@
 """The data behind `penstock top`: the latest statistics and the recent history of the rates."""
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Renders pools and their ranks as lines for `penstock top` and `penstock pool status`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 

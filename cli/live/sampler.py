@@ -1,7 +1,5 @@
 """Polls the broker for statistics in a thread, so that the keyboard still works when the broker does not answer."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

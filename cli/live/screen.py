@@ -1,7 +1,5 @@
 """Renders the screen of `penstock top` as a pure function of the statistics, without a terminal or a clock."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -3,8 +3,6 @@
 Keys are read one at a time without echo. The terminal is restored after Ctrl-C, SIGTERM and Ctrl-Z.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import select

@@ -1,7 +1,5 @@
 """The `penstock top` command, a live view of a broker's statistics."""
 
-from __future__ import annotations
-
 import sys
 import threading
 import time

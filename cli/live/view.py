@@ -1,7 +1,5 @@
 """The user's choices in `penstock top`, and how key presses change them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Lets a pool be process 1 of a container, where it inherits every orphan."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Checks a host before it starts a cluster, and tells the user what changes."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 from pathlib import Path

@@ -10,8 +10,6 @@ This file is started by its path, because only a process with a single thread ca
 commands, `compute/process/program_runner.py` loads it by its path and calls `hide`, which saves the start of Python.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

@@ -1,7 +1,5 @@
 """`penstock init`: writes the configuration of brokers and the secret keys of their nodes."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

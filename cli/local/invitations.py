@@ -1,7 +1,5 @@
 """Reads the invitation for `--join`, as it arrives through mail programs, chats and terminals."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Generator, Iterable

@@ -4,8 +4,6 @@ Every step can be repeated, because the node's public key identifies the attempt
 broker runs, and a learner can never stop the cluster.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import socket

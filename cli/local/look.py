@@ -1,7 +1,5 @@
 """Runs the commands of `penstock look` against a read-only broker."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

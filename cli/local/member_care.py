@@ -1,7 +1,5 @@
 """Keeps the login and the invitation of a node from `--host` or `--join` in step with the cluster's members."""
 
-from __future__ import annotations
-
 import logging
 import os
 import re

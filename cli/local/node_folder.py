@@ -1,7 +1,5 @@
 """Writes and reads a node's directory as `penstock init` creates it: daemon.toml and the node's secret key."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """Chooses the directory and the environment in which `up` and `serve` start a pool."""
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -1,7 +1,5 @@
 """Finds out with plain TCP whether hosts can reach each other's ports, before brokers listen there."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """Reserves local TCP ports for private clusters, whose nodes must keep their addresses across restarts."""
 
-from __future__ import annotations
-
 import random
 import socket
 from typing import Final

@@ -4,8 +4,6 @@ With these, `penstock init --join` can set up a new node even from an outdated d
 other nodes from the nodes that it already knows, so at least one of those must still be a member.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple
 

@@ -1,7 +1,5 @@
 """A temporary replicated broker for a command or a test, running on loopback addresses."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 import time

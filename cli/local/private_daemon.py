@@ -1,7 +1,5 @@
 """A temporary broker for a command or a test. It runs in a temporary directory on a free port."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import tempfile

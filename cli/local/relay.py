@@ -1,7 +1,5 @@
 """The `penstock relay` command, the remote end of an address such as ssh://ana@login.example.org."""
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

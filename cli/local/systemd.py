@@ -1,7 +1,5 @@
 """The systemd unit that `penstock init --systemd` writes for a node."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import sys

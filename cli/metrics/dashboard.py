@@ -3,8 +3,6 @@
 Each node reports its own metrics. Values that are the same on all nodes are combined with `max`, not summed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 

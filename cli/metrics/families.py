@@ -1,7 +1,5 @@
 """Collects metrics for prometheus_client."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 

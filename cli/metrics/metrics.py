@@ -3,8 +3,6 @@
 It can also print matching alert rules and a dashboard.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from pathlib import Path

@@ -4,8 +4,6 @@ A scrape must stay cheap and small even with 10,000 queues. So it contains total
 `Client.overview` updates incrementally, and per-queue metrics for a limited number of queues.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 

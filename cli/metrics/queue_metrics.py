@@ -5,8 +5,6 @@ With `--queues`, a queue's states add up to its unfinished messages, and dead le
 queue rather than a separate queue.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from fnmatch import fnmatchcase
 from heapq import nlargest, nsmallest

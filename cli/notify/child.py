@@ -1,7 +1,5 @@
 """The process that sends a broker's notices, and the thread in the broker's process that keeps it running."""
 
-from __future__ import annotations
-
 import logging
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Delivers one notice to an e-mail address, a webhook or a command."""
 
-from __future__ import annotations
-
 import http.client
 import ipaddress
 import json

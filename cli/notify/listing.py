@@ -1,7 +1,5 @@
 """Reads the watches and the unsent notices, for `job notify --list`, `health`, `user delete` and the metrics."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import TYPE_CHECKING, Any
 

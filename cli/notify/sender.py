@@ -5,8 +5,6 @@ of jobs. A notice is the message for the user. The table NOTICES has a row for e
 for each unsent notice under OUTBOX, and for the outcome of a notice's deliveries under TRIED.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections import defaultdict

@@ -4,8 +4,6 @@ Every line starts with our own words, and users' text has no line breaks or cont
 a command that reads the body can mistake that text for anything else.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from typing import Final, NamedTuple

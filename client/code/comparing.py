@@ -4,8 +4,6 @@ The digests cover source text, so they are the same in every directory and on ev
 blank lines and the block under `if __name__ == "__main__":`, which no pool runs.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

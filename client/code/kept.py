@@ -4,8 +4,6 @@ They are large values (`protocol/large_values.py`), which the program claims unt
 0.5.0 has no such values, so there they are rows of the queue's code table, which expire.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from typing import Any, NamedTuple

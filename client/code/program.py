@@ -1,7 +1,5 @@
 """Keeps the snapshot of a program's code (its bundle) up to date, and stores each version of it once in the broker."""
 
-from __future__ import annotations
-
 import json
 import logging
 import os

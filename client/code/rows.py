@@ -1,7 +1,5 @@
 """Reads and writes a queue's code table. Before 0.5.0, it held bundles and large values as rows of at most 4 MiB."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from hashlib import sha256

@@ -1,7 +1,5 @@
 """A timer that runs a function once."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ..session.session import NEVER_MS

@@ -5,8 +5,6 @@ descriptors is readable, and when a timer is due. These descriptors are edge-tri
 socket before the loop polls again. Requests that are made in the same iteration of the loop are sent together.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import warnings

@@ -5,8 +5,7 @@ class, `_run` returns a coroutine instead. So the same function serves both, and
 list of methods.
 """
 
-from __future__ import annotations
-
+from annotationlib import get_annotations
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator
 from functools import wraps
 from types import CoroutineType, TracebackType
@@ -85,7 +84,8 @@ def copy_signature(method: Callable[..., Any], wrapper: Any, result: Any) -> Any
     wraps(method)(wrapper)
     wrapper.__qualname__ = f"Async{method.__qualname__}"
     if result is not None:
-        wrapper.__annotations__ = {**method.__annotations__, "return": result}
+        # The annotations stay lazy, because evaluating them imports the classes that they name.
+        wrapper.__annotate__ = lambda format: get_annotations(method, format=format) | {"return": result}
     return wrapper
 
 

@@ -1,7 +1,5 @@
 """Runs requests in the background without a waiting caller, for example to renew a lease."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ A client and its producers, consumers and jobs send all requests over one connec
 generators of requests ("steps"), and the two connection classes differ only in how they wait.
 """
 
-from __future__ import annotations
-
 import logging
 import random
 import threading

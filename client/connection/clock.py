@@ -1,7 +1,5 @@
 """The clock for timeouts. It keeps running while an application's test has frozen the time with freezegun."""
 
-from __future__ import annotations
-
 import sys
 import time
 

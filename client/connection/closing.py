@@ -1,7 +1,5 @@
 """Support for closing clients, producers and consumers at the end of a `with` block."""
 
-from __future__ import annotations
-
 import logging
 from abc import ABC, abstractmethod
 from types import TracebackType

@@ -12,8 +12,6 @@ thread drains the socket before it polls, and a thread that uses the socket whil
 releasing the lock (`_turn`).
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import threading

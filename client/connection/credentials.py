@@ -1,7 +1,5 @@
 """The key with which a client connects to a broker with users, and the errors for a refused key."""
 
-from __future__ import annotations
-
 import contextlib
 import shlex
 import time

@@ -1,7 +1,5 @@
 """Resets the state of clients in the child of a fork, even if a server such as uWSGI forks without telling Python."""
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

@@ -4,8 +4,6 @@ The session decides what to send and where to connect, but does no I/O. `IoLoop.
 nothing is left to do. This module ignores threads; the caller holds the connection's lock.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Protocol

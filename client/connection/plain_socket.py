@@ -1,7 +1,5 @@
 """A raw socket to a broker, for code that must read or forward its bytes without libzmq."""
 
-from __future__ import annotations
-
 import select
 import socket
 

@@ -1,7 +1,5 @@
 """Portable waiting for readable file descriptors."""
 
-from __future__ import annotations
-
 import select
 import socket
 import weakref

@@ -1,7 +1,5 @@
 """Ties requests to one queue, so that they never reach a later queue with the same name."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Protocol

@@ -4,8 +4,6 @@ ZeroMQ must not reconnect by itself, because messages that it had queued for the
 next `hello`. So each connection gets a new socket.
 """
 
-from __future__ import annotations
-
 import errno
 import itertools
 import os

@@ -4,8 +4,6 @@ If `ssh HOST` works for the user, this command must work too. Options on the com
 configuration, so most are passed only after `ssh -G` has shown that they are needed.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

@@ -9,8 +9,6 @@ libzmq needs something to connect to, and on Windows that must be TCP. So a link
 proxy (RFC 1928). The host name that libzmq asks for is a secret, which keeps other users of the machine out.
 """
 
-from __future__ import annotations
-
 import atexit
 import hmac
 import os

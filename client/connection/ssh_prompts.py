@@ -4,8 +4,6 @@ ssh starts another ssh for each jump host, and does not pass BatchMode on to it.
 environment, which can direct its prompts to a program instead of the terminal.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -9,8 +9,6 @@ the generator. `Connection.run` runs steps in a thread, and `AsyncConnection.run
 - a `Wait`, which resumes with True, or with False after a timeout.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Generator, Sequence
 from typing import Any, NamedTuple

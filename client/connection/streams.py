@@ -4,8 +4,6 @@ A `Stream` knows its requests and its position. A `Reader` or `AsyncReader` hand
 sends a request only when the application asks for the next item.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The base class for objects whose methods block the calling thread."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from .base_connection import Consistency

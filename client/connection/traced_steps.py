@@ -1,7 +1,5 @@
 """A wrapper that records the sending of messages as an OpenTelemetry span if tracing is on."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

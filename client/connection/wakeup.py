@@ -1,7 +1,5 @@
 """A file descriptor that wakes a polling thread."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

@@ -4,8 +4,6 @@ Much of the text comes from other users, so every string goes through `fit`. Tha
 the string fill exactly its cells, even if it has wide characters.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final

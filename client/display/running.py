@@ -1,7 +1,5 @@
 """Lists the jobs that are currently running, in pools or with other consumers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """The progress display that is shown while a command or a program waits for jobs."""
 
-from __future__ import annotations
-
 import sys
 import threading
 import time

@@ -4,8 +4,6 @@ Arrays always arrive in C order, and released programs rely on that. NumPy hides
 compiled code see only the memory, and would read such an array transposed.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections.abc import Sequence

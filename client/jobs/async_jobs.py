@@ -1,7 +1,5 @@
 """The asyncio versions of `Job`, `JobArray` and `Schedules`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Iterable

@@ -4,8 +4,6 @@ The caller can stop waiting at any time, through a timeout, a cancellation or a 
 `call` cancels the job if it can. In case it cannot, the job also has a ttl equal to the timeout.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Mapping
 from functools import partial

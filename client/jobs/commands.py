@@ -1,7 +1,5 @@
 """The arguments of jobs that run commands. A pool runs these jobs if it was started with `--allow-commands`."""
 
-from __future__ import annotations
-
 import os
 import re
 import zlib

@@ -1,7 +1,5 @@
 """The iterators that `as_completed` returns."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import Any

@@ -5,8 +5,6 @@ one request covers 5,000 jobs. Two groups of jobs never appear in that stream: j
 jobs that finished without an outcome (acked by a plain consumer, or expired). `Completions` finds them by their status.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """The hook `on_enqueue`, through which an application gives each new job the context of the code that submits it."""
 
-from __future__ import annotations
-
 import inspect
 import operator
 import re

@@ -4,8 +4,6 @@ Values such as decimals and enums are converted to plain values when they are se
 to give them their types back. A converted result is *marked*: its MessagePack header is longer than it needs to be.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress

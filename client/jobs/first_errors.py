@@ -1,7 +1,5 @@
 """Finds the job whose failure has cancelled a later stage of a pipeline."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple

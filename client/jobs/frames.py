@@ -1,7 +1,5 @@
 """Converts between jobs and the data frames of pandas, polars and Arrow. These libraries are optional."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping
 from datetime import datetime

@@ -9,8 +9,6 @@ With `final`, an exception in the function makes the job dead at once, as caller
 retried if its process or pool is lost.
 """
 
-from __future__ import annotations
-
 import io
 import re
 import sys

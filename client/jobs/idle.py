@@ -4,8 +4,6 @@ A task that waits for another job occupies a rank (a worker of its pool), which 
 its rank to the job by calling `lending.lend_rank`. Outside a task, `lending.lend_rank` is None.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

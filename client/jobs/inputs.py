@@ -4,8 +4,6 @@ A reference counts from the end of the job's list of parents. So it stays right 
 if a retry replaces each parent by that parent's latest retry.
 """
 
-from __future__ import annotations
-
 import gc
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence

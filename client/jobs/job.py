@@ -10,8 +10,6 @@ A long wait is a series of requests that each wait at the broker for at most `LO
 would never notice a connection that broke silently.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from copy import copy
 from importlib import import_module

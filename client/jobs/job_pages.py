@@ -1,7 +1,5 @@
 """Reads many jobs of a queue in the form that the broker sends them, which is much cheaper than a `JobRow` for each."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final
 

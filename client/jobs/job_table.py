@@ -1,7 +1,5 @@
 """A tabular view of a job array: one row for each job, with its arguments, result or error, run time and host."""
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Container, Iterator, Mapping
 from enum import Enum

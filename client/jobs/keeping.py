@@ -1,7 +1,5 @@
 """Asks the broker to keep the results of an array together, and tells the user about results that are missing."""
 
-from __future__ import annotations
-
 import logging
 import os
 import shlex

@@ -4,8 +4,6 @@ A reply with outcomes names their tasks and the versions of their pools' code. T
 fetched once, and only by a process that has defined a task for the queue.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple

@@ -1,7 +1,5 @@
 """The outcome of a finished job: its status, and its result or error."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Temporary storage for the jobs of a bulk submission, after they are validated and before they are sent."""
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress

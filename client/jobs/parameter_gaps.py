@@ -1,7 +1,5 @@
 """Reports the parameters of an executor's calls that have no cell in a table."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 
 from ..types.job_search import JobRow

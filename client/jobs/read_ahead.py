@@ -4,8 +4,6 @@ One request then replaces hundreds. The results are used only briefly, and not a
 because a job can be forgotten or purged.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 from weakref import WeakKeyDictionary

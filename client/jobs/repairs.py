@@ -4,8 +4,6 @@ Everything is checked before the first job is retried. If a repair is interrupte
 because a job always waits for the latest retries of its parents.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from graphlib import TopologicalSorter

@@ -1,7 +1,5 @@
 """Submits finished jobs again, optionally with other needs. The broker copies the jobs' arguments and options."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final

@@ -7,8 +7,6 @@ term. An import keeps the times of submission, so its handles stay valid althoug
 An *incarnation* is a string that tells a queue from an earlier queue with the same name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Takes the cells of a table from the pickled results of an executor's calls, and reports what it has to leave out."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Set
 from typing import Any, Final

@@ -8,8 +8,6 @@ With an idempotency key, each step of a plan gets a key that is derived from the
 transaction then uses up the key itself. A repeated call reads the stored replies, because its own plan would differ.
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Finds the jobs of a schedule by their due times, for its table of results and for filling its gaps."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 

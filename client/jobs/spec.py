@@ -1,7 +1,5 @@
 """The description of jobs that have not been sent. Every entry point gets it from `spec_for` or `job_for`."""
 
-from __future__ import annotations
-
 import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -31,7 +29,7 @@ from ...protocol.values import lost_zones
 from ..types.checks import check_list, is_frame
 from ..types.guesses import list_options, refuse_option
 from ..types.headers import Header, build_header, copy_nested, with_parent_ids
-from ..types.message_options import SINGULAR_OPTIONS, pack_batch, parents_of
+from ..types.message_options import SINGULAR_OPTIONS, JobOptions, pack_batch, parents_of
 from .array_order import warn_of_fortran_order
 from .context import hooks, run_hooks
 from .inputs import Handle, Inputs, Source, contains, with_references
@@ -53,6 +51,9 @@ Arguments = tuple[Sequence[Any], Any]  # the positional and keyword arguments of
 
 # For each queue that has tasks in this process, a function that returns their `JobSpec.unpack` by the names in jobs.
 decoders: dict[str, Callable[[], dict[str, Any]]] = {}
+
+# A job that runs after other jobs: (queue or task, arguments), with the job's options as an optional third item.
+type Gather = tuple[str | TaskLike, Any] | tuple[str | TaskLike, Any, JobOptions]
 
 
 class TaskLike(Protocol):

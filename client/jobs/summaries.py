@@ -1,7 +1,5 @@
 """Requests that summarize many jobs: their statuses, how many match a filter, and why they died."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple

@@ -1,7 +1,5 @@
 """The table of what each destination of a job supports. A test compares it with the reference."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Finds what other schedulers would replace with a time, such as {date} or {{ ds }}, in the body of a schedule."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any, Final

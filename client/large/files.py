@@ -4,8 +4,6 @@ A private executor is one that runs a broker of its own. A study is a directory 
 and results for later runs. In a study, a file is flushed before a job names it, and its name starts with its checksum.
 """
 
-from __future__ import annotations
-
 import errno
 import mmap
 import os

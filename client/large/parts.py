@@ -1,7 +1,5 @@
 """Sends large values to the broker in parts, and reads them back."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final

@@ -4,8 +4,6 @@ A *stub* is a short body that refers to large values, which the broker stores se
 original body, with the values in place. A client *claims* a value, so that the broker keeps it until a job names it.
 """
 
-from __future__ import annotations
-
 import io
 import zlib
 from collections.abc import Callable, Iterator, Sequence

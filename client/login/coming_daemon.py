@@ -4,8 +4,6 @@ Some commands import the user's code before they start the broker. If that code 
 an answer, so it gets an error instead of waiting.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 

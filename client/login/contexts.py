@@ -3,8 +3,6 @@
 Anyone who reads the file can act as the user, so it is refused if other users can read it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -5,8 +5,6 @@ reads an address that the administrator publishes, or recognizes a known node by
 gives.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import zmq

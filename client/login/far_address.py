@@ -3,8 +3,6 @@
 The address contains the node's public key and the realm, a random string that identifies the broker.
 """
 
-from __future__ import annotations
-
 import subprocess
 from tempfile import TemporaryFile
 

@@ -7,8 +7,6 @@ list, so a program can still connect to a private broker without users.
 A password is used only to log in. The client then creates a fresh key, which the broker accepts for some hours.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time

@@ -4,8 +4,6 @@ A pool knows its queues only after it has imported its tasks, so the broker cann
 holds a name that is derived from the broker's endpoint, and that the system releases when the process exits.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager

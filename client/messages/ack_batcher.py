@@ -6,8 +6,6 @@ Messages of one lease that are settled in the same way share one `Settlement`, w
 offsets. `AckSender` sends the settlements and handles the replies.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 

@@ -11,8 +11,6 @@ A refusal is reported once: by the receipt, or by the next `flush` if the receip
 called with the connection's lock held.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any

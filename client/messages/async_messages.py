@@ -4,8 +4,6 @@ Each class borrows its methods from the synchronous class: `make_async(Consumer.
 with the same parameters and docstring. Only behavior that differs in an event loop has its own code.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Generator

@@ -4,8 +4,6 @@ The exit handler waits for the broker's confirmations, and logs what may be lost
 while it waits for a reply, which also keeps it from being garbage-collected.
 """
 
-from __future__ import annotations
-
 import atexit
 import logging
 import sys

@@ -1,7 +1,5 @@
 """Weighs the batches that wait behind a refusal, so that `send` can wait before they fill the memory."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from .batch import TrackedBatch

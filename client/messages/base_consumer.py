@@ -10,8 +10,6 @@ Methods that wait, such as `_flush`, are generators of steps. `Consumer` runs th
 `AsyncConsumer` in an event loop.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Callable, Mapping, Sequence

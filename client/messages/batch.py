@@ -4,8 +4,6 @@ If the client has a consumer, acks wait for earlier sends, and batches are *trac
 leave through their queue's *lane*, which repeats refused batches. An *actor* is a thread or an asyncio task.
 """
 
-from __future__ import annotations
-
 import itertools
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Mapping, Sequence

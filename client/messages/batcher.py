@@ -4,8 +4,6 @@ A batch is sent when it is full, when a caller waits for it, or when no other ba
 is over. So a single message leaves at once, and under load each batch grows while the previous batch is in flight.
 """
 
-from __future__ import annotations
-
 from ...common.errors import AlreadyExists, InvalidArgument, PenstockError, QueueFull, TooLarge
 from ..types.message_options import Shape
 from .batch import BATCH_BYTES, BATCH_MAX, Batch

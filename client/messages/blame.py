@@ -1,7 +1,5 @@
 """Decides whether an error is the fault of a received message. A message that is never blamed can block its queue."""
 
-from __future__ import annotations
-
 import select
 import sys
 from collections.abc import Container

@@ -5,8 +5,6 @@ methods delegate to its consumer, so `message.ack()` equals `consumer.ack(messag
 from the methods here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 

@@ -5,8 +5,6 @@ buffers the replies. A cursor is a position in the replicated log, so a watch ca
 fail-over.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The rules of `Consumer.run`: how a message is settled after its handler, and when the loop pauses."""
 
-from __future__ import annotations
-
 import inspect
 import logging
 from collections.abc import Callable
@@ -11,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ...common import errors
 from ...common.errors import InvalidArgument, PenstockError, shown
+from ...common.signatures import read_signature
 from ..connection.steps import Steps, Wait
 from .ack_sender import nack_args
 from .blame import may_be_fault_of_message
@@ -136,7 +135,7 @@ def _is_transient(error: BaseException) -> bool:
 
 def _takes_message(handler: Callable[[Any], object]) -> bool:
     try:
-        inspect.signature(handler, follow_wrapped=False).bind(None)
+        read_signature(handler, follow_wrapped=False).bind(None)
     except TypeError:
         return False
     except ValueError:  # Some built-in functions have no signature.

@@ -7,8 +7,6 @@ A *run* is a range of consecutive messages in one delivery, or the holds of such
 Except in generators of steps, the connection's lock must be held.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections import Counter

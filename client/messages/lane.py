@@ -10,8 +10,6 @@ outcome, and *atomic* if its messages must be stored or refused together. To *gi
 messages. In `add_part`, the offset -1 stands for messages that were not stored.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from functools import partial

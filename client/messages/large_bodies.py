@@ -1,7 +1,5 @@
 """Downloads the bodies that are too large for a message, so that a consumer never sees their stubs."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 

@@ -6,8 +6,6 @@ on it knows the limit, and nothing follows a batch with a large message until th
 decides about each large message, because the limit may have been raised.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import deque
 from collections.abc import Mapping

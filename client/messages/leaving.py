@@ -1,7 +1,5 @@
 """Lets a program with `retry_for=None` exit although its broker is away."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """The properties of a received message, and the grouping of messages that are settled together."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext

@@ -5,8 +5,6 @@ messages that the application handles in `AHEAD_MS` at its recent speed. It star
 it at most doubles with each update, because the first messages may have been unusually fast.
 """
 
-from __future__ import annotations
-
 AHEAD_MS = 200  # prefetch enough messages for this much work, which is several times the duration of a pull
 AHEAD_MAX = 2_000  # the most messages to prefetch; one reply brings up to half of them
 STUCK_CHECK_MS = (

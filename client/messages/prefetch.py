@@ -19,8 +19,6 @@ A message is *in hand* if the application has received it but not settled it. Th
 has to wait for. Its logical *clock* advances with each receive and send, and it has a *trail* for each thread or task.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Callable, Mapping

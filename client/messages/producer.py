@@ -10,8 +10,6 @@ Messages share a batch only if they have the same *shape*, which is their send o
 in its lane's backlog behind a refused batch.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import threading

@@ -1,7 +1,5 @@
 """Receipts, which `send` and `ack` return immediately as a promise of the broker's reply."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 

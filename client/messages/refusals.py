@@ -1,7 +1,5 @@
 """Tracking of a producer's refused batches whose errors the application has not seen."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextvars import ContextVar
 from typing import Final

@@ -3,8 +3,6 @@
 `pack_start` converts a position in a topic into request arguments. New consumer groups use it too.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from datetime import datetime
 from typing import Any

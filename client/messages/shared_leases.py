@@ -5,8 +5,6 @@ and ack with another, which may reach another process. So each message gets a *l
 client of the user can settle it until the lease ends. No process has to keep any state.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from types import SimpleNamespace

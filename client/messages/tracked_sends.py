@@ -10,8 +10,6 @@ a received message are the sends that its ack waits for. A task's **origin** ide
 started. A **lane** sends the batches of one queue, and repeats refused batches.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextvars import ContextVar
 from itertools import takewhile

@@ -4,8 +4,6 @@ Their consumer must be told, or it would report them as lost when their lease en
 the consumer keeps renewing the lease.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from ...common.errors import InvalidArgument, LeaseLost, PenstockError, shown

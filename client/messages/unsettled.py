@@ -4,8 +4,6 @@ To *settle* a message is to ack, nack or release it. A *completion* acks a messa
 request, which the broker may refuse.
 """
 
-from __future__ import annotations
-
 import logging
 from weakref import WeakValueDictionary
 

@@ -1,7 +1,5 @@
 """Finds the results that Penstock 0.4.0 has stored. They have other ids, because less was known about their calls."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 

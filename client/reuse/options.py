@@ -1,7 +1,5 @@
 """Checks the options `reuse` and `version`. This module is quick to import, unlike the others in this package."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Tells the user how many calls were reused, and why the others have to run."""
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

@@ -1,7 +1,5 @@
 """Looks up the jobs that have given fingerprints, and submits the jobs that are missing."""
 
-from __future__ import annotations
-
 import logging
 import os
 import time

@@ -5,8 +5,6 @@ carries the digest of the code in a header. A worker whose own digest differs ma
 job is never reused.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Sequence
 from typing import Any, Final

@@ -3,8 +3,6 @@
 The protocol uses milliseconds, so its `delay_ms` is the user's `delay`. All other names are the same.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any

@@ -4,8 +4,6 @@ If an expected reply does not come, the session first sends a ping, and then lea
 takes a second or two, since another node may have become the primary. A single node gets more time.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 
 CONNECT_MS = 5_000  # the timeout for connecting, and for the reply to `hello`

@@ -1,7 +1,5 @@
 """The nodes of a broker with users, and the public key by which the client recognizes each node."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

@@ -4,8 +4,6 @@ The broker sees an ordinary batch. If it refuses the batch, nothing was stored, 
 itself, so that each job gets its own reply. Later writes wait until then (`window.py`), so that the order stays.
 """
 
-from __future__ import annotations
-
 from copy import copy
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The choice of which node the client tries next, and after what pause."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 

@@ -1,7 +1,5 @@
 """One request of a client and its answer."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 

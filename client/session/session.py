@@ -14,8 +14,6 @@ connection, were certainly not carried out. They are sent again in a new session
 outcome fail with SessionExpired.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from enum import Enum
 from random import Random

@@ -4,8 +4,6 @@ Committed entries never change. So what a client has seen lies before the start 
 began on a backup.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ Three things say that a silent node may only be busy: the kernel's counters, the
 own `progress` notices. Where there are no counters, the size alone decides, and each failed attempt prolongs the next.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 from weakref import WeakKeyDictionary

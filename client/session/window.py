@@ -8,8 +8,6 @@ A *merged* request submits several jobs to one queue at once. It may come back r
 their places. So later writes wait for its reply, except for appends to other queues.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from itertools import chain
 

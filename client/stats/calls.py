@@ -1,7 +1,5 @@
 """Reads what the jobs of a study have called, so that statistics can name functions and parameters."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from contextlib import suppress

@@ -3,8 +3,6 @@
 A study is a set of jobs in one queue. It is given as spans, which are pairs of a first offset and a number of jobs.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple

@@ -3,8 +3,6 @@
 A study is a set of jobs in one queue. Rank time is time multiplied by the number of ranks (a pool's processes).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from math import ceil, inf
 from typing import Any, Final

@@ -4,8 +4,6 @@ A `Part` is a range of jobs with the same status, and a run is the record of one
 0 consists of the study's own jobs, generation 1 of their retries, and so on. Rank time is time multiplied by ranks.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence

@@ -1,7 +1,5 @@
 """Corrects an estimate of the time that a study still needs, so that it respects the jobs that are running."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

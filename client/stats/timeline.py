@@ -4,8 +4,6 @@ There are never many more than BARS_MAX bars. Beyond that, time is divided into 
 than a slot become one bar for each slot, row and status.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from dataclasses import dataclass
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The asyncio versions of `Table`, `Transaction` and `FoldTransaction`."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from types import TracebackType
 from typing import Self

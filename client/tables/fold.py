@@ -8,8 +8,6 @@ If the broker refuses a transaction, the batch is halved until a single message 
 others continue.
 """
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Iterator

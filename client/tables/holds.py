@@ -1,7 +1,5 @@
 """Holds, which are leases without messages. Rows and queues that are bound to a hold are deleted when it ends."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

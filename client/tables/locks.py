@@ -5,8 +5,6 @@ candidate waits for the deletion of the row just before its own, so a release wa
 row is deleted when its lease ends.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from ...common.errors import LeaseLost, PenstockError, make_overdue

@@ -1,7 +1,5 @@
 """An in-memory copy of a table that stays up to date. `Table.mirror` returns one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The handle of a table, which `Client.table` and `Client.create_table` return."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@ A transaction only collects its operations. At the end of the `with` block, it s
 broker applies in one step. Single-row changes such as `Table.put` are transactions too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial

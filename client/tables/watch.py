@@ -8,8 +8,6 @@ nodes, it answers with `reset`. The stream then scans the table again, compares 
 and reports the differences, including deleted rows.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from ...protocol import values

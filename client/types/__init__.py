@@ -28,7 +28,11 @@ if TYPE_CHECKING:
     from .queues import TableInfo as TableInfo
     from .queues import TopicInfo as TopicInfo
     from .queues import info_from_body as info_from_body
+    from .users import ClientInfo as ClientInfo
     from .users import Identity as Identity
+    from .users import RoleInfo as RoleInfo
+    from .users import TokenInfo as TokenInfo
+    from .users import UserInfo as UserInfo
 else:
     __getattr__, __dir__ = lazy_names(
         globals(),
@@ -41,6 +45,6 @@ else:
             ".job_details": "JobDetails",
             ".job_search": "JobFilter JobPage JobTraits filter_args",
             ".queues": "GroupInfo Info QueueInfo TableInfo TopicInfo info_from_body",
-            ".users": "Identity",
+            ".users": "ClientInfo Identity RoleInfo TokenInfo UserInfo",
         },
     )

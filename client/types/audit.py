@@ -1,7 +1,5 @@
 """The record type of the audit log."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 from typing import Any

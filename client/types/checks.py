@@ -1,7 +1,5 @@
 """Checks for mistakes that Python would not catch or explain, such as a string in place of a list."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from types import CoroutineType
 from typing import Any

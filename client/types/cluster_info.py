@@ -1,7 +1,5 @@
 """The state of a replicated broker, as one node reports it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, NamedTuple

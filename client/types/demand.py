@@ -1,7 +1,5 @@
 """The result type of `Client.demand`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 

@@ -4,16 +4,15 @@ That table is imported only when an error happens. Type checkers see nothing of 
 every wrong name.
 """
 
-from __future__ import annotations
-
 import inspect
-import re
 from abc import ABCMeta
+from annotationlib import Format, get_annotations
 from collections.abc import Callable, Collection, Container, Iterable
 from functools import wraps
-from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol, cast
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol, Unpack, cast, get_args, get_origin
 
 from ...common.errors import InvalidArgument
+from ...common.signatures import read_signature
 
 PROBED: Final = ("func", "module_path")  # Penstock itself looks for these attributes of tasks, which may be missing.
 
@@ -21,11 +20,12 @@ PROBED: Final = ("func", "module_path")  # Penstock itself looks for these attri
 def list_options(function: Callable[..., Any]) -> list[str]:
     """Return the optional parameters of a function, and the keys of the TypedDict that its `**options` unpack."""
     names: list[str] = []
-    for parameter in inspect.signature(function).parameters.values():
+    for parameter in read_signature(function).parameters.values():
         if parameter.default is not parameter.empty or parameter.kind is parameter.KEYWORD_ONLY:
             names.append(parameter.name)
-        elif unpacked := re.fullmatch(r"Unpack\[(\w+)\]", str(parameter.annotation)):
-            names += inspect.unwrap(function).__globals__[unpacked[1]].__annotations__
+        elif get_origin(parameter.annotation) is Unpack:
+            (options_class,) = get_args(parameter.annotation)
+            names += get_annotations(options_class, format=Format.FORWARDREF)
     return [*dict.fromkeys(names)]
 
 
@@ -62,7 +62,7 @@ def explain_keywords[F: Callable[..., Any]](function: F) -> F:
 def _add_hint(error: TypeError, function: Callable[..., Any], keywords: Iterable[str]) -> None:
     from ...protocol.option_hints import explain_option
 
-    parameters = inspect.signature(function).parameters
+    parameters = read_signature(function).parameters
     names = {name for name, parameter in parameters.items() if parameter.kind is not parameter.POSITIONAL_ONLY}
     if unknown := [name for name in keywords if name not in names]:
         error.args = (f"{error} ({explain_option(unknown[0], function.__qualname__, list_options(function))})",)

@@ -1,7 +1,5 @@
 """Validation of the user's message headers, and addition of Penstock's own headers."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """The histogram type in which the broker reports durations."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from itertools import accumulate

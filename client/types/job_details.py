@@ -1,7 +1,5 @@
 """The result types of `Job.describe`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any

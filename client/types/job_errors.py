@@ -7,8 +7,6 @@ results rebuilds them, from the key "pickle".
 The error of a command has "command", with "exit_code", "stdout" and "stderr", in place of "traceback" and "arguments".
 """
 
-from __future__ import annotations
-
 import builtins
 import pickle
 import socket

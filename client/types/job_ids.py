@@ -1,7 +1,5 @@
 """Parsing and formatting of job ids (QUEUE/OFFSET) and job array ids (QUEUE/FIRST-LAST)."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import NamedTuple

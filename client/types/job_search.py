@@ -1,7 +1,5 @@
 """The filters and results of a job search."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, TypedDict

@@ -3,8 +3,6 @@
 `PROPERTIES` declares these options. The TypedDicts here repeat them for type checkers, and a test compares the two.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, TypedDict
 
@@ -17,6 +15,7 @@ from .guesses import refuse_option
 from .job_ids import Parent, parse_array_id
 from .moments import read_due
 
+# These imports are slow. The annotations that name them are strings, so that `__annotations__` can list the options.
 if TYPE_CHECKING:
     from uuid import UUID
 
@@ -67,7 +66,7 @@ class RepeatableOptions(OwnRetryOptions, total=False):
 
     priority: int
     ttl: Duration | None
-    tenant: str | int | UUID | None
+    tenant: "str | int | UUID | None"  # noqa: UP037
 
 
 class CommonOptions(RepeatableOptions, total=False):
@@ -151,7 +150,7 @@ class WorkOptions(PoolOptions, total=False):
     key: str | None
     headers: Mapping[str, Any] | None
     if_exists: IfExists
-    create: bool | QueueOptions
+    create: "bool | QueueOptions"  # noqa: UP037
 
 
 class JobOptions(SendOptions, WorkOptions, total=False):

@@ -1,7 +1,5 @@
 """Parsing of times that users give as a datetime, as seconds since 1970, or as a string."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Lets a description that an earlier release has pickled load whole, although its class has gained fields since."""
 
-from __future__ import annotations
-
 from dataclasses import MISSING, fields
 from typing import Any
 

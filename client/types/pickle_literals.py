@@ -1,7 +1,5 @@
 """Finds the numbers and strings in a pickle without loading it, so nothing is imported or called."""
 
-from __future__ import annotations
-
 import struct
 import sys
 from itertools import islice

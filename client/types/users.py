@@ -1,7 +1,5 @@
 """Descriptions of users, roles, tokens and connected clients."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Any

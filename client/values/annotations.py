@@ -1,7 +1,5 @@
 """Reads annotations, in the spellings of `typing`, `typing_extensions` and the built-ins."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 import types

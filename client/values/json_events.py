@@ -4,8 +4,6 @@ The reader may be another program, so the sender cannot refuse what the event's 
 warns instead.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import logging

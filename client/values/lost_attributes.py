@@ -4,8 +4,6 @@ The receiver calls the class with the fields, so `__post_init__` sets such attri
 gives them the same values. It is also taken to be harmless if it gives them new values each time, such as the time.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import sys
 from functools import lru_cache

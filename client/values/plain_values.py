@@ -4,8 +4,6 @@
 used to refuse a value that would arrive as something else. This module never imports pydantic.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import sys
 from collections.abc import Callable, Container

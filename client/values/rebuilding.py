@@ -1,7 +1,5 @@
 """Finds the converter of an annotation, and checks that a converted value would be rebuilt as it was."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import cache

@@ -5,8 +5,6 @@ parts have the same shape, it is listed once. A job saves its shapes as one more
 plain values. Names are looked up only among the classes that the process has, because importing a module runs its code.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 import zlib

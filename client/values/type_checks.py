@@ -1,7 +1,5 @@
 """Turns type annotations into checks of values. A check is built once for each task and called once for each job."""
 
-from __future__ import annotations
-
 import sys
 import typing
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -40,6 +38,8 @@ def format_annotation(annotation: Any) -> str:
     """Format an annotation as people write it, such as `list[int]` or `int | None`."""
     if isinstance(annotation, type) and not typing.get_args(annotation):
         return annotation.__name__
+    if isinstance(annotation, typing.ForwardRef):
+        return annotation.__forward_arg__
     return str(annotation).replace("typing.", "").replace("collections.abc.", "")
 
 

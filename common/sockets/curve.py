@@ -5,8 +5,6 @@ knows which node each key belongs to. peers/transport/message_filter.py then ign
 different node.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

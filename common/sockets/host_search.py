@@ -4,8 +4,6 @@ libzmq also resolves names, but only for IPv4, and it tries only the first addre
 address, or an address on a network that is down.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

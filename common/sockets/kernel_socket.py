@@ -8,8 +8,6 @@ A duplicate needs a free descriptor, and clients may have used them all. So one 
 a live connection would look closed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -5,8 +5,6 @@ address (Debian's installer writes `127.0.1.1 HOSTNAME` to /etc/hosts), so no ot
 that reason, a node that is configured by host name listens on all addresses, provided that keys protect it.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

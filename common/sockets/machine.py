@@ -1,7 +1,5 @@
 """Identifies this machine's loopback network, because 127.0.0.1 differs between machines and between containers."""
 
-from __future__ import annotations
-
 import hashlib
 
 from ..system import system

@@ -3,8 +3,6 @@
 pyzmq has a function for this, but its module imports asyncio, which costs every process about 25 ms.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Raises and checks this process's limit on open files. Each connection needs several file descriptors."""
 
-from __future__ import annotations
-
 import errno
 import os
 

@@ -3,8 +3,6 @@
 A context has two threads and five file descriptors, whether it has one socket or thousands.
 """
 
-from __future__ import annotations
-
 import threading
 
 import zmq

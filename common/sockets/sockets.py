@@ -1,7 +1,5 @@
 """Creates the ZeroMQ sockets between nodes, with common limits and timeouts, and with encryption if there are keys."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import zmq

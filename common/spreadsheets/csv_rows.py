@@ -3,8 +3,6 @@
 The file stays in memory as bytes, and is parsed again for each pass, because its cells would take twenty times as much.
 """
 
-from __future__ import annotations
-
 import csv
 import io
 import re

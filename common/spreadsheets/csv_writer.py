@@ -5,8 +5,6 @@ string is prefixed with an apostrophe, which marks it as text. A byte order mark
 UTF-8.
 """
 
-from __future__ import annotations
-
 import codecs
 import json
 import re

@@ -3,8 +3,6 @@
 The decimal separator is determined once for the whole file, because `1,950` alone could mean 1.95 or 1950.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from decimal import Decimal

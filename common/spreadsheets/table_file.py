@@ -4,8 +4,6 @@ The reader finds the header. It skips titles above the header, comments, repeate
 It returns every cell as a string, and leaves its meaning to the caller.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial

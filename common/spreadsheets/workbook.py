@@ -4,8 +4,6 @@ In read-only mode, openpyxl tells nothing of merged cells and hidden rows, and p
 cell. So this module uses the parser behind that mode.
 """
 
-from __future__ import annotations
-
 import io
 import re
 import warnings

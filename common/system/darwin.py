@@ -11,8 +11,6 @@ Pools can supervise their processes less closely than on Linux:
 - A job's peak memory is sampled, so a short peak can be missed.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import hashlib

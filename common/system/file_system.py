@@ -1,7 +1,5 @@
 """Finds out whether other machines may share a directory's file system, and whether its locks reach them."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The operating system calls on Linux. Modules that clients do not need are imported on first use."""
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -1,7 +1,5 @@
 """The operating system calls that clients and `penstock.testing` make on Windows. `linux.py` documents each name."""
 
-from __future__ import annotations
-
 import os
 from typing import Final
 

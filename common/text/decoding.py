@@ -4,8 +4,6 @@ All user-supplied text files and stdin are read through this module. Other encod
 decoded character would go unnoticed. So they are refused, with the line number.
 """
 
-from __future__ import annotations
-
 import codecs
 import logging
 from collections.abc import Callable, Iterator

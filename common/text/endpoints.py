@@ -4,8 +4,6 @@ Users write endpoints on the command line, in files, in environment variables an
 here, so the same string means the same everywhere, and a typo is not mistaken for a host name.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Converts any value to JSON-compatible types, for files, command-line output and HTTP."""
 
-from __future__ import annotations
-
 import base64
 import dataclasses
 import math

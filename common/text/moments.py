@@ -4,8 +4,6 @@ A string without a time zone is interpreted in the time zone of the `now` argume
 accepted formats.
 """
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from typing import Final

@@ -1,7 +1,5 @@
 """Checks the permissions of files that hold a secret key or a token."""
 
-from __future__ import annotations
-
 import os
 
 

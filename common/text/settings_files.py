@@ -1,7 +1,5 @@
 """Parses the TOML of settings files, and expands `~` in the paths that they contain."""
 
-from __future__ import annotations
-
 import logging
 import os
 from pathlib import Path

@@ -4,8 +4,6 @@ Only clients use SSH addresses. `to_reach` parses any address that a client may 
 endpoints on which brokers listen.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 from urllib.parse import quote, unquote

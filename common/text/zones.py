@@ -1,7 +1,5 @@
 """Loads time zones by their names."""
 
-from __future__ import annotations
-
 from datetime import UTC, tzinfo
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 

@@ -5,8 +5,6 @@ if that is a number. Otherwise the result is serialized at once, and is in the d
 number. `errors` has the packed exceptions in the same way.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 

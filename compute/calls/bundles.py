@@ -4,8 +4,6 @@ A module keeps its original path if this host has that directory, because progra
 modules. Otherwise the bundle is unpacked below the pool's temporary directory, with the same layout.
 """
 
-from __future__ import annotations
-
 import importlib
 import json
 import logging

@@ -7,8 +7,6 @@ A *block* is a job that contains several calls. If a call is *final*, its except
 copy of the submitting program's code, and `programs.entered` is set once this process has loaded one.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache, partial

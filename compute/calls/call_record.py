@@ -4,8 +4,6 @@ Inputs are the files, environment variables and other things that the call has u
 `footprint`. Doubts are warnings that are stored with the result.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress

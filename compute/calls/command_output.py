@@ -1,7 +1,5 @@
 """Collects what a command prints: for the job's log, as an excerpt for its result, and on request as a whole."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Sequence

@@ -4,8 +4,6 @@ mpi4py pickles `COMM_WORLD` by its name. So the object gets the world of the cal
 from the rank and the size of the world in which it was built.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 from functools import partial

@@ -1,7 +1,5 @@
 """Warns if several workers of a pool draw from equal copies of a random number generator in a global variable."""
 
-from __future__ import annotations
-
 import sys
 import time
 from hashlib import sha256

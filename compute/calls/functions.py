@@ -5,8 +5,6 @@ module or its submodules. Names that such a module merely imports do not count; 
 offer everyone a shell. `AllowedModules` therefore checks every attribute on the way from the module to the function.
 """
 
-from __future__ import annotations
-
 import importlib
 import importlib.util
 from collections.abc import Callable, Mapping, Sequence

@@ -3,8 +3,6 @@
 They say which module Python has loaded in its place, where the import failed, and which Python the pool uses.
 """
 
-from __future__ import annotations
-
 import sys
 import sysconfig
 import traceback

@@ -4,8 +4,6 @@
 private executor keeps its values in files instead of the broker, and their owner is then FILES.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

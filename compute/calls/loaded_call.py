@@ -1,7 +1,5 @@
 """The call that a loader has made from one job, or from the jobs of a batch."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Warns if calls write files into an unpacked bundle, which the pool deletes later."""
 
-from __future__ import annotations
-
 import os
 import socket
 import time

@@ -3,8 +3,6 @@
 `penstock up` keeps a file with the command line that hides the node's secrets, and the variables of a limited token.
 """
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple

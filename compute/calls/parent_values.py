@@ -1,7 +1,5 @@
 """Loads the results of a job's parents where its arguments refer to them. `client/jobs/inputs.py` is the other side."""
 
-from __future__ import annotations
-
 import pickle
 from bisect import bisect_right
 from collections.abc import Iterator, Mapping

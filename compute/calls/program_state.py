@@ -4,8 +4,6 @@ The state consists of values such as the globals of modules, `sys.argv` and `os.
 *description* of it, which has either the values themselves or only digests for a comparison.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import socket

@@ -4,8 +4,6 @@ This is the program's code bundle, its global variables, and its large argument 
 this module too, so it imports most of `capture/` on first use.
 """
 
-from __future__ import annotations
-
 import socket
 import sys
 from collections.abc import Callable, Sequence

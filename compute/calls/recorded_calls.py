@@ -1,7 +1,5 @@
 """Decides which calls are recorded. A process loads the recorder only for a call whose result may be reused."""
 
-from __future__ import annotations
-
 import threading
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """Turns the value or the exception of a call into the bytes that its job stores."""
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable
 from contextlib import suppress

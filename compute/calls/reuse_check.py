@@ -1,7 +1,5 @@
 """Marks the jobs whose code in this process differs from the submitter's, so that their results are not reused."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

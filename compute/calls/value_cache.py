@@ -5,8 +5,6 @@ the latest few are kept. A value that one process has needed twice counts as sha
 may be deleted at any time, because existing mappings stay valid, and a missing value is downloaded again.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -3,8 +3,6 @@
 A bundle is the copy of the submitting program's modules, directory and environment that comes with a job.
 """
 
-from __future__ import annotations
-
 import ast
 import logging
 import os

@@ -1,7 +1,5 @@
 """Fetches a job, and calls its function in this process as a worker would. Nothing is written to the broker."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -5,8 +5,6 @@ the leased jobs that the chunk comes from. A *fault* is the failure of one job, 
 whole call of a batch task fail. A *sizer* chooses the sizes of a batch task's calls, and is None for other tasks.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Callable, Sequence

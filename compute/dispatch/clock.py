@@ -1,7 +1,5 @@
 """The dispatcher's only source of time. A pool passes the system's clocks, and the simulated pool passes its own."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 `mpi_calls.py` explains what happens when a collective job fails, hangs or crashes.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from dataclasses import dataclass

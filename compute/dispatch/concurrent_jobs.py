@@ -9,8 +9,6 @@ job blocks the event loop or the whole interpreter. In that case the supervisor 
 responsible job as it does after a crash.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from functools import partial

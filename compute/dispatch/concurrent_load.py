@@ -14,8 +14,6 @@ runs much longer than those calls. It has to wait for that job in any case, and 
 intervals, and no retries. So an outage costs only a few jobs one attempt each.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field

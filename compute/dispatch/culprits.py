@@ -7,8 +7,6 @@
 - The last attempts of a concurrent task get their own chunks, which do not go to a process that may be broken.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
 from itertools import groupby
 from operator import itemgetter

@@ -1,7 +1,5 @@
 """Passes on to all ranks which failures a process has survived (see `rank/recent_failures.py`)."""
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
 from collections.abc import Iterable
 from typing import Final

@@ -5,8 +5,6 @@ knows which jobs ran there and when they started. A collective job runs in sever
 the job's span, and each rank creates a child span.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 

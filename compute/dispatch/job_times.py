@@ -3,8 +3,6 @@
 Jobs that are sent together form a chunk. A chunk is a fraction of the waiting jobs, within limits on time and size.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from math import ceil, inf
 

@@ -1,7 +1,5 @@
 """Decides how many jobs a pool leases in advance, from which queue, and for which tasks if its time is limited."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence

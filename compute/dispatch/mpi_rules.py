@@ -5,8 +5,6 @@ ranks. A steady stream of batches would never leave a rank free, so a batch wait
 kind.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import ceil
 

@@ -1,7 +1,5 @@
 """The dispatcher's interfaces to the processes that run jobs. They are implemented in `pool/`."""
 
-from __future__ import annotations
-
 from typing import NamedTuple, Protocol
 
 from ...protocol.job_needs import Needs

@@ -1,7 +1,5 @@
 """Tracks which chunks of jobs each rank holds."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from math import ceil
 from typing import NamedTuple

@@ -6,8 +6,6 @@ the task may accept it, so a job that comes back has nowhere else to go.
 See docs/internals/decisions/0031-http-beside-the-daemon.md.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from ...protocol.headers import FIRST_JOB, HTTP_CALL, ORIGIN_QUEUE

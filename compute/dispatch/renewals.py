@@ -6,8 +6,6 @@ pool, and each replacement has to be *repaid* by time: a replacement that takes 
 seconds later. A task with UNPAID_MAX unpaid replacements gets no further ones. This module has no clock.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections import deque

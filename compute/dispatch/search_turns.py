@@ -10,8 +10,6 @@ Jobs that do not outrank the suspects wait behind them. Otherwise a task that al
 into suspects.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, NamedTuple
 

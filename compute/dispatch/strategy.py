@@ -8,8 +8,6 @@ A strategy starts calls, watches them, and tells `CallEnds` how they have ended.
 4. If the processes have to do something new, add a frame type (`protocol/frames.py`) and handle it in `rank/`.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Decides what happens to the jobs of a call that has ended. It has no clock and changes nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import Enum, auto
 from math import log2

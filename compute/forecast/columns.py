@@ -3,8 +3,6 @@
 An index, dates, remarks and a final row of totals are left out.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import suppress

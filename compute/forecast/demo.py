@@ -1,7 +1,5 @@
 """The demo, which submits forecast jobs, runs them in a new pool, and checks all results against numpy.polyfit."""
 
-from __future__ import annotations
-
 import tempfile
 import time
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """The tasks of the demo's pool: the forecast tasks, and a collective task that counts each MPI rank's forecasts."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ..tasks.task import task

@@ -1,7 +1,5 @@
 """Fits least-squares lines to the last steps of time series and extrapolates them, for many jobs at once."""
 
-from __future__ import annotations
-
 import numpy as np
 from numpy.typing import NDArray
 

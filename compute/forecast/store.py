@@ -1,7 +1,5 @@
 """The time series to forecast: a hundred random series, or the columns of a CSV file."""
 
-from __future__ import annotations
-
 import math
 import os
 from functools import lru_cache

@@ -8,8 +8,6 @@ is about six times as fast as one call per job.
 divide the assets among themselves and add up their errors.
 """
 
-from __future__ import annotations
-
 from itertools import chain
 from typing import Any
 

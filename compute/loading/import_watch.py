@@ -5,8 +5,6 @@ for the pool, and the pool waits for the import. This is not always a mistake, s
 the import continues and the log shows where it waits.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 import threading

@@ -1,7 +1,5 @@
 """A pool's source code, which is read once at its start and imported by all its processes, even hours later."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Sequence

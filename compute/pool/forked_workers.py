@@ -3,8 +3,6 @@
 Each worker imports the tasks itself, so the workers share no random state. Later workers are new interpreters.
 """
 
-from __future__ import annotations
-
 import ctypes
 import importlib
 import io

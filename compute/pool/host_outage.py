@@ -4,8 +4,6 @@ A failed start does not show which host is at fault, because the launcher then k
 launcher is asked to run an empty program on each host separately.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import os

@@ -1,7 +1,5 @@
 """Supports pools whose MPI ranks run on several hosts: tells the launcher the hosts, and finds the pool's address."""
 
-from __future__ import annotations
-
 import os
 import re
 import socket

@@ -1,7 +1,5 @@
 """Notices that another release of Penstock was installed. A process that starts from then on would not fit its pool."""
 
-from __future__ import annotations
-
 import math
 import re
 import time

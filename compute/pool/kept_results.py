@@ -11,8 +11,6 @@ A *settlement* reports the outcome of some jobs to the broker, for example with 
 the jobs of one lease. Unless noted, the methods run with the connection's lock held.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Starts a pool's child processes: the worker processes, and the MPI launcher, whose command comes from a template."""
 
-from __future__ import annotations
-
 import importlib.util
 import itertools
 import os

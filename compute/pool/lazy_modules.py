@@ -1,7 +1,5 @@
 """Finds syntax errors in the modules that a pool's tasks import only while a job runs."""
 
-from __future__ import annotations
-
 import ast
 import sys
 from collections.abc import Collection, Iterator, Sequence

@@ -6,8 +6,6 @@ class `system.Hangups` preserves this order, however late the supervisor asks. T
 reports sockets in the order in which they became readable.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 import time

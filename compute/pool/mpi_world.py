@@ -11,8 +11,6 @@ rank that is blocked in MPI ignores SIGTERM, so SIGKILL is used. A killed proces
 works in this order: suspend all processes, list their MPI files, kill the processes, and remove the files.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import re

@@ -9,8 +9,6 @@ If the launcher cannot start a smaller world, all calls **share** one world with
 `why_shared` in the settings then has the reason, and is otherwise "".
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import os

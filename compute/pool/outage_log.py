@@ -1,7 +1,5 @@
 """Logs when a pool loses its connection to the broker and when it reconnects, so that the log explains the pause."""
 
-from __future__ import annotations
-
 import logging
 
 from ...common.units import duration_text

@@ -1,7 +1,5 @@
 """Copies the output of a pool's processes to the supervisor's stderr, and keeps the last lines for error messages."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -5,8 +5,6 @@ parked, so that alternating between two bundles does not start a new process eac
 their number is limited.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple

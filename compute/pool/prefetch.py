@@ -1,7 +1,5 @@
 """A thread that leases jobs in advance. Leasing blocks on the broker, and the supervisor's loop must never block."""
 
-from __future__ import annotations
-
 import logging
 import socket
 import threading

@@ -4,8 +4,6 @@ Reports that arrive while the previous report is unanswered are merged (`JobRepo
 hour-long broker outage costs only a few kilobytes per job, and never delays the job.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ the broker's events instead, so that a running job sees its cancellation within 
 own, because that thread would receive every lease and have to pass it on.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import Callable, Iterable, Mapping

@@ -7,8 +7,6 @@ pid on another host is alive. So each file name includes the pid namespace (`pid
 namespaces are ignored.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import math

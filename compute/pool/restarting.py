@@ -8,8 +8,6 @@ See docs/internals/decisions/0072-deploys.md.
 This module must not import anything late, because the files on the disk may belong to another release by then.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -1,7 +1,5 @@
 """Detects edits to a pool's source files. The pool itself keeps running the code that it read at startup."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

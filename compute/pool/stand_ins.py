@@ -13,8 +13,6 @@ An unknown task name is *adopted* if this pool runs its jobs with its own task. 
 whose submitter knew only one task for the queue. A pool's *offer* lists the tasks that it runs, except in old releases.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable, Container, Mapping, Sequence

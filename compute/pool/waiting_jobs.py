@@ -3,8 +3,6 @@
 `compute/rank/lender.py` writes the files that this module reads.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from typing import Final

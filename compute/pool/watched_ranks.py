@@ -4,8 +4,6 @@ A host counts as lost if it is silent for too long, or if its watchers do not re
 blamed for a lost host.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import secrets

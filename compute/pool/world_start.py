@@ -1,7 +1,5 @@
 """Builds the command, the environment and the connections with which one MPI world starts."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -5,8 +5,6 @@ kernels on HPC clusters and from the Python builds of conda-forge. SIGCHLD is ha
 the child stays open as long as any of the child's own subprocesses has it.
 """
 
-from __future__ import annotations
-
 from threading import Thread
 
 from ...client.connection.wakeup import Wakeup

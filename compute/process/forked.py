@@ -4,8 +4,6 @@ Fork before keys, configuration or the user's modules are loaded. Wherever a cop
 there is no copy, and the caller starts a new interpreter.
 """
 
-from __future__ import annotations
-
 import atexit
 import gc
 import marshal

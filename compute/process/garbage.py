@@ -5,8 +5,6 @@ counts objects and not bytes, and may therefore leave a few large arrays alone f
 memory. So the frames are cleared before the next call, and an occasional collection frees the remaining cycles.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import threading

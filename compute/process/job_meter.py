@@ -5,8 +5,6 @@ for a process together with its children, so a thread samples them while a job r
 takes less than MEASURED_S, because that would slow down tiny jobs.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import time

@@ -4,8 +4,6 @@ MPI finds its launcher through environment variables. If srun or mpiexec has sta
 them would try to join that launcher's world, and would hang or abort.
 """
 
-from __future__ import annotations
-
 import ctypes
 import itertools
 import logging

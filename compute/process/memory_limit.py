@@ -5,8 +5,6 @@ With `OverMemoryKill`, Slurm adds up the memory of all processes now and then, a
 kills the largest job itself, because afterwards nobody could tell which job was to blame.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import re

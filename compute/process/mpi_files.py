@@ -11,8 +11,6 @@ exits. For these cases, the supervisor suspends the processes, lists their open 
 killing the processes.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

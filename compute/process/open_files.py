@@ -1,7 +1,5 @@
 """Checks the open-file limit for a pool, and manages the file descriptors of its MPI processes."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import resource

@@ -5,8 +5,6 @@ The pool therefore starts a world with all its ranks first, and those report the
 then take over the places of the pool's ranks that they stand for.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -1,7 +1,5 @@
 """Controls the buffering of what jobs print. This module must be portable, because clients also import it."""
 
-from __future__ import annotations
-
 import io
 import sys
 from contextlib import suppress

@@ -4,8 +4,6 @@ The next job may belong to another user, so every job should start in the same s
 changes the directory or an environment variable. Everything else is restored after the jobs of a frame have finished.
 """
 
-from __future__ import annotations
-
 import locale
 import os
 import signal

@@ -1,7 +1,5 @@
 """Finds running processes and their descendants, and describes exit codes."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import signal

@@ -4,8 +4,6 @@ Existing programs rely on Python to wait for their threads, run their exit handl
 redirect their output and their logging without ever undoing that.
 """
 
-from __future__ import annotations
-
 import atexit
 import logging
 import os

@@ -24,8 +24,6 @@ The script is started by its path and imports only a few standard modules, so th
 It therefore has its own branches for macOS. There it cannot adopt orphans, and kills only the command's process group.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import marshal

@@ -1,7 +1,5 @@
 """Detects changes to files that this process has read, and whose old contents it may have cached."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Detects the cores, memory and GPUs that a pool may use on its host."""
 
-from __future__ import annotations
-
 import math
 import os
 import re

@@ -1,7 +1,5 @@
 """Starts commands through `program_runner.py`, and keeps that process for the next command."""
 
-from __future__ import annotations
-
 import marshal
 import os
 import select

@@ -1,7 +1,5 @@
 """Collects the Python stack traces that other processes dump into files (see `prepare_process`)."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

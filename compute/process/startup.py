@@ -1,7 +1,5 @@
 """The setup that a pool's processes do at startup, before any work."""
 
-from __future__ import annotations
-
 import ctypes
 import faulthandler
 import os

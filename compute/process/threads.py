@@ -1,7 +1,5 @@
 """Controls how many threads BLAS, OpenMP and other numerical libraries use."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext

@@ -1,7 +1,5 @@
 """Measures the CPU time and memory that processes use."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from typing import NamedTuple

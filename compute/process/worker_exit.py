@@ -4,8 +4,6 @@ A program with a private executor runs the handlers that its modules register on
 they could overwrite the program's output. So its workers run only what the initializer and the calls have registered.
 """
 
-from __future__ import annotations
-
 import atexit
 import gc
 import io

@@ -4,8 +4,6 @@ A process reads no frames while it runs a job, but it can read shared memory. `c
 a microsecond, and almost nothing while no job in the pool is cancelled.
 """
 
-from __future__ import annotations
-
 import math
 import mmap
 import struct

@@ -6,8 +6,6 @@ large frame. So data that the socket does not accept immediately is buffered her
 writable.
 """
 
-from __future__ import annotations
-
 import socket
 from collections import deque
 from collections.abc import Callable

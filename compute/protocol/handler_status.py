@@ -1,7 +1,5 @@
 """The status that a handler's process sends to its pool, as one line of JSON for each change."""
 
-from __future__ import annotations
-
 import json
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Builds the error of a failed job: a packed dictionary with the type, message, traceback, rank and host."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """What a call can leave behind in an MPI world. `rank/leftover_check.py` looks for it."""
 
-from __future__ import annotations
-
 from enum import IntFlag, auto
 
 

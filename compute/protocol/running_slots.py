@@ -11,8 +11,6 @@ In the other direction, the supervisor uses the slot to reclaim jobs that the wo
 then read, so at least one side sees what the other has written.
 """
 
-from __future__ import annotations
-
 import mmap
 import struct
 import time

@@ -6,8 +6,6 @@ world. They are passed in an environment variable, which MPICH's launcher forwar
 A watcher's first message contains the secret and its host name. All later messages are frames.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable

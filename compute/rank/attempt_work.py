@@ -3,8 +3,6 @@
 The workers of a thread pool or a process pool may serve all attempts, so only a call in them belongs to one attempt.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import subprocess

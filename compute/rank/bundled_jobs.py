@@ -4,8 +4,6 @@ A bundle has the modules and files of the program that submitted the jobs. A `Re
 bundle by its digest. The header TARGET names a task in the bundle, as "module:name".
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -4,8 +4,6 @@ A call's "record" lists the inputs that it has read, such as code and files, so 
 result may be reused. A call is "pickled" if an executor has sent its function and arguments as a pickle.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext

@@ -4,8 +4,6 @@ The task runs in the MPI process itself, so a crash kills all ranks of its world
 and other jobs keep running. `compute/dispatch/mpi_calls.py` explains how failures are handled.
 """
 
-from __future__ import annotations
-
 import time
 from array import array
 from collections.abc import Callable

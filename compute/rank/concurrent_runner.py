@@ -15,8 +15,6 @@ A job that runs in a thread cannot be cancelled, so it fails with the thread's s
 the process (`stuck_s`). Before that, all jobs of the process are interrupted (`kill_notice.py`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

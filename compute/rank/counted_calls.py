@@ -7,8 +7,6 @@ The methods are wrapped in mpi4py's own classes. A subclass would miss the commu
 `type(comm) is MPI.Intracomm` would be false.
 """
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import hashlib

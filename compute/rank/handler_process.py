@@ -3,8 +3,6 @@
 SIGTERM lets the current messages finish. The notice before a kill gives them back without a failure.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import logging
 import os

@@ -1,7 +1,5 @@
 """Counts the messages of a handler's process, and tells the pool what the process is doing."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

@@ -1,7 +1,5 @@
 """Runs one handler as an ordinary service. `Consumer.run` decides about acks, retries and order."""
 
-from __future__ import annotations
-
 import inspect
 import logging
 import threading

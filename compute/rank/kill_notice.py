@@ -9,8 +9,6 @@ the kill, because an exception at an arbitrary point may have damaged its state.
 jobs in the same way as for a process that never reacted.
 """
 
-from __future__ import annotations
-
 import _thread
 import ctypes
 import signal

@@ -1,7 +1,5 @@
 """Finds what a call has left in MPI that `counted_calls.py` cannot see."""
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import os

@@ -1,7 +1,5 @@
 """The setup of worker processes and MPI ranks after they import their tasks, and their teardown before they exit."""
 
-from __future__ import annotations
-
 import atexit
 import ctypes
 import logging

@@ -1,7 +1,5 @@
 """Waits for other ranks. A blocking MPI call would use a whole core for that."""
 
-from __future__ import annotations
-
 import os
 import time
 from array import array

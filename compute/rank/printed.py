@@ -1,7 +1,5 @@
 """Copies what a job writes to `sys.stdout` and `sys.stderr` into the job's log. That includes logging and warnings."""
 
-from __future__ import annotations
-
 import io
 import logging
 import os

@@ -4,8 +4,6 @@ A job may report thousands of times a second. So reports are merged (`JobReport`
 sends them, because the main thread is running the task.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import time

@@ -5,8 +5,6 @@ for a task once a call of that task has begun afterwards and succeeded in the sa
 knowledge on (`dispatch/harmless.py`), so that no process is replaced if the same job fails again in the same way.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import OrderedDict, deque
 from collections.abc import Iterable, Sequence

@@ -3,8 +3,6 @@
 This is needed only if the pool's launcher cannot start smaller worlds. Calls from compiled code are not seen.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ The handler is not added to a root logger that has no handlers, because `logging
 replaces `logging.lastResort` instead.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import Iterator

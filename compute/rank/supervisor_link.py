@@ -4,8 +4,6 @@ A background thread reads the frames. So while the main thread runs a task, the 
 supervisor can withdraw that batch or ask whether the task is blocked.
 """
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

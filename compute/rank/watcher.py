@@ -13,8 +13,6 @@ its files, and tells the supervisor how the rank exited.
 The watcher also kills its rank if the supervisor is silent for too long.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -1,7 +1,5 @@
 """Turns the headers of a scheduled job into its due time. Jobs that do not ask for that time never import this."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import datetime
 from typing import Any

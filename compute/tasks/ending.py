@@ -1,7 +1,5 @@
 """What a task learns about the end of its pool, and about its own end."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Logs each failed attempt of a job as an error, so that handlers and services such as Sentry report it."""
 
-from __future__ import annotations
-
 import logging
 import math
 import sys

@@ -4,8 +4,6 @@ The child inherits the worker's connections. If it returned into the pool's code
 next one. So the child exits as soon as it leaves the user's code.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

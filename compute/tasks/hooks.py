@@ -4,8 +4,6 @@ The decorators only register a hook. A process that runs jobs has a `Hooks` obje
 after the tasks are imported. That object also keeps the context variables with which each job starts.
 """
 
-from __future__ import annotations
-
 import inspect
 import threading
 from collections.abc import Awaitable, Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """The metadata that a task gets with each job: its queue, offset, attempt and headers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import repeat
 from typing import TYPE_CHECKING, Any, NamedTuple

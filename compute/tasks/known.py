@@ -8,8 +8,6 @@ A "stub" is a task with an empty function, which a submitter defines in place of
 module whose top-level code has created it.
 """
 
-from __future__ import annotations
-
 import builtins
 import dis
 import inspect

@@ -1,7 +1,5 @@
 """Stores a job's large result or saved value before the request that names it."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

@@ -1,7 +1,5 @@
 """Deals with the coroutines that a job leaves behind in its worker's event loop, where later jobs would wake them."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import sys

@@ -1,7 +1,5 @@
 """Tasks in `Executor.local`, whose pool imports no tasks and gets their functions and arguments as pickles."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Describes which arguments a pool's version of a task accepts (see `protocol/outlines.py`)."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection, Container, Mapping
 from typing import TYPE_CHECKING, Any

@@ -5,8 +5,6 @@ handler before they return, so the meter's thread samples the handlers. While co
 samples, and a signal counts unless the worker's own handler has seen it.
 """
 
-from __future__ import annotations
-
 import ctypes
 import math
 import signal

@@ -4,10 +4,7 @@ A "wrapper" is the function that a decorator puts around another function. `Wrap
 whether it looks into `args` (it "needs positions") or into `kwargs` (it "needs names"), and which `keys` it uses there.
 """
 
-from __future__ import annotations
-
 import inspect
-from annotationlib import Format
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from inspect import Parameter
@@ -15,6 +12,7 @@ from keyword import iskeyword
 from types import FunctionType, MethodType
 from typing import Any, Final
 
+from ...common.signatures import read_signature
 from .wrapper_code import WrapperCode, body_of, inner_of
 from .wrapper_flow import library_of
 
@@ -318,11 +316,11 @@ def _append_extra_keywords(
 
 
 def signature_of(function: Callable[..., Any], follow_wrapped: bool = True) -> inspect.Signature:
-    """Return the signature of a function, even if an annotation names a type that only type checkers import."""
+    """Return the signature of a function, or of an object that a decorator has put in its place."""
     # `inspect` mistakes an object with `__get__` for a built-in function.
     if inspect.ismethoddescriptor(function) and not hasattr(function, "__wrapped__") and (body := body_of(function)):
         function = function if hasattr(function, "__signature__") else MethodType(body, function)
-    return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
+    return read_signature(function, follow_wrapped)
 
 
 def _summarize_signature(signature: inspect.Signature) -> list[tuple[str, bool]]:

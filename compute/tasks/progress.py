@@ -1,7 +1,5 @@
 """A bounded buffer for the progress and log lines that a running job has not sent yet."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """Notices that the ranks of a collective job each expect to save their own value, although only the first rank does."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from contextlib import suppress

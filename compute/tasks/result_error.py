@@ -1,7 +1,5 @@
 """The error of a job whose function has returned a value that cannot be stored."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from typing import Any, Final

@@ -4,8 +4,6 @@ The text should change with these rules, and not with the rest of their module. 
 waits for another pool before it fails. If it misses a change, a job fails without having tried the other pool.
 """
 
-from __future__ import annotations
-
 import re
 import typing
 from collections.abc import Container

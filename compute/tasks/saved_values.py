@@ -5,8 +5,6 @@ broker refuses to save anything once the lease has ended. A first attempt looks 
 saved.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import sys

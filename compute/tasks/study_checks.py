@@ -1,7 +1,5 @@
 """Checks what a call of a study is about to store for later runs."""
 
-from __future__ import annotations
-
 import json
 import logging
 from functools import cache

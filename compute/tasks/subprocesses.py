@@ -7,8 +7,6 @@ The subprocess may be gone before the worker handles its own signal, so the mete
 A handler for SIGCHLD would be simpler, but would interrupt calls such as `poll` in compiled code.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import re

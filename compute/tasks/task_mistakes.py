@@ -1,7 +1,5 @@
 """Validation of `@task` options, so that mistakes fail at import time rather than hours later in the first job."""
 
-from __future__ import annotations
-
 import inspect
 import logging
 import re

@@ -7,8 +7,6 @@ mark of `protocol/soft_marks.py`. Both marks are msgpack headers that are longer
 stays the same. A `Reading` says how a plain value is rebuilt, for example whether such classes are restored.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from decimal import Decimal
 from enum import Enum

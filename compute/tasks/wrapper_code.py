@@ -10,8 +10,6 @@ that way: by position for `args`, or by name for `kwargs`. A *helper* is a funct
 variables, other than the wrapped function `inner`. `Flow` simulates the steps to find these needs.
 """
 
-from __future__ import annotations
-
 import dis
 import inspect
 import sys

@@ -8,8 +8,6 @@ A wrapper "needs" a variable if it depends on arguments being there: by position
 A use is harmless only if this module recognizes it. Any other use counts as a need for the variables that it involves.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 import sys

@@ -3,8 +3,6 @@
 To add a picture, write a module with `take(endpoints, directory)`, and name it in `PICTURES`.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from . import of_console, of_timeline, of_top

@@ -1,7 +1,5 @@
 """The picture of the console: its first page, in a browser."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The picture of a timeline: a study on two pools, one of which is killed."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """The pictures of `penstock top`, drawn by the code that draws it at a terminal."""
 
-from __future__ import annotations
-
 import io
 import time
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """What the pictures show: a real cluster of three nodes, with a pool and with clients that publish and consume."""
 
-from __future__ import annotations
-
 import os
 import random
 import sys

@@ -1,7 +1,5 @@
 """The tasks of the pool in the pictures."""
 
-from __future__ import annotations
-
 import time
 
 import penstock

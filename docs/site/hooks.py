@@ -4,8 +4,6 @@ The navigation comes from the lists in docs/README.md. A link to a directory lea
 the Python API, the commands and the settings exist on the site only.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import runpy

@@ -4,8 +4,6 @@
 build the site. `make docs-options` writes it again.
 """
 
-from __future__ import annotations
-
 import inspect
 import pkgutil
 import re

@@ -1,7 +1,5 @@
 """The command line `python -m data_service`, which runs the whole application or one of its parts."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sqlite3

@@ -4,8 +4,6 @@ The table is the source of truth. Its keys have the form NAME/ROWID, and its val
 copies the table when it starts and then follows the changes, so there is no dump file and nothing to save on exit.
 """
 
-from __future__ import annotations
-
 import math
 import sqlite3
 import time

@@ -4,8 +4,6 @@ After each write, the rider reads the count back, and it must be exact. A lower 
 read. A higher count would mean that a write was executed twice.
 """
 
-from __future__ import annotations
-
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing

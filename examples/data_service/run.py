@@ -1,7 +1,5 @@
 """Starts the whole application locally: a broker with users, the HTTP service, and the workforce with its workers."""
 
-from __future__ import annotations
-
 from shared.local import Local, Program, User
 
 from penstock.cli.local.private_cluster import wait_until

@@ -1,7 +1,5 @@
 """The HTTP service. It has no state or permissions of its own, so you can run several copies and kill any of them."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

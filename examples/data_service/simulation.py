@@ -5,8 +5,6 @@ HTTP service. Instead, `rider` submits the jobs that the service would submit. L
 write with the same id until it gets a response.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import penstock

@@ -1,7 +1,5 @@
 """The service with its workers, as processes."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from pathlib import Path

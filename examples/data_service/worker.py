@@ -3,8 +3,6 @@
 A worker has no state that needs saving. On any error it simply exits, and `workforce.py` starts a replacement.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor

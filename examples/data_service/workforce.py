@@ -4,8 +4,6 @@ The table `data.workers` lists the running workers. Each row is bound to its wor
 lease ends. This process can therefore be killed too, because its replacement finds the existing workers in the table.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import signal

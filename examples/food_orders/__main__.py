@@ -1,7 +1,5 @@
 """The command line `python -m food_orders`, which runs the shop, one of its processes, or a customer's shell."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

@@ -1,7 +1,5 @@
 """Validates a customer's contact details and delivery address."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """A crash test that kills nodes, servers, the kitchen and customers, then checks that stock and orders agree."""
 
-from __future__ import annotations
-
 import random
 import time
 from typing import Any

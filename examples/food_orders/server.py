@@ -1,7 +1,5 @@
 """The shop's server and kitchen. Both are stateless, so you can run several copies and kill them at any time."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """The interactive shell that customers use."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -5,8 +5,6 @@ request is safe to repeat if its response is lost. In particular, placing the sa
 Prices and totals are in cents.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Annotated, Any, Literal

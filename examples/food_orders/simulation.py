@@ -4,8 +4,6 @@ Run it with `penstock simulate food_orders/simulation.py`. It uses the real shop
 simulated broker has no users, so the customers execute their own requests in the way that `server.answer` would.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import penstock

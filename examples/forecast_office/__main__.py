@@ -1,7 +1,5 @@
 """The command line `python -m forecast_office`, which runs the office, one of its services, or a shell."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TextIO
 

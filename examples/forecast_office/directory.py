@@ -3,8 +3,6 @@
 The broker shows its users only to administrators. This service has that right, and reveals only a name and a role.
 """
 
-from __future__ import annotations
-
 from shared.requests import Request, answering, serve
 
 import penstock

@@ -3,8 +3,6 @@
 The users must notice nothing but slower responses. Afterwards, each job must have been forecast exactly once.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import subprocess

@@ -1,7 +1,5 @@
 """The MPI task, which fits a straight line to each time series and extrapolates it by one step."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import penstock

@@ -1,7 +1,5 @@
 """The master data service, which validates jobs and stores jobs and results in two tables."""
 
-from __future__ import annotations
-
 from datetime import UTC, date, datetime, timedelta
 from typing import Annotated, Any, Literal
 

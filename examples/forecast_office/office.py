@@ -1,7 +1,5 @@
 """Starts the office locally: a broker, and one process for each service."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from shared.local import Local, Program, User, check_port

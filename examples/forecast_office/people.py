@@ -1,7 +1,5 @@
 """Manages the office's users. The broker stores them, checks their passwords and enforces their permissions."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """The service that manages the job queues. A queue holds only job ids, and the jobs are rows in the jobs table."""
 
-from __future__ import annotations
-
 from datetime import date
 from typing import Any
 

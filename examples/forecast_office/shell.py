@@ -1,7 +1,5 @@
 """The interactive shell. It sends requests to the services with the permissions of the signed-in user."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from cmd import Cmd

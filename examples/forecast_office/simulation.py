@@ -4,8 +4,6 @@ Run it with `penstock simulate forecast_office/simulation.py`. It uses the real 
 rank stands in for the MPI pool.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from shared.requests import ask

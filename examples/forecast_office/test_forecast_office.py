@@ -1,7 +1,5 @@
 """An administrator and two others work at their shells and over HTTP, with all services running."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

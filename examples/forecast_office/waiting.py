@@ -1,7 +1,5 @@
 """Waits for the MPI ranks on behalf of the shell and the HTTP API."""
 
-from __future__ import annotations
-
 import time
 
 import penstock

@@ -1,7 +1,5 @@
 """The office's HTTP API. It offers the same services as the shell, with the same permissions."""
 
-from __future__ import annotations
-
 import time
 from datetime import date
 from typing import Annotated, Any, Literal

@@ -1,7 +1,5 @@
 """The command line `python -m job_results`, which runs all services with their own broker, or a single service."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

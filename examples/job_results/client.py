@@ -3,8 +3,6 @@
 Each request has an id, and the client retries the request with that id until it gets a response.
 """
 
-from __future__ import annotations
-
 from typing import Any
 from uuid import uuid4
 

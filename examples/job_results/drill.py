@@ -3,8 +3,6 @@
 Afterwards, each job must either have been handed out exactly once, or still be in the queue and have a record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing

@@ -5,8 +5,6 @@ an envelope (see `messages.py`), which both sides validate. The reply is sent af
 updated in one transaction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

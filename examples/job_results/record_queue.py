@@ -8,8 +8,6 @@ table and the queue together, so they always agree. The table has three kinds of
     pulled/USER/REQUEST     the record that this request received, which is kept for an hour
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from hashlib import sha256
 from typing import Any

@@ -1,7 +1,5 @@
 """Defines the broker's users, and starts all services locally."""
 
-from __future__ import annotations
-
 from shared.local import Local, Program, User
 
 from .masterdata import MAILBOX

@@ -4,8 +4,6 @@ Run it with `penstock simulate job_results/simulation.py`. It leaves out the HTT
 `pusher` and `worker` retry each request with the same id until they get a response.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Finds the broker behind an address, which may belong to the broker itself or to the HTTP service in front of it."""
 
-from __future__ import annotations
-
 import json
 import logging
 import re

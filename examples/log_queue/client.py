@@ -1,7 +1,5 @@
 """The low-level client on which producers and consumers are built."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import wraps
 from types import TracebackType

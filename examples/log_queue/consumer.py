@@ -1,7 +1,5 @@
 """The SDK's consumer, which reads each message of its topics once."""
 
-from __future__ import annotations
-
 from .client import asking
 from .errors import NoSuchConsumer
 from .registered import Registered

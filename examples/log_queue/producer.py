@@ -1,7 +1,5 @@
 """The SDK's producer, which sends messages to the topics that it has registered for."""
 
-from __future__ import annotations
-
 import penstock
 
 from .client import asking

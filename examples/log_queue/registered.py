@@ -1,7 +1,5 @@
 """The base class of producers and consumers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import ClassVar
 

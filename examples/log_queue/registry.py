@@ -4,8 +4,6 @@ Each registration is a message in an internal topic. The message's offset is the
 topic that the id is valid for.
 """
 
-from __future__ import annotations
-
 import penstock
 
 from .errors import LogQueueError, Mismatch

@@ -4,8 +4,6 @@ Run it with `penstock simulate log_queue/simulation.py`. If a consumer is killed
 was receiving may be lost. No other message may be missing.
 """
 
-from __future__ import annotations
-
 import time
 
 from penstock.testing import invariant, process, setup

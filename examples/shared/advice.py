@@ -4,8 +4,6 @@ When a request waits for a few seconds, the client logs a warning that no pool r
 same advice in its hint. Here it only means that a service is being restarted, and there is no pool for you to start.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Iterator

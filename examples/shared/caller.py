@@ -1,7 +1,5 @@
 """An HTTP client that retries until it gets a response, so that no request is lost when a service crashes."""
 
-from __future__ import annotations
-
 import json
 import time
 from http.client import HTTPException

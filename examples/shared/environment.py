@@ -1,7 +1,5 @@
 """Keeps the settings for your own broker away from an application, which has a broker of its own."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager

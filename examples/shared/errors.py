@@ -9,8 +9,6 @@ supply its own message for each type of exception:
 If the application supplies no message, `told` falls back to a generic message.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any

@@ -3,8 +3,6 @@
 `python -m APPLICATION up` uses it, and so do tests and drills, which kill the processes and the nodes of the broker.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import signal

@@ -1,7 +1,5 @@
 """The options that `up` has in every application: the number of broker nodes and the data directory."""
 
-from __future__ import annotations
-
 import inspect
 import os
 from collections.abc import Callable

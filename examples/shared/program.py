@@ -5,8 +5,6 @@ is closed, so `up` passes its process id to its children in an environment varia
 variable, and may therefore outlive their parents, but not `up`.
 """
 
-from __future__ import annotations
-
 import os
 import runpy
 import sys

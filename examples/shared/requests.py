@@ -8,8 +8,6 @@ service is killed. In that case, another process or the restarted service receiv
 to wait longer.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack

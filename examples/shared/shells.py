@@ -3,8 +3,6 @@
 The Penstock client logs what it is waiting for, including addresses, which would only confuse their users.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Services that take requests from queues, on a broker in the process of the test."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from threading import Thread
 

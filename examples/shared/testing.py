@@ -1,7 +1,5 @@
 """Helpers for tests that run `up` the way a user does, and paste the commands that it prints into a shell."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -12,8 +12,6 @@ Exceptions become responses with a suitable status code and the body {"status": 
 `errors.py`). The page /docs describes all endpoints, and works without internet access.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections import OrderedDict

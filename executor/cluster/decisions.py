@@ -4,8 +4,6 @@ A call is **wide** if it needs several nodes. An allocation runs one pool on eac
 has joined into a pool for wide calls. So no core is used twice.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

@@ -4,8 +4,6 @@ The process that does this is the *lead*. A call's *width* is the number of node
 several nodes. The lead, its pools and the user's program talk through the table TABLE, which `run.py` describes.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import re

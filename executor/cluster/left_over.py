@@ -1,7 +1,5 @@
 """Remembers the batch jobs of a study in its directory, so that the next run can cancel what a killed run has left."""
 
-from __future__ import annotations
-
 import logging
 import shutil
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Runs one pool of `Executor.cluster`. It follows the orders of its lead, and exits when the program has gone."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -4,8 +4,6 @@ On a login node, a command such as `rm -r $SLURM_TMPDIR/*` could even do harm. T
 really loaded to the records of calls. Links and variables are compared here, because they may differ between machines.
 """
 
-from __future__ import annotations
-
 import ast
 import glob
 import os

@@ -4,8 +4,6 @@ An allocation is a batch job, its *size* is its number of nodes, and its `reason
 cancelled. A call's *width* is the number of nodes that it needs. A node's *room* is the resources that it offers.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

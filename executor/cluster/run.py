@@ -1,7 +1,5 @@
 """The directory in a study that holds the keys and settings of the running program. Only its user can read it."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Applies the `setup` of `Executor.cluster`, and tells the workers which variables come from it."""
 
-from __future__ import annotations
-
 import json
 import os
 import pkgutil

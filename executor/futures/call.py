@@ -1,7 +1,5 @@
 """What the executor knows about one call, and how the outcome of its job resolves its future."""
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """The exception for a call whose process was lost. Import this module late, because its base class is a slow import."""
 
-from __future__ import annotations
-
 from concurrent.futures.process import BrokenProcessPool
 
 from ...common.errors import JobFailed

@@ -1,7 +1,5 @@
 """The futures that an executor returns, and a cheaper stand-in for results that were reused."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future

@@ -1,7 +1,5 @@
 """Turns the outcomes of an executor's calls into their values and exceptions, at once or on request."""
 
-from __future__ import annotations
-
 import logging
 import threading
 import weakref

@@ -3,8 +3,6 @@
 Those workers gave such an object a dictionary too, which the program's own class cannot take.
 """
 
-from __future__ import annotations
-
 import io
 import pickle
 from pickle import _Unpickler

@@ -1,7 +1,5 @@
 """Forwarding of what an executor's calls print in the pool, by reading the logs of their jobs."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Collection, Sequence
 from contextlib import suppress

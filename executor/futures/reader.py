@@ -15,8 +15,6 @@ These terms are used below:
 - A "study" is a directory in which an executor keeps results for later runs of the program.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Deletes results that a program has received and will not ask for again, so that a stream needs constant space."""
 
-from __future__ import annotations
-
 import weakref
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Starts the private broker and the pools of `Executor.local` or `Executor.cluster` in a child process."""
 
-from __future__ import annotations
-
 import atexit
 import json
 import os

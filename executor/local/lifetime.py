@@ -1,7 +1,5 @@
 """Ends the executors that have a private broker: after a loss, when they are dropped, or when a study is taken over."""
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

@@ -1,7 +1,5 @@
 """Spreads the parameters and the result of a job over the cells of a row."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Finds the source files and the recorded inputs that have changed since a study's run. It reads no large file."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Iterable, Sequence

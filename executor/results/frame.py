@@ -1,7 +1,5 @@
 """`penstock.results`, which returns the table of a study or a schedule as a data frame."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from contextlib import nullcontext

@@ -3,8 +3,6 @@
 A *run* is one execution of a study's script, or one executor in a notebook. A *point* is a function with its arguments.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 

@@ -5,8 +5,6 @@ and defaults. The first value of an implied column is its *baseline*. The record
 call *reveals* the baseline only if the column varies. See `executor/reuse/parameters.py` and `baselines.py` there.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Builds the table of a schedule's results, which has one row for each due time."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ...client.connection.operations import describe

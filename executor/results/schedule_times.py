@@ -1,7 +1,5 @@
 """Matches the rows of a schedule's table with the due times of its present timing."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection
 from typing import TYPE_CHECKING, Final

@@ -7,8 +7,6 @@ While a result is unpickled, a *stand-in* class takes the place of each of these
 data. Afterwards, they are replaced with built-in values. `unresolved` lists the stand-ins that still await this.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ one row: its *labels* (the first columns), its parameters, its *remarks* (the co
 *variant* is a digest of a function's code and of the globals that it uses.
 """
 
-from __future__ import annotations
-
 import os
 from collections import defaultdict
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Keeps what a table needs of a study's jobs: their states, their functions and their parameters."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import cache, partial
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Loads the results of a study's calls, and checks their recorded inputs on the way."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Callable
 from functools import partial

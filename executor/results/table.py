@@ -1,7 +1,5 @@
 """Adds the result, the status and the error of each job to the rows of a table."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, NamedTuple

@@ -8,8 +8,6 @@ first call that has another value, lacks the attribute, or passes the column as 
 which is then recorded too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

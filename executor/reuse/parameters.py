@@ -6,8 +6,6 @@ A cell is a number, a string or None. For a future, it is a list with the offset
 arguments. They may be many, and may hold a password, so they are recorded only where they tell rows apart.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from enum import Enum

@@ -14,8 +14,6 @@ called it. A row is a dictionary, and readers ignore the keys that they do not k
 | `end` | in the row that closes the record, the offset of the queue's next job |
 """
 
-from __future__ import annotations
-
 import atexit
 import builtins
 import os

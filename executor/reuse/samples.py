@@ -4,8 +4,6 @@ Equal calls are separate if they belong to one `map`, or if the result of an ear
 the numbers start again, and the call takes the stored result.
 """
 
-from __future__ import annotations
-
 from threading import get_ident
 
 from ...capture.code.modules import script

@@ -5,8 +5,6 @@ variables and defaults. The *parts* of a function's fingerprint are the digests 
 A *context* lists the program's source files and classes.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

@@ -16,8 +16,6 @@ A follower appends them if they continue its log (`prev_index`, `prev_term`). Ot
 with `FetchEntries`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from ..entry import Entry, HardState

@@ -13,8 +13,6 @@ The other rules only save time. A node that has granted a pre-vote waits before 
 pre-candidates with equal logs, the node with the lower id continues.
 """
 
-from __future__ import annotations
-
 from . import primary, quorum
 from .messages import RequestVote, RequestVoteResponse
 from .state import RaftState, Role

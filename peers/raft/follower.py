@@ -14,8 +14,6 @@ counts it towards the majority. And the primary's commit index applies only up t
 be equal. After that point, this log may still hold uncommitted entries from an earlier primary.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from ...common.flow import HANDLED_BYTES_PER_MS

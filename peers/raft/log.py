@@ -12,8 +12,6 @@ up to `commit` are on the disks of a majority, which need not include this node.
 Entries up to `applied` are in the state machine, so the cache may drop them once they are also on disk.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence

@@ -15,8 +15,6 @@ Three rules are essential:
   isolated node while the other nodes have elected a new primary.
 """
 
-from __future__ import annotations
-
 from ...common.flow import HANDLED_BYTES_PER_MS, LARGE_BYTES
 from ...protocol.users.audit import Act
 from ..commands import Command, Noop, SetMembers

@@ -1,7 +1,5 @@
 """Computes majorities of the voters. A test compares these functions with a brute-force count."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 

@@ -8,8 +8,6 @@ Only `term`, `vote` and the log must survive a crash. They become durable throug
 fields start empty after a crash. That is safe, because a restarted node is a replica and waits for the primary.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -10,8 +10,6 @@ libzmq encrypts a whole frame before it sends any of it, and serves no other con
 on, frames are cut into pieces of FRAME_BYTES. Such a message starts with "PP3", which older nodes report as foreign.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, get_type_hints
 

@@ -1,7 +1,5 @@
 """Caches the encoded bytes of recent log entries, so that each entry is encoded once for the disk and all nodes."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 
 from ..entry import Entry, encode

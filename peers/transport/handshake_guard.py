@@ -9,8 +9,6 @@ the kernel reports how much each connection has sent. `ConnectionGate` (broker/d
 and more, for clients.
 """
 
-from __future__ import annotations
-
 import logging
 import socket
 import threading

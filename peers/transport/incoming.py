@@ -1,7 +1,5 @@
 """Tracks which node each incoming connection belongs to, so that all of a node's connections can be closed."""
 
-from __future__ import annotations
-
 import zmq
 
 from ...common.sockets.kernel_socket import KernelSocket

@@ -6,8 +6,6 @@ and comes from the node that owns the connection. That node must also still have
 has written there (see node_identity.py). Each reason for dropping frames is logged once.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 

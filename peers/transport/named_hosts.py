@@ -4,8 +4,6 @@ libzmq is given IP addresses, not names. A name is resolved again as long as the
 point elsewhere by then, or have another address that answers.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 

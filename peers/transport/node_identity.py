@@ -21,8 +21,6 @@ handled. Otherwise a crash would forget the disk id, and a different disk would 
 because a crash then only forgets the other nodes' latest write numbers.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple

@@ -5,8 +5,6 @@ file descriptor is readable, or if it was used since it was last found empty, be
 descriptor's signal. So one `poll` covers all descriptors, and only those two kinds of sockets are asked.
 """
 
-from __future__ import annotations
-
 import select
 from typing import Any
 

@@ -4,8 +4,6 @@ Both sides report the problem: the node that refuses a key, and the node whose k
 most once a minute, and `penstock cluster status` shows the reasons under `refusals`.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import time

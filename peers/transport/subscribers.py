@@ -5,8 +5,6 @@ the published bytes, and asks the kernel how many were delivered. A connection w
 node reconnects when it can, and fetches the missing entries from the log.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Follows the large transfers between this node and its peers (decision 64). This module does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import Enum
 from typing import Final

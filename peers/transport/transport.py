@@ -21,8 +21,6 @@ failures libzmq never reconnects, so this module creates a new connection.
 and finds the peers that no longer answer ZeroMQ's pings.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Callable, Iterable, Mapping

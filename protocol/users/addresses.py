@@ -4,8 +4,6 @@ With CURVE, a client must know a node's public key before it connects, so both s
 not secret. A token is an address plus a user's secret key, so anyone who has the token can act as that user.
 """
 
-from __future__ import annotations
-
 import binascii
 import re
 import zlib

@@ -4,8 +4,6 @@ The client derives the keys, so neither the password nor an equivalent secret is
 the public key. An attacker who reads that key can test guesses, but each guess costs half a second and 128 MiB.
 """
 
-from __future__ import annotations
-
 import hashlib
 import unicodedata
 

@@ -1,7 +1,5 @@
 """The simulated application: its module, which is reloaded for each run, and its processes."""
 
-from __future__ import annotations
-
 import importlib
 import os
 import sys

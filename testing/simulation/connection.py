@@ -1,7 +1,5 @@
 """Connections for simulated clients. They use the real session logic, but no threads or sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from abc import abstractmethod

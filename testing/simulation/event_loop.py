@@ -1,7 +1,5 @@
 """The event loop of a simulated process. It yields to the scheduler where a real loop would wait for sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 from asyncio import TimerHandle

@@ -4,8 +4,6 @@ A fault's location is a process name and the number of the call at which it happ
 fault at a location depends only on the seed and the location, so one fault can be removed without changing the others.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection
 from enum import Enum

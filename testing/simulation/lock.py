@@ -3,8 +3,6 @@
 The standard library builds its conditions, events, queues and executors from such locks, so they are simulated too.
 """
 
-from __future__ import annotations
-
 from _thread import allocate_lock
 
 from .process import here

@@ -1,7 +1,5 @@
 """The decorators that mark the setup, the processes and the invariants of a simulation."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Each replacement first checks whether its thread belongs to a simulation. Other 
 is a module that keeps one of these functions afterwards.
 """
 
-from __future__ import annotations
-
 import asyncio
 import builtins
 import logging

@@ -1,7 +1,5 @@
 """A simulated process: a function and the threads that it starts, which run only when the scheduler lets them."""
 
-from __future__ import annotations
-
 import math
 import sys
 import threading

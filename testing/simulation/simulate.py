@@ -1,7 +1,5 @@
 """Runs an application with many seeds until one fails, and then reduces that failure to the fewest faults."""
 
-from __future__ import annotations
-
 import gc
 import logging
 import signal

@@ -1,7 +1,5 @@
 """The story of a run: a readable log with one line for each request, fault and printed line."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 

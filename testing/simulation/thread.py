@@ -1,7 +1,5 @@
 """A thread of a simulated process, with what it waits for and whether it has more work."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

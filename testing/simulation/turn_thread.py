@@ -1,7 +1,5 @@
 """A cooperatively scheduled thread. Exactly one thread of a simulation runs at any time."""
 
-from __future__ import annotations
-
 import sys
 import threading
 import traceback

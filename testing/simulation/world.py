@@ -4,8 +4,6 @@ The clock moves only when no process can run. A run ends when the application is
 queues that have consumers are empty.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from itertools import count
 from random import Random

@@ -5,8 +5,6 @@ default selection. Many of the tasks record their calls in Redis, so a private r
 the broker nor the result backend.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

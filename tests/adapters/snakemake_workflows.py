@@ -1,8 +1,6 @@
 """The tests that Snakemake has for authors of plugins. test_snakemake.py runs them in a process of their own: Snakemake
 changes signals, directories and logs of its process."""
 
-from __future__ import annotations
-
 import os
 
 from snakemake.common.tests import TestWorkflowsLocalStorageBase

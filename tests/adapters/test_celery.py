@@ -1,7 +1,5 @@
 """A real worker of Celery on a real cluster."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """A short selection of Celery's own integration tests, none of which needs Redis. `make test-celery` runs them all."""
 
-from __future__ import annotations
-
 import runpy
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """How long Celery waits for a broker that is down, and how it waits for results. The tests play the worker's part."""
 
-from __future__ import annotations
-
 import gc
 import os
 import signal

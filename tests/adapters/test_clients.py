@@ -1,7 +1,5 @@
 """URLs and names of Celery, as Penstock has them."""
 
-from __future__ import annotations
-
 import select
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """joblib with a real pool: results, errors, nested calls, and how many calls run at once."""
 
-from __future__ import annotations
-
 import importlib
 import multiprocessing
 from collections.abc import Iterator

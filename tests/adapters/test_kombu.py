@@ -3,8 +3,6 @@
 Left out is what kombu does not have in `common.py`: these tests look into the clients of RabbitMQ, Redis and others.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import sys
 import time

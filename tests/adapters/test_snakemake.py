@@ -1,7 +1,5 @@
 """Snakemake with the plugin in plugins/snakemake, beside a real pool."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

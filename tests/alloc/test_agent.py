@@ -1,8 +1,6 @@
 """The agent with a real broker and a manager in memory: whoever dies, and whenever, there is one job for each
 record."""
 
-from __future__ import annotations
-
 import re
 import threading
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """How the pools of an allocation find a broker without users."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

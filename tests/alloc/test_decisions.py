@@ -1,7 +1,5 @@
 """What the agent decides, with the simulated cluster of `make bench-allocations` and with single turns."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any

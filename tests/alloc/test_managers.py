@@ -1,7 +1,5 @@
 """What Slurm and PBS are told, and what they say."""
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

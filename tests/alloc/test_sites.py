@@ -1,7 +1,5 @@
 """Slurm and PBS as sites set them up: what their programs get, and what they print."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import pytest

@@ -1,7 +1,5 @@
 """An agent that runs over a weekend, with a simulated clock, where Slurm is set up as the worst sites do it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from heapq import heapify

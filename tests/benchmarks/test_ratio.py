@@ -1,7 +1,5 @@
 """make bench-ratio: its figures, and its errors."""
 
-from __future__ import annotations
-
 import random
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Users and their rights: who may do what, and what a change of rights ends. Numbers: cases of the design."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """An answer has a limited size, whatever was asked for, and the rest comes with the next request."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgpack

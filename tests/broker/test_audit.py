@@ -1,7 +1,5 @@
 """The audit log: what gets into it, what does not, and that nobody can change it without a trace."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """While the journal is flushed in the background, the store neither counts that flush nor writes anything else."""
 
-from __future__ import annotations
-
 import errno
 import os
 import select

@@ -1,7 +1,5 @@
 """What no client of ours says, said to a real broker: it answers or drops it, counts it, and goes on serving."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import msgpack

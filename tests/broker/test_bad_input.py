@@ -1,7 +1,5 @@
 """Nothing a client sends stops the node: each wrong argument is refused by its name, and nothing else changes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgpack

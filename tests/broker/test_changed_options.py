@@ -1,7 +1,5 @@
 """A changed option of a queue or schedule takes effect."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

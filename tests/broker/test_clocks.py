@@ -1,8 +1,6 @@
 """Due times that are moments follow the wall clock, everything else follows elapsed time, and a clock that was wrong
 leaves nothing wrong behind."""
 
-from __future__ import annotations
-
 import sys
 import time
 from pathlib import Path

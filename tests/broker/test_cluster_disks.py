@@ -1,7 +1,5 @@
 """Quotas, copy-on-write disks, and data directories that several hosts can see."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -1,7 +1,5 @@
 """Connections of clients to a real broker: nobody inherits another's, and none may cost the broker too much."""
 
-from __future__ import annotations
-
 import math
 import select
 import signal

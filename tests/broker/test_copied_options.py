@@ -1,7 +1,5 @@
 """A job keeps its options when it is retried, moved or exported."""
 
-from __future__ import annotations
-
 import pytest
 from kit.world import Client, World
 

@@ -1,7 +1,5 @@
 """The data directory: who may use it, what a power cut may leave in it, and what LMDB must not be given to read."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

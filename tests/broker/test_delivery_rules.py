@@ -1,7 +1,5 @@
 """The rules of delivery, one by one. test_model_property.py and tests/sim test all of them together."""
 
-from __future__ import annotations
-
 import pytest
 from kit.world import Client, World
 

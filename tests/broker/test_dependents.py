@@ -1,7 +1,5 @@
 """Jobs that wait for other jobs, against a plain list of pairs, and what a checkpoint writes of them."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

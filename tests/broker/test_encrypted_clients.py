@@ -1,7 +1,5 @@
 """Brokers with users: who gets in, over which connections, and how long."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,8 +1,6 @@
 """A log entry that nodes cannot apply, such as one of another version: no such entry keeps a cluster from starting, and
 all nodes come to the same state."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 from typing import Any

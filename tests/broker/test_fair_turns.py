@@ -1,7 +1,5 @@
 """One client that asks for too much does not keep the others waiting."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """A node that follows: what it is told by words of others, and what it writes."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """To whom a node connects, and whom it cuts off: only who was a member and is none any more."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """A key that has belonged to one user is never given to another."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgpack

@@ -1,7 +1,5 @@
 """A parked pull is answered when the next delayed message falls due, whatever fell due and was taken before."""
 
-from __future__ import annotations
-
 import pytest
 from kit.world import Client, World
 

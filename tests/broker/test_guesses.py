@@ -1,7 +1,5 @@
 """Who guesses passwords has to wait, over however many connections he tries."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """A bug of the broker costs one request: the state stays right, the other requests go on, and a restart works."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The socket of a broker in the file system."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Why jobs died: all of them are counted, at a bounded cost for each request."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Results and statuses of many jobs: each log entry is read once, and nobody looks at each job."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from random import Random

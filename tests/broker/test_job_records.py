@@ -1,7 +1,5 @@
 """Job records, and outcomes that are forgotten one by one, against a dict with one item for each job."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

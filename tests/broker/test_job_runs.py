@@ -1,7 +1,5 @@
 """How long a run lasts if its pool has never reported its end."""
 
-from __future__ import annotations
-
 import pytest
 from kit.world import Client, World
 

@@ -1,7 +1,5 @@
 """Job search on a node: order, filters, counts, and what one request may cost."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgpack

@@ -1,7 +1,5 @@
 """Jobs on a node: records, ranges, retries, calls and outputs. After each test a restarted node has the same state."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The journal: what a crash leaves in it is found by a start, a backup and everybody else who reads the directory."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shlex

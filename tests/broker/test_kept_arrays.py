@@ -1,7 +1,5 @@
 """The results of an array expire together, and the calls of a study hand on their saved values."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

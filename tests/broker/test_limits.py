@@ -1,7 +1,5 @@
 """Limits of the configuration: one client cannot use up what all of them share, and the error names the limit."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

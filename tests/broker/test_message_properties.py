@@ -1,7 +1,5 @@
 """Priorities, delays, parents, retries, ids, keys and limits on a node: all of them survive a crash and a restart."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`max_bytes` counts each unfinished message with its own size, and no finished message."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The model against a naive second one, step by step; and against itself, replayed and restored from checkpoints."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from random import Random

@@ -1,7 +1,5 @@
 """Jobs that say what they need, pulls with room for some of them, and the demand of a queue."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -3,8 +3,6 @@
 A run is its seed: `-k "seed7"` plays one again. `make drill-properties` plays a thousand.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 from typing import Any

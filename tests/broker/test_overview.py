@@ -1,7 +1,5 @@
 """The overview tells each client what has changed, and looks at no other queue."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """What a node does for clients that do not read, and how many replies it makes in one turn."""
 
-from __future__ import annotations
-
 import pytest
 from kit.world import Client, World
 

@@ -1,8 +1,6 @@
 """Pending messages against a plain dict: what is there, in which order it is delivered, and what a checkpoint
 writes."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """The list of pools: who is on it, for how long, and who may see it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from kit.world import Client, Reply, World

@@ -1,7 +1,5 @@
 """A node in a cluster that speaks the protocol of the release before: what it writes can be read there."""
 
-from __future__ import annotations
-
 import pytest
 from kit.world import Client, World
 

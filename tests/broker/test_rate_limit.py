@@ -1,7 +1,5 @@
 """The rate of a queue."""
 
-from __future__ import annotations
-
 import pytest
 
 from penstock.broker.queues.queue import RateLimiter

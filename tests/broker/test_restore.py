@@ -1,7 +1,5 @@
 """What a cluster had is there again in another one: the same ids, results and failures, and work goes on."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What is kept of a job after its end, and for how long."""
 
-from __future__ import annotations
-
 import pytest
 from kit.world import Client, World
 

@@ -1,7 +1,5 @@
 """Rows in memory and on disk together, against a dict."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import NamedTuple
 

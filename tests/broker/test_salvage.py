@@ -1,7 +1,5 @@
 """Salvage: a damaged single node works again without what is damaged, and loses nothing else."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from io import BytesIO

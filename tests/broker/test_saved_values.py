@@ -1,7 +1,5 @@
 """What jobs save for their next attempt: who may save, what a retry gets, and when it is deleted."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Many queues, groups and parked pulls do not slow each other down. The tests count lines of Python, not time."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from types import FrameType

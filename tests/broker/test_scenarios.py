@@ -1,7 +1,5 @@
 """The texts in scenarios/, on a disk in memory and on a real one. SCENARIOS_REWRITE=1 writes them again."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any

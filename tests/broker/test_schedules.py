@@ -1,7 +1,5 @@
 """Schedules: each due time makes one job, also after crashes, and `missed` decides about missed ones."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

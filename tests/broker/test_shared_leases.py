@@ -1,7 +1,5 @@
 """Leases that belong to all sessions of a user: a client without state pulls in one process and settles in another."""
 
-from __future__ import annotations
-
 import pytest
 from kit.world import Client, World
 

@@ -1,7 +1,5 @@
 """Snapshots between two nodes with real disks (rule 21): what is sent, and the replacement of the old data."""
 
-from __future__ import annotations
-
 import os
 import tracemalloc
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The transfer of a snapshot (rule 21) over a network that loses, repeats and reorders messages."""
 
-from __future__ import annotations
-
 from itertools import count
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """Payloads are cut and joined without loss, however their sender packed them."""
 
-from __future__ import annotations
-
 import struct
 from typing import Any
 

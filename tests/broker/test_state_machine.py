@@ -1,7 +1,5 @@
 """The table of commands: each one has a handler, which takes that command."""
 
-from __future__ import annotations
-
 from typing import get_type_hints
 
 from kit.world import Client, World

@@ -1,7 +1,5 @@
 """How it went with many jobs: what the answers say is true of each single job, and costs little."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """The disk: rules 22 to 27."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Attacks on a broker with users: by somebody without a key, and by a user without any right."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress

@@ -1,7 +1,5 @@
 """Who submitted a job is known as long as the job, and costs a few bytes for each change of the client."""
 
-from __future__ import annotations
-
 import pytest
 from kit.world import Client, World
 

@@ -1,7 +1,5 @@
 """When a consumer dies, no message is blamed for what another one did."""
 
-from __future__ import annotations
-
 import pytest
 from kit.world import Client, World
 

@@ -1,7 +1,5 @@
 """Tables and transactions: what a node does with the requests about them, also after a restart."""
 
-from __future__ import annotations
-
 import random
 from itertools import pairwise
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Pulls for certain tasks, and pulls from several queues."""
 
-from __future__ import annotations
-
 import pytest
 from kit.world import Client, Reply, World
 

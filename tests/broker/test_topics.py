@@ -1,7 +1,5 @@
 """Topics: retention and positions against a naive search, and the dead letters of groups."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import pytest

@@ -1,7 +1,5 @@
 """A filter by task finds the jobs that name no task, and never the jobs of another task."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Limits of each user: nobody can use up what all of them share, and an admin can always act."""
 
-from __future__ import annotations
-
 import pytest
 from kit.world import START_MS, Client
 

@@ -3,8 +3,6 @@
 Each operation is tried in a small state and in a large one. The test counts lines of Python, not time.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 import msgpack

@@ -1,7 +1,5 @@
 """What may be wrong in daemon.toml: every key of every section, refused by its name; and the data stays as it is."""
 
-from __future__ import annotations
-
 import dataclasses
 import hashlib
 import os

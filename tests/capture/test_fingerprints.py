@@ -1,7 +1,5 @@
 """Fingerprints: equal calls have the same one, and calls with different results never do."""
 
-from __future__ import annotations
-
 import os
 import runpy
 import socket

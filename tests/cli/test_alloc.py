@@ -1,7 +1,5 @@
 """`penstock alloc` without a batch manager: settings, reasons and scripts."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """An admin finds out what a leaked token has done, and whether somebody has changed the record of it."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The cases of `penstock bench` with pools, with few and short jobs."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """The cases of `penstock bench` about many, with a few."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """`penstock web` with https."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

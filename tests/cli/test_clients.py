@@ -1,7 +1,5 @@
 """Who is connected, and how one client is cut off, at a broker without users."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -3,8 +3,6 @@
 Lines run in the process of the test: there are many, and what a process of its own adds is seen in the other files.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """The first steps of a new user: a pool that is still starting, `--ranks auto`, and mistakes in files."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import sys

@@ -1,7 +1,5 @@
 """What people give the commands: texts as their programs save them, more than a queue takes, and deep values."""
 
-from __future__ import annotations
-
 import io
 import itertools
 import json

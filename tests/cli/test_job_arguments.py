@@ -1,7 +1,5 @@
 """What stands behind the arguments of `job submit` and `push`, without a broker."""
 
-from __future__ import annotations
-
 import json
 from datetime import datetime, timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """penstock job log, show and wait: what a running job tells."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """What a terminal shows while a command waits for jobs."""
 
-from __future__ import annotations
-
 import json
 import signal
 from collections import Counter

@@ -1,7 +1,5 @@
 """Every way of submitting an array keeps its results together, and every reader reports missing results."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

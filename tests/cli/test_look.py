@@ -1,7 +1,5 @@
 """penstock look: a backup is shown as the broker would have shown it, and nothing comes of it."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Iterator

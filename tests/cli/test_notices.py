@@ -1,7 +1,5 @@
 """The sender of notices, with a mail server and a web server on loopback."""
 
-from __future__ import annotations
-
 import email
 import email.policy
 import json

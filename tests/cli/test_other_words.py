@@ -1,7 +1,5 @@
 """What people type first who know other tools: it works, or the answer is what to type."""
 
-from __future__ import annotations
-
 import shlex
 from typing import Any
 

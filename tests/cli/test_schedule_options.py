@@ -1,7 +1,5 @@
 """`schedule add` has the options of `schedules.add`, and defines them as `job submit` does."""
 
-from __future__ import annotations
-
 import inspect
 
 import pytest

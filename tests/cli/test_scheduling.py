@@ -1,7 +1,5 @@
 """Priorities, delays, ids, parents and arrays on the command line; a worker that is a plain consumer does the jobs."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """penstock table: as one types it."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """What keeps a broker from listening may pass, so systemd has to start it again: it does not after exit code 2."""
 
-from __future__ import annotations
-
 import os
 import socket
 from contextlib import closing

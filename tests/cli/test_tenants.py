@@ -1,7 +1,5 @@
 """Every way of submitting a job can give it a tenant, and the command line shows the tenants of a fair queue."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 from uuid import UUID

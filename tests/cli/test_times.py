@@ -1,7 +1,5 @@
 """Durations and times that a user types, where a misread one would do harm."""
 
-from __future__ import annotations
-
 import time
 import tomllib
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """What a command that changes something prints: a line for people, and all that scripts have read so far."""
 
-from __future__ import annotations
-
 import json
 import sys
 from io import StringIO

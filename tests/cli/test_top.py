@@ -1,7 +1,5 @@
 """`penstock top`: the picture as a function of figures, and the command at a real terminal."""
 
-from __future__ import annotations
-
 import re
 import signal
 from dataclasses import replace

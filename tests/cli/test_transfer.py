@@ -1,7 +1,5 @@
 """penstock export and import: everything in one cluster, in another one. tests/broker/test_restore.py has more."""
 
-from __future__ import annotations
-
 import json
 import stat
 from collections.abc import Iterator

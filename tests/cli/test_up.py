@@ -1,7 +1,5 @@
 """`penstock up` where MPI is not installed."""
 
-from __future__ import annotations
-
 import dataclasses
 import importlib.util
 import re

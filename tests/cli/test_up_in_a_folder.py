@@ -1,7 +1,5 @@
 """`penstock up` as a new user runs it, in a directory with files of his own."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Several people use one broker, each from a machine of his own: here, with a home directory of his own."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

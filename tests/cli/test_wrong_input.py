@@ -1,7 +1,5 @@
 """What a user may type wrong: an exit code, words that name the mistake, nothing on stdout, and nothing changed."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,8 +1,6 @@
 """Running a coroutine under asyncio and uvloop, with the proof that nothing is left of it, and what several tests do
 in it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Arrays are read as a stream: the client keeps what the application keeps."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from collections.abc import Sequence

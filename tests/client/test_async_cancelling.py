@@ -1,7 +1,5 @@
 """What is awaited may be cancelled at any step, and closed in the midst of things."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import threading

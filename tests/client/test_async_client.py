@@ -1,7 +1,5 @@
 """The client that is awaited, against a real broker, under asyncio and uvloop."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections import Counter

@@ -1,7 +1,5 @@
 """The client that is awaited while brokers are killed: it finds the next one, and nothing is lost or done twice."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import tempfile

@@ -1,7 +1,5 @@
 """Whatever a client that waits can do, one to await can do under the same name: found by looking, not by a list."""
 
-from __future__ import annotations
-
 import inspect
 import re
 from typing import Any

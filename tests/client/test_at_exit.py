@@ -1,7 +1,5 @@
 """Programs that end without closing their producers and consumers."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

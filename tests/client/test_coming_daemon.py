@@ -1,7 +1,5 @@
 """Code that is imported before its broker starts."""
 
-from __future__ import annotations
-
 import pytest
 
 from penstock.client.login.coming_daemon import refuse_unstarted_broker, starts_after

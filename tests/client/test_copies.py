@@ -1,7 +1,5 @@
 """Copies of tables that an application keeps, with `RowWatch.catch_up`."""
 
-from __future__ import annotations
-
 import pytest
 
 import penstock

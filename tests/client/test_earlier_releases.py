@@ -1,7 +1,5 @@
 """What programs relied on that were written for an earlier release."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

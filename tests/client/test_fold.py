@@ -1,7 +1,5 @@
 """Folding a topic into tables: each message counts once, also beside others, after a fail-over and with wrong ones."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Iterator

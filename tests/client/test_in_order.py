@@ -1,7 +1,5 @@
 """Calls that send many messages or jobs: a refusal leaves no gap, and a repetition adds what is missing."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import Any

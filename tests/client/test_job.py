@@ -1,7 +1,5 @@
 """Jobs on a real broker: calls, outputs, progress, history, and restarts of processes."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Job arrays on a real broker: waiting, cancelling, retrying, and the history of a job."""
 
-from __future__ import annotations
-
 import threading
 import time
 from typing import Any

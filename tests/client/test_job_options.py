@@ -1,8 +1,6 @@
 """When jobs run, how often, after which others, and how many at once: through the client, against a real broker or,
 where time has to pass, one whose clock is turned."""
 
-from __future__ import annotations
-
 import threading
 import time
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Jobs that others have submitted, that are submitted meanwhile, and of which each needs something else."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterable

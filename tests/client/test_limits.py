@@ -1,7 +1,5 @@
 """Bounds in bytes, time and number, and how pauses are spread: through the client, against a real broker."""
 
-from __future__ import annotations
-
 import pytest
 from kit.waiting import wait_until
 

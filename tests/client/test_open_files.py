@@ -1,7 +1,5 @@
 """How many descriptors and threads a client takes, and what it says if there are none left."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import resource

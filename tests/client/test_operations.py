@@ -1,7 +1,5 @@
 """The requests that the methods of a client send, with replies that the tests make up."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from types import SimpleNamespace
 from typing import Any, TypeVar

@@ -1,8 +1,6 @@
 """Goal: clients and the command line work on Windows and macOS. Method: a process without what these systems lack
 (kit/windows.py). It shows that nothing asks for it, not that all works there."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

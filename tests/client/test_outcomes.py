@@ -1,7 +1,5 @@
 """The errors of jobs that did not end as done."""
 
-from __future__ import annotations
-
 import pickle
 import traceback
 

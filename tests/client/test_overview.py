@@ -1,7 +1,5 @@
 """What `client.overview()` shows: dead letters belong to their queue, and rates to the time between refreshes."""
 
-from __future__ import annotations
-
 from kit.waiting import wait_until
 
 import penstock

@@ -1,7 +1,5 @@
 """How many messages a consumer leases ahead, by the time that messages take."""
 
-from __future__ import annotations
-
 import pytest
 
 from penstock.client.messages.pace import AHEAD_MAX, AHEAD_MS, Pace

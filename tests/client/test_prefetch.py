@@ -1,7 +1,5 @@
 """How a consumer asks for messages, against a broker that says what a test tells it to say."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

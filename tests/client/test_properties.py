@@ -1,7 +1,5 @@
 """What users say of messages and queues, and how it travels."""
 
-from __future__ import annotations
-
 import time
 from datetime import UTC, datetime
 from types import SimpleNamespace

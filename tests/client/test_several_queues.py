@@ -1,7 +1,5 @@
 """Consumers of certain tasks and of several queues, as pools use them."""
 
-from __future__ import annotations
-
 import pytest
 
 import penstock

@@ -1,7 +1,5 @@
 """Messages that are leased by one client and settled by another."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

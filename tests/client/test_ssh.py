@@ -1,8 +1,6 @@
 """Goal: a client uses a broker behind ssh as any other one, also after a connection broke. Method: a stand-in for `ssh`
 that runs the command on this machine; test_ssh_logins.py has the real one."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

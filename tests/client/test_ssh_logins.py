@@ -1,8 +1,6 @@
 """Goal: if `ssh login` works for the user, so does ssh://login. Method: the real `ssh` and `sshd` on loopback, with the
 configurations that users have."""
 
-from __future__ import annotations
-
 import getpass
 import os
 import shutil

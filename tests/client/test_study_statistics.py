@@ -1,7 +1,5 @@
 """The statistics and the timeline of a study, from run records that the tests make up."""
 
-from __future__ import annotations
-
 import pytest
 
 import penstock

@@ -1,7 +1,5 @@
 """What producers and submitters ask of a broker that answers by the book."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Tables, transactions, watches, mirrors, holds and locks through the client."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A timeout holds although no broker answers: it is not the patience of the client that counts then."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """The spans of producers, consumers and jobs, and how a trace follows a message."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import subprocess

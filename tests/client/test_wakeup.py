@@ -1,8 +1,6 @@
 """Goal: a program may end while threads of a client still wait. Method: a program of its own, which looks when all
 else has been cleared away."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """What a program may do wrong: each mistake is an error that names it, and the broker's state stays as it was."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from datetime import datetime

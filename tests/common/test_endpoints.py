@@ -1,7 +1,5 @@
 """Endpoints as people write them: each means what it says, or is refused with the cause and a right example."""
 
-from __future__ import annotations
-
 import random
 import re
 import string

@@ -1,7 +1,5 @@
 """The address of a host that answers, whichever it is."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 

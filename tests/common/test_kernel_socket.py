@@ -1,7 +1,5 @@
 """What the kernel tells about a connection, and that nobody closes another one by mistake."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import resource

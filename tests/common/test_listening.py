@@ -1,7 +1,5 @@
 """A socket listens where it was asked to, and nowhere else."""
 
-from __future__ import annotations
-
 import re
 import socket
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """However a value is typed, copied or saved, it means the same, or it is refused."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import Any

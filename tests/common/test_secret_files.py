@@ -1,7 +1,5 @@
 """Who may read a file with a secret."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

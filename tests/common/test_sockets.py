@@ -1,7 +1,5 @@
 """The options of the sockets between nodes, by what they do."""
 
-from __future__ import annotations
-
 import pytest
 import zmq
 from zmq.utils.monitor import parse_monitor_message

@@ -1,7 +1,5 @@
 """Tables for spreadsheets: texts stay texts, and numbers numbers."""
 
-from __future__ import annotations
-
 import csv
 import math
 from typing import Any

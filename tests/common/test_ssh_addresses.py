@@ -1,7 +1,5 @@
 """Addresses that lead through ssh: each is written in one way, or refused with the cause."""
 
-from __future__ import annotations
-
 import pytest
 
 from penstock.common.errors import InvalidArgument

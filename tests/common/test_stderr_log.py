@@ -1,7 +1,5 @@
 """The log lines of brokers and pools."""
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -1,7 +1,5 @@
 """Texts as people's programs save them, and JSON as people write it."""
 
-from __future__ import annotations
-
 import io
 from typing import Any
 

@@ -1,7 +1,5 @@
 """docs/reference/values.md says what the readers of values do. Each failure shows what the page should have."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from datetime import datetime

@@ -1,7 +1,5 @@
 """A module whose functions a pool may run. What it imports must not become callable with it."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from os import system

@@ -1,7 +1,5 @@
 """A dispatcher with fake processes and a fake queue, for tests."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection, Sequence
 from itertools import groupby

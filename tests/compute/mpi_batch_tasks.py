@@ -1,7 +1,5 @@
 """MPI batch tasks. The arguments of a job say how it misbehaves."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import time

@@ -1,7 +1,5 @@
 """Tasks in a module that imports MPI at its top."""
 
-from __future__ import annotations
-
 import subprocess
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tasks that report progress, and tasks that are cancelled."""
 
-from __future__ import annotations
-
 import logging
 import time
 from pathlib import Path

@@ -1,6 +1,6 @@
 """Tasks that the tests of the pool run."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251  # Users' modules may have annotations that are strings.
 
 import asyncio
 import ctypes

@@ -1,7 +1,5 @@
 """MPI is installed, but does not work: its launcher refuses, or belongs to another MPI library than mpi4py."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Callable, Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The shared file in which the supervisor marks cancelled jobs."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from penstock.compute.protocol.cancel_flags import CancelFlags

@@ -1,7 +1,5 @@
 """Cancelled jobs in a pool, through real MPI: they see it, are killed after the grace, and no other job is charged."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """How the supervisor of a pool learns that a child process has ended."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from selectors import EVENT_READ, DefaultSelector

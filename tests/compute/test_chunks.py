@@ -1,7 +1,5 @@
 """The scheduler: every job is assigned once, chunks get smaller towards the end, collective jobs do not starve."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from random import Random

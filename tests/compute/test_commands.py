@@ -1,7 +1,5 @@
 """Programs as jobs: what is refused, what they get, what comes back, and that nothing of them goes on."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import subprocess

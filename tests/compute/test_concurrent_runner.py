@@ -1,7 +1,5 @@
 """The process that runs many jobs at once, here in a thread."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

@@ -1,7 +1,5 @@
 """A pool on a queue in memory that runs many jobs at once in each worker process."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import partial

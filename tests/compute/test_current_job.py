@@ -1,7 +1,5 @@
 """What a task learns about its job, and what it can report."""
 
-from __future__ import annotations
-
 import logging
 import os
 from typing import Any

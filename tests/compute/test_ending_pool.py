@@ -1,7 +1,5 @@
 """A pool whose time is over: which jobs still begin, what becomes of those that run, and who finishes them."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Real pools share their ranks among the tenants of a fair queue."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Forecasts: the same as numpy.polyfit, for made-up and for real series, and clear errors for bad input."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

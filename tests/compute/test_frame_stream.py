@@ -1,7 +1,5 @@
 """A connection that does not wait, however much the other side leaves unread."""
 
-from __future__ import annotations
-
 import socket
 from selectors import DefaultSelector
 

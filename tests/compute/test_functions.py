@@ -1,7 +1,5 @@
 """Plain functions as jobs: which ones a pool runs, and for whom."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import operator

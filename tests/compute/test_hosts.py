@@ -1,7 +1,5 @@
 """Which hosts a launcher gets, and at which address they reach the pool."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What a user is told whose module of tasks cannot be used."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import Callable

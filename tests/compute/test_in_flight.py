@@ -1,7 +1,5 @@
 """The jobs that the pool holds."""
 
-from __future__ import annotations
-
 from penstock.compute.dispatch.in_flight import Group, InFlightJobs
 
 

@@ -1,7 +1,5 @@
 """The dispatcher with fake processes: how much it leases, what it takes back, and which job pays for a death."""
 
-from __future__ import annotations
-
 import math
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """How a pool reports the end of jobs to the broker."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest

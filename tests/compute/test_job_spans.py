@@ -1,7 +1,5 @@
 """The traces of jobs whose process cannot make them, and of collective ones."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

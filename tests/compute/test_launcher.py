@@ -1,7 +1,5 @@
 """The command that starts MPI, made from a template."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

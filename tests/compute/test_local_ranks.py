@@ -1,7 +1,5 @@
 """Which MPI rank has ended first, and how. The ranks are sockets of the test."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from pathlib import Path

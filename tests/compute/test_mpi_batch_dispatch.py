@@ -1,7 +1,5 @@
 """Which jobs of an MPI batch task a pool leases and starts together. The ranks are fakes."""
 
-from __future__ import annotations
-
 from math import inf
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """MPI batch tasks on real MPI ranks."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

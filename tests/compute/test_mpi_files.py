@@ -1,7 +1,5 @@
 """A pool leaves no files of MPI, however it ends."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

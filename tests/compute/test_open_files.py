@@ -1,7 +1,5 @@
 """The files that ranks have open, and what a pool says if there are too few for them."""
 
-from __future__ import annotations
-
 import os
 import resource
 import select

@@ -1,7 +1,5 @@
 """What the processes of a pool print."""
 
-from __future__ import annotations
-
 import errno
 import io
 import os

@@ -1,7 +1,5 @@
 """How many ranks a job takes, and what a pool may use of its host."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 """Pools as processes of their own, on a real broker: outcomes, dead letters, leases, kills of each process, and idle
 CPU time."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """Progress, logs, cancellation and time limits of jobs, from a rank to a client of the broker."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

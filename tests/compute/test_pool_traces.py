@@ -1,7 +1,5 @@
 """The spans of a pool with worker processes and MPI ranks, as they arrive where OTEL_TRACES_EXPORTER sends them."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The thread that leases jobs: it asks for no more than it may, and again only when it is told to."""
 
-from __future__ import annotations
-
 import select
 from collections.abc import Sequence
 from typing import Any

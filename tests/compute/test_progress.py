@@ -1,7 +1,5 @@
 """Reports that were not sent yet stay small."""
 
-from __future__ import annotations
-
 from penstock.compute.tasks.progress import BUFFER_BYTES_MAX, BUFFER_LINES_MAX, JobReport, clean
 
 

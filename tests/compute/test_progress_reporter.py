@@ -1,7 +1,5 @@
 """Reports of running jobs: gathered in each process, and sent through real MPI from each kind of task."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

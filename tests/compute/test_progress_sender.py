@@ -1,7 +1,5 @@
 """Reports of running jobs on their way to the broker."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Which queue gets the next rank."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """The state files of pools: how pools are found and stopped, and how files of dead pools are removed."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

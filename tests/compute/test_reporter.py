@@ -1,7 +1,5 @@
 """A pool tells each new primary that it runs."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

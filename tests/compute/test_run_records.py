@@ -1,7 +1,5 @@
 """Run records, statistics, timelines and notices, with a real broker and real pools."""
 
-from __future__ import annotations
-
 import csv
 import json
 import os

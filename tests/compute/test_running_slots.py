@@ -1,7 +1,5 @@
 """The shared file with what each worker process runs, and what it must not begin."""
 
-from __future__ import annotations
-
 import struct
 from pathlib import Path
 

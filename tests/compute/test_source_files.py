@@ -1,7 +1,5 @@
 """A pool says that it runs old code: it imports the tasks once."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Series as people, spreadsheets and pandas write them: the same numbers, or an error that names the cause."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

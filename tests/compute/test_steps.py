@@ -1,7 +1,5 @@
 """Steps of a job and its saved state: what the next attempt finds, in a broker in memory and in a real pool."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor

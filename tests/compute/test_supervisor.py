@@ -1,8 +1,6 @@
 """A pool on a queue in memory, with real MPI: results, failures, crashes of workers and ranks, and the end of the
 pool."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

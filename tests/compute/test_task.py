@@ -1,6 +1,6 @@
 """Tasks: which arguments and options are accepted, and what is sent."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251  # Users' modules may have annotations that are strings.
 
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """The tasks of a module: which modules are refused, and which task a job gets."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from pathlib import Path

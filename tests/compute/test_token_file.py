@@ -1,7 +1,5 @@
 """The token of a pool is in a file, so that no process list shows it. It is there as long as the pool needs it."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any

@@ -1,6 +1,6 @@
 """Type annotations as checks of values."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251  # Users' modules may have annotations that are strings.
 
 from typing import Any, Literal
 

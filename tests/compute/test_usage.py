@@ -1,7 +1,5 @@
 """What a process uses, with all that it has started."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Concurrent and collective jobs, with fake processes."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The process that calls the tasks, here in a thread: when it sends results."""
 
-from __future__ import annotations
-
 import os
 import socket
 import threading

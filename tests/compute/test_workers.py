@@ -1,7 +1,5 @@
 """The worker processes of a pool as its supervisor sees them. Here they only sleep."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

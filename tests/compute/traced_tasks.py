@@ -1,7 +1,5 @@
 """Tasks whose spans a test reads."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

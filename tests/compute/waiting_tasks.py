@@ -1,7 +1,5 @@
 """Concurrent tasks that the tests of the pool run."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

@@ -1,7 +1,5 @@
 """Executors and `map`: the semantics of `concurrent.futures`, with a pool in a thread of the test."""
 
-from __future__ import annotations
-
 import asyncio
 import operator
 import os

@@ -1,7 +1,5 @@
 """An executor runs the program's own code, as `ProcessPoolExecutor` does."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """`Executor.local(directory)`: a study keeps its results from one run to the next."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -6,8 +6,6 @@ What is measured: from `cluster add` to the new node's vote; the longest pause b
 time; whether the primary's term outlived it.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import multiprocessing

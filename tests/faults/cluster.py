@@ -1,7 +1,5 @@
 """Three real brokers that are one broker, on ipc sockets in one directory: found at the same places after a restart."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

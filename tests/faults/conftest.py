@@ -1,8 +1,6 @@
 """Directories with short names: a socket's path has at most 107 bytes. Clusters amid their work, one for all of a
 file."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import tempfile

@@ -1,7 +1,5 @@
 """Small disks, and how they get full."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

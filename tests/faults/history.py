@@ -4,8 +4,6 @@ Each process of a test writes a file of its own, one line for each event, handed
 on: so a history survives the kill of its writer. `check` is pure: histories in, violations out.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

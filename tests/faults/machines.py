@@ -1,7 +1,5 @@
 """Somebody at a machine with a network, a home directory and an /etc/hosts of its own."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shlex

@@ -5,8 +5,6 @@ The addresses are loopback ones, which the kernel is told to route: nodes refuse
 `Hosts` have real ones, which no machine outside reaches. Needs root, and a kernel that lets it.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

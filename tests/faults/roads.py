@@ -4,8 +4,6 @@ What is on a blocked road waits there, as it does in a network that repeats what
 stream. New connections can be opened and bring nothing, until the road is open again.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import socket

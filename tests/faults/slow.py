@@ -3,8 +3,6 @@
 The file holds how many milliseconds longer each commit takes; it is read at each commit.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from pathlib import Path

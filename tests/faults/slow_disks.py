@@ -1,7 +1,5 @@
 """A cluster on slow disks, and senders whose overlapping requests make its primary flush in the background."""
 
-from __future__ import annotations
-
 import itertools
 import subprocess
 import threading

@@ -1,7 +1,5 @@
 """Nobody is disturbed: while something is done to one node, the others keep their primary."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """A broker with a bug answers, lives and starts again."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -3,8 +3,6 @@
 PENSTOCK_ROUNDS kills (default 2; `make drill-soak`: 50) with the dice of PENSTOCK_SEED.
 """
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 """One of three nodes loses its network without a goodbye, while messages are published. PENSTOCK_FULL=1: a gigabyte of
 them; else less. `make drill-cutoff` prints the figures."""
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

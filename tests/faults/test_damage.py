@@ -1,7 +1,5 @@
 """A single byte on disk that is not what was written: the broker finds it, names it, and serves nothing of it."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Three brokers of which some are killed or frozen while everybody works: nothing is lost, nothing is done twice."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

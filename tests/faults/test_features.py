@@ -4,8 +4,6 @@ All stories begin on the same three brokers. Then kill -9 ends their primary; or
 checkpoint that each of them made before.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Another program on the machine speaks in the name of the nodes of a cluster without keys."""
 
-from __future__ import annotations
-
 import pytest
 import zmq
 from kit.waiting import wait_until

@@ -1,7 +1,5 @@
 """Nodes that are configured wrongly before they belong to a cluster: they say so, and harm nobody."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

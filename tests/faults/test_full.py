@@ -1,7 +1,5 @@
 """No room: in the map, on the disk, and for the commit itself. What was acknowledged stays, and room brings it back."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

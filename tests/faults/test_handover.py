@@ -1,7 +1,5 @@
 """What becomes of leases, waiting requests, remembered answers and reads when nodes go, seen one by one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 

@@ -1,7 +1,5 @@
 """The checker itself: a good history passes, and every kind of broken promise is found."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

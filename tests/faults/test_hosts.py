@@ -1,7 +1,5 @@
 """The tour of docs/operating/security.md, and the set-up of a cluster, on machines with networks of their own."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

@@ -3,8 +3,6 @@
 PENSTOCK_FULL=1: 200,000 messages are missed; else fewer.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from pathlib import Path

@@ -1,8 +1,6 @@
 """Goal: work for a broker that only ssh reaches is done once, whatever becomes of the connections. Method: the real
 `sshd` and `ssh`, on two machines with networks of their own; docs/operating/ssh.md has the commands."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

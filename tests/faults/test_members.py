@@ -1,7 +1,5 @@
 """Nodes that are replaced and removed while everybody works."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import time

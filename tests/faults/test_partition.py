@@ -1,7 +1,5 @@
 """Nodes that cannot hear each other, in one direction or in both, while everybody works."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 

@@ -1,7 +1,5 @@
 """Processes that stand still or die: a broker, a consumer, the holder of a job. Nothing is lost, nothing done twice."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Iterator

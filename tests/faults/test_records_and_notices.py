@@ -1,7 +1,5 @@
 """Run records and notices on three real nodes, while nodes and the sender of notices are killed."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """A node whose data was lost must not come back as if it had it; and nodes that know each other by their keys."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import time

@@ -1,8 +1,6 @@
 """Three brokers whose primary is killed again and again: each due time of a schedule makes one job, and whoever watches
 is told of each once."""
 
-from __future__ import annotations
-
 import threading
 from datetime import datetime
 from pathlib import Path

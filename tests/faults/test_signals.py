@@ -1,7 +1,5 @@
 """SIGTERM and SIGHUP, as clients see them."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Iterator

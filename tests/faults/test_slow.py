@@ -1,7 +1,5 @@
 """Disks that are slow for a while: a replica with one is not waited for, a primary with one makes way or goes on."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Groups, seeks, retention and replays outlive the primary that they were asked of."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """What a group meets in a year, on machines of its own: its programs and pools work through all of it."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

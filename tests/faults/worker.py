@@ -4,8 +4,6 @@ It does seeded, ordinary things through the real client, writes down what it doe
 becomes of the broker by itself: an error that is not foreseen here ends it with a traceback, and so fails the test.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import signal

@@ -1,7 +1,5 @@
 """A broker that is found at the same place after each restart, and clients in processes of their own."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

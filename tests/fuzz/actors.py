@@ -3,8 +3,6 @@
 The broker promises one reply to each request, as long as the client reads. `settle` fails if one does not come.
 """
 
-from __future__ import annotations
-
 import socket
 from abc import ABC, abstractmethod
 from random import Random

@@ -1,7 +1,5 @@
 """The honest client beside the hostile ones: it publishes and consumes, and nobody may change what it has."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Tokens, keys and addresses that are nearly right: of a member who wants those of others, and of a stranger."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 

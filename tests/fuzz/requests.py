@@ -1,7 +1,5 @@
 """Requests as a hostile client sends them: right ones, and right ones with something changed."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any, NamedTuple
 

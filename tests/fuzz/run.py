@@ -6,8 +6,6 @@ The seed decides what is sent. In which order the broker receives the messages o
 so a failure also prints the latest requests.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import multiprocessing

@@ -4,8 +4,6 @@ The broker may tell him that it speaks CurveZMQ, which it says to everybody, and
 if it says anything else.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import struct

@@ -1,7 +1,5 @@
 """What is attacked, and by whom: a broker without users, and one with users, by those who have no key or no right."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 from collections.abc import Callable, Iterator

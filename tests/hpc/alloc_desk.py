@@ -1,7 +1,5 @@
 """Somebody on the login node of the site who uses `penstock alloc`."""
 
-from __future__ import annotations
-
 import re
 from contextlib import ExitStack
 from typing import Any

@@ -1,7 +1,5 @@
 """A new site for each test, so that no test sees the files, processes or Slurm jobs of another. It takes a second."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Tasks that run until the test creates a file: so nothing depends on how fast this machine is."""
 
-from __future__ import annotations
-
 import socket
 import time
 from pathlib import Path

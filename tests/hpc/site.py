@@ -5,8 +5,6 @@ system of this machine, as if the hosts shared it. Nothing has a name outside, s
 the test process ends, in whatever way, the kernel removes all of it but the directory.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets

@@ -1,8 +1,6 @@
 """Allocators in a real Slurm: the section of docs/operating/team-broker.md about them, agents that die, and allocations
 that fail."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack

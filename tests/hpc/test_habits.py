@@ -1,8 +1,6 @@
 """Allocators where a real Slurm is set up as many sites do it: with hidden partitions, rules for variables, and prologs
 that fail."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack
 

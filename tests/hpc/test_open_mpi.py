@@ -1,7 +1,5 @@
 """Pools with the Open MPI of a site and an mpi4py that was built with it: here, those of Debian."""
 
-from __future__ import annotations
-
 import shutil
 import sysconfig
 from collections.abc import Iterator

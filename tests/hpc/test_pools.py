@@ -1,8 +1,6 @@
 """Pools in a real Slurm: those of docs/operating/team-broker.md, and what becomes of their jobs if an allocation, the
 broker or the network of a node ends."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter

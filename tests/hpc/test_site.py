@@ -1,7 +1,5 @@
 """MPI itself reaches both nodes of the site: if a pool does not, that is not because of the site."""
 
-from __future__ import annotations
-
 import pytest
 from hpc.site import Site
 

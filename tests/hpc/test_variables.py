@@ -1,7 +1,5 @@
 """What Slurm and the launchers of MPI say by variables, and what a pool makes of it."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tasks for MPI ranks on two hosts. What goes wrong does so on n2, where the supervisor is not."""
 
-from __future__ import annotations
-
 import ctypes
 import socket
 import sys

@@ -1,7 +1,5 @@
 """Starts an application of examples/ as its user does, by the command `up`."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """What the processes of a pool are made with, for tests that run them in a thread."""
 
-from __future__ import annotations
-
 from penstock.compute.protocol.pool_settings import PoolSettings
 from penstock.compute.rank.calling import Calling
 from penstock.compute.tasks.hooks import Hooks

@@ -1,7 +1,5 @@
 """`python -m kit.dated_daemon MS ARGUMENTS`: `penstock ARGUMENTS` on a machine whose wall clock is this far ahead."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

@@ -1,7 +1,5 @@
 """A broker, pools and users' programs, each in a process of its own, in the directory of a test."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

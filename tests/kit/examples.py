@@ -1,7 +1,5 @@
 """Finds the examples on a page of the manual. `reader.py` runs them, and CONTRIBUTING.md says how to write them."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 from pathlib import Path

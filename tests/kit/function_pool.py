@@ -1,7 +1,5 @@
 """A real broker with a real pool that runs any function."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

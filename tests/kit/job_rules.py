@@ -1,7 +1,5 @@
 """What the two models are asked about jobs; see test_model_property.py, whose machine has these rules, too."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

@@ -4,8 +4,6 @@ It shares no code with penstock.broker. Where both agree on every answer and eve
 wrong in the same way as the other.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Jobs in the naive model: ranges, retry of what is dead, moves, outputs, calls, and what is told of a job in hand."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from kit.naive import BLOCKED, DELAYED, ENDED, LEASED, READY, Message, Naive, NaiveQueue, Refused

@@ -1,7 +1,5 @@
 """Tables and transactions of the naive model: a table is a dict, and a row that ends with a lease is looked for."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 import msgpack

@@ -1,7 +1,5 @@
 """Transports of nodes over real sockets, without Raft or a broker."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Mapping
 

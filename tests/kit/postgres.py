@@ -1,7 +1,5 @@
 """A PostgreSQL server for one test. It listens only on a socket in its own directory."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

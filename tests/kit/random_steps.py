@@ -4,8 +4,6 @@ A subclass of `StepMachine` marks its steps with `@step`, which names a draw for
 every step with `@always`. The draws come from `random.Random`, so that no library can choose other steps.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Sequence
 from random import Random

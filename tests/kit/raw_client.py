@@ -1,7 +1,5 @@
 """A client that sends any frames, also wrong ones: no session, no retries."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 from types import TracebackType

@@ -5,8 +5,6 @@ To see what the examples of a page really print, run:
     PYTHONPATH=tests .venv/bin/python -P -m kit.reader jobs/submitting.md
 """
 
-from __future__ import annotations
-
 import doctest
 import json
 import os

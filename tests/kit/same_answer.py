@@ -4,8 +4,6 @@ A script writes `Pool(...)` where it creates its executor, and each run replaces
 has one worker unless the script passes `max_workers`. A script that never mentions `Pool(` gets `ENDING` appended.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -11,8 +11,6 @@ or FIRST. `stall` lets time pass in which the node has no turn, as a paused proc
 request of a client once more, as it was; `gap` leaves one sequence out.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from kit.world import START_MS, Client, Reply, World

@@ -1,7 +1,5 @@
 """A small program whose result depends on numbers in many kinds of places, and random edits of that program."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from string import Template

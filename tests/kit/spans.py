@@ -1,7 +1,5 @@
 """The spans that Penstock makes in the process of the tests. They share the SDK: it can be set up once in a process."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from opentelemetry import trace

@@ -1,7 +1,5 @@
 """All that a broker tells of its state, as one fingerprint: what a wrong call must leave as it is."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from typing import Any

@@ -1,7 +1,5 @@
 """What the two models are asked about tables; see test_model_property.py, whose machine has these rules, too."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgpack

@@ -1,7 +1,5 @@
 """A pseudo terminal, in which a test runs a command as a user does."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import pty

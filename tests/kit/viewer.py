@@ -1,7 +1,5 @@
 """A client that keeps a copy of the figures of all queues, by the rules of docs/reference/protocol.md."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

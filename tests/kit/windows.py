@@ -3,8 +3,6 @@
 The standard library and the packages that Penstock needs are imported before, since theirs differ there.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import runpy

@@ -1,7 +1,5 @@
 """A node without sockets: a clock that is turned by hand, clients that are routing ids, and a disk of one's choice."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Any

@@ -3,8 +3,6 @@
 A value is wrong by its kind (`wrong_values`), or for a reason that only the code of an operation knows (`SPECIAL`).
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Any
 

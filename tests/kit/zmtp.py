@@ -3,8 +3,6 @@
 The cryptography is that of libsodium, which libzmq brings along and has loaded.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os

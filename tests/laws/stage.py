@@ -44,7 +44,7 @@ class Stage:
             "LAWS_BUG": setup.bug,
         }
 
-    def __enter__(self) -> "Stage":
+    def __enter__(self) -> Stage:
         return self
 
     def __exit__(self, *_: object) -> None:

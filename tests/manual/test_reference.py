@@ -26,22 +26,35 @@ def test_every_public_name_is_in_the_reference(reference):
     assert {*penstock.__all__, *penstock.testing.__all__} - {*found} == {"__version__"}
 
 
-def documented(reference):
-    """Yield the name and the docstring of each public class, function, method and property."""
+def public_code(reference):
+    """Yield the name and the object of each public class, function, method and property."""
     for each in reference["public_objects"]():
-        yield each.__name__, each.__doc__
+        yield each.__name__, each
         own = [base for base in getattr(each, "__mro__", ()) if base.__module__.startswith("penstock")]
         for name, member in {name: member for base in reversed(own) for name, member in vars(base).items()}.items():
             is_code = inspect.isfunction(member) or isinstance(member, property | cached_property | classmethod)
             if is_code and not name.startswith(("_", "from_body", "from_line")):
-                yield f"{each.__name__}.{name}", inspect.getdoc(getattr(each, name))
+                yield f"{each.__name__}.{name}", getattr(each, name)
 
 
 def test_every_public_name_has_a_docstring_that_names_no_source_file(reference):
-    docstrings = dict(documented(reference))
+    docstrings = {name: inspect.getdoc(code) if "." in name else code.__doc__ for name, code in public_code(reference)}
     assert len(docstrings) > 500
     assert [name for name, text in docstrings.items() if not text] == []
     assert [name for name, text in docstrings.items() if re.search(r"`\w+/[\w/]+\.py`", text)] == []
+
+
+def test_the_annotations_of_every_public_name_can_be_evaluated(reference):
+    """`inspect.signature`, and so most tools that wrap a function, would fail for a name under TYPE_CHECKING."""
+    failures = []
+    for name, code in public_code(reference):
+        function = getattr(code, "fget", None) or getattr(code, "func", code)  # This looks into properties.
+        try:
+            inspect.get_annotations(function)
+            inspect.get_annotations(vars(function).get("__init__", len))
+        except (NameError, TypeError) as error:
+            failures.append(f"{name}: {error}")
+    assert failures == []
 
 
 def names_of(command, name):

@@ -1,7 +1,5 @@
 """Where the other nodes are, by the names of their hosts."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -94,7 +94,7 @@ def spawn() -> Iterator[Callable[..., subprocess.Popen[str]]]:
 Spawn = Callable[..., "subprocess.Popen[str]"]
 
 
-def endpoints_of(process: "subprocess.Popen[str]") -> PeerAddress:
+def endpoints_of(process: subprocess.Popen[str]) -> PeerAddress:
     assert process.stdout is not None
     return PeerAddress(*process.stdout.readline().split())
 
@@ -502,7 +502,7 @@ def test_the_error_names_an_invalid_endpoint(make: Make) -> None:
 # -- processes that end -----------------------------------------------------------------------------------------------
 
 
-def meet(one: Node, process: "subprocess.Popen[str]") -> PeerAddress:
+def meet(one: Node, process: subprocess.Popen[str]) -> PeerAddress:
     """Connect to the process, and wait until broadcasts and messages arrive."""
     address = endpoints_of(process)
     one.transport.add_peer(2, address)

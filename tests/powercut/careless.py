@@ -1,8 +1,6 @@
 """A broker that does not sync its "data", its "journal", or the "names" of its files:
 `python -m powercut.careless WHAT ARGUMENTS`."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

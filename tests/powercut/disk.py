@@ -6,8 +6,6 @@ is synced, each name in it may be the old or the new one; only a rename is done 
 its name durable. Most file systems keep more than that.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """What clients did while the recorder ran, and whether a broker after a power cut still knows it."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """A broker that starts on what a power cut has left, in a process that has imported little else."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

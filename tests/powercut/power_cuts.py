@@ -1,7 +1,5 @@
 """Records brokers at work, cuts their power at any moment, and starts them again."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import time

@@ -1,7 +1,5 @@
 """Many power cuts: `python -P -m powercut.run --images 100 --seed 1` with tests/ on the path."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

@@ -3,8 +3,6 @@
 `make drill-powercuts` tries more moments.
 """
 
-from __future__ import annotations
-
 import shutil
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Kinds of jobs: their texts, how time limits are rounded, and what fits."""
 
-from __future__ import annotations
-
 import pytest
 
 from penstock.common.errors import InvalidArgument

@@ -1,7 +1,5 @@
 """Masked arrays as arguments and results."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgpack

@@ -1,7 +1,5 @@
 """What nodes derive from the table of operations."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -277,8 +277,7 @@ def list_declared_options(function):
         if parameter.default is not parameter.empty:
             options.add(parameter.name)
         elif parameter.kind is parameter.VAR_KEYWORD:
-            annotation = eval(parameter.annotation, inspect.unwrap(function).__globals__)
-            options.update(key for keys in typing.get_args(annotation) for key in keys.__optional_keys__)
+            options.update(key for keys in typing.get_args(parameter.annotation) for key in keys.__optional_keys__)
     return options
 
 
@@ -293,7 +292,7 @@ def test_every_public_method_that_takes_options_is_checked():
     checked = {function for _, functions, _ in LISTING_CALLS for function in functions}
     for owner in (penstock.Client, penstock.Producer, penstock.Executor, penstock.Transaction, Schedules, type(square)):
         for name, method in inspect.getmembers(owner, inspect.isfunction):
-            if not name.startswith("_") and "**options: 'Unpack[" in str(inspect.signature(method)):
+            if not name.startswith("_") and "**options: Unpack[" in str(inspect.signature(method)):
                 assert method in checked
 
 

@@ -1,7 +1,5 @@
 """Tables of pandas and sparse matrices of SciPy as arguments and results."""
 
-from __future__ import annotations
-
 import msgpack
 import numpy
 import pytest

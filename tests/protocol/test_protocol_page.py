@@ -1,8 +1,6 @@
 """docs/reference/protocol.md and protocol-arguments.md list the operations, options and properties that the tables
 declare."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

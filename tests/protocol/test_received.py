@@ -1,7 +1,5 @@
 """What strangers send costs no more memory than honest content, and honest content is taken, even if it is large."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The options of queues, topics and messages are the same in their tables and for type checkers."""
 
-from __future__ import annotations
-
 import typing
 
 from penstock.client.jobs.schedules import ScheduleOptions

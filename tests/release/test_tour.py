@@ -4,8 +4,6 @@ These are the packages that were just built, the repository as a Git URL, and a 
 HEAD: changes that are not committed are not in them.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

@@ -5,8 +5,6 @@ people on clusters. They are built for old systems and lack functions that other
 installed, without uncommitted changes.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -6,8 +6,6 @@ The three hosts are left to `tests/faults/test_joining.py`.
 `penstock` and its `python`, such as `clean(directory / "bin")`. `place`: an empty directory.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """What a script can name at the command line: commands, their options and arguments, variables, exit codes."""
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import re

@@ -1,7 +1,5 @@
 """What of a release no longer works, by the list of that release and that of today."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """What the configuration of a broker and the requests of its clients can name."""
 
-from __future__ import annotations
-
 import dataclasses
 import importlib
 import inspect

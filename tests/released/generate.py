@@ -5,8 +5,6 @@ With a VERSION of `tests/upgrade/old_release.py`, it adds the list of this relea
     cd tests && python -m released.generate 0.2.0
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

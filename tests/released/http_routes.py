@@ -1,7 +1,5 @@
 """What a request to the HTTP API can name, and the keys of the answers: as /openapi.json describes them."""
 
-from __future__ import annotations
-
 import importlib
 from collections.abc import Iterator, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """What the documents and the examples of a release import from modules below `penstock`."""
 
-from __future__ import annotations
-
 import importlib
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """One line of a list: what a user can name, and how."""
 
-from __future__ import annotations
-
 import importlib
 from types import ModuleType
 from typing import Any, Self

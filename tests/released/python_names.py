@@ -4,8 +4,6 @@ It starts at their `__all__`, and goes on with the classes that annotations name
 holds is in the hands of users, too. The line of a class that no package exports begins with its name all the same.
 """
 
-from __future__ import annotations
-
 import ast
 import functools
 import importlib

@@ -1,8 +1,6 @@
 """Sends requests as docs/reference/protocol.md describes them, without code of the package: so each release is asked
 alike."""
 
-from __future__ import annotations
-
 import itertools
 from typing import Any, Self
 

@@ -1,7 +1,5 @@
 """Runs commands and requests, and notes what is in their answers."""
 
-from __future__ import annotations
-
 import importlib
 import io
 import json

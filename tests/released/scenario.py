@@ -5,8 +5,6 @@ It is the same for all releases: commands, options and requests that one does no
 what is new, and change nothing that is there.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Programs that were written for an earlier release, with today's package."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

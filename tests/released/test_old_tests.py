@@ -1,7 +1,5 @@
 """Tests and examples of earlier releases, with today's package."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 decisions/0046 says what a promise is, and how one is given up.
 """
 
-from __future__ import annotations
-
 import hashlib
 import tomllib
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """What must hold at every moment, whatever the world does. Each check names the rule of the design that it guards."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from penstock.broker.node import checkpoint

@@ -3,8 +3,6 @@
 A channel is what TCP gives: in order and whole until it breaks, and what is on its way then is gone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Clients of which many workloads are made: one who asks, one who sends, and one who takes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 

@@ -4,8 +4,6 @@ A turn is one transaction, so a crash leaves all of it or nothing, except on a d
 found at the next start, and has to be recognised by its checksum. Small turns go through the real journal.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The place of a node in the world."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from .clients import Channel

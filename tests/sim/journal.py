@@ -4,8 +4,6 @@ The disk of the simulation has all its entries in one place. At each start it as
 given back exactly those that were confirmed since the last commit of the data file.
 """
 
-from __future__ import annotations
-
 from random import Random
 
 from penstock.broker.node.checkpoint import Writes, has_only_entries

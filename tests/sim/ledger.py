@@ -4,8 +4,6 @@ The id of a lease is the index of the entry that granted it, and a counted reque
 and sequence: so all that is judged here has one order, however late an answer came.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence

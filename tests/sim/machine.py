@@ -3,8 +3,6 @@
 In place of sockets it has two lists, in place of LMDB a disk of the world's, and time is told to it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Set
 from contextlib import suppress
 from dataclasses import dataclass, field

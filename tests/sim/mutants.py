@@ -1,7 +1,5 @@
 """Can the simulation fail? Plants each bug in turn and looks for a seed that finds it: `make drill-mutants`."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

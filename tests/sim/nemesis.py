@@ -1,7 +1,5 @@
 """What goes wrong, and when. Each seed gets some of the faults and not others, so that none hides another."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from copy import deepcopy
 from random import Random

@@ -1,7 +1,5 @@
 """The network of the world: what was said arrives late, twice, out of order, or never."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from random import Random
 from typing import Any

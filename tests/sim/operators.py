@@ -1,7 +1,5 @@
 """Who asks one node itself, whatever the others say: operators, and probers who look if it is the primary still."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any

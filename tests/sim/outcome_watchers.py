@@ -1,7 +1,5 @@
 """A client who writes down how the jobs of a queue end, and where in the log they did."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from penstock.client.session.request import Request

@@ -1,7 +1,5 @@
 """One seed, from its first fault to the proof that the world recovers and that every promise was kept."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Bugs in the node: what it sends and when, what it does as it gains or loses the primary's role, its disk."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from unittest.mock import patch
 

@@ -1,7 +1,5 @@
 """Bugs in queues, topics and jobs: each breaks a promise that one of the features in `features/` checks."""
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 from penstock.broker.queues.consumer_group import Group

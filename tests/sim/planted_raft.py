@@ -1,7 +1,5 @@
 """Bugs in consensus: elections, the log, what is committed, who the members are."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from unittest.mock import patch
 

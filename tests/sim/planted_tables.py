@@ -1,7 +1,5 @@
 """Bugs in tables and transactions: each breaks a promise that the feature `accounts` checks."""
 
-from __future__ import annotations
-
 from penstock.broker.commands import transact
 from penstock.broker.rows.cells import ROW
 from penstock.broker.tables.table import ONCE

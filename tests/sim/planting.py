@@ -9,8 +9,6 @@ function, so most bugs call that with wrong arguments or change what it returns,
 needs several wrong functions is several `plant` with one name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial

@@ -3,8 +3,6 @@
 Each commit begins at seeds of its own, so that not the same ones are played again and again.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import os

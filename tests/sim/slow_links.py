@@ -1,7 +1,5 @@
 """Large messages on links of limited speed: amid the faults of some seeds, and without any fault at the end of all."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ Only what was told counts: a message of which an answer was lost is left out whi
 is seen again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 

@@ -32,7 +32,7 @@ class Tally:
         if has_succeeded:
             self.succeeded[feature, kind] += 1
 
-    def add(self, other: "Tally") -> None:
+    def add(self, other: Tally) -> None:
         self.tried += other.tried
         self.succeeded += other.succeeded
 

@@ -1,7 +1,5 @@
 """Virtual time: a calendar of what happens when, and the story of what happened last."""
 
-from __future__ import annotations
-
 import heapq
 from collections import deque
 from collections.abc import Callable

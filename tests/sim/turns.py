@@ -1,7 +1,5 @@
 """One turn of a node in the world, which may end it at each step, in the order of `Daemon._carry_out`."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 from typing import TYPE_CHECKING

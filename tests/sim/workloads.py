@@ -3,8 +3,6 @@
 Every message sends who it is, in its body: so whatever comes anywhere can be judged by the history at the end.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 

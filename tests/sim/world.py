@@ -1,7 +1,5 @@
 """A world in which everything comes from one seed: time, network, disks, crashes, clients and operators."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING, Any

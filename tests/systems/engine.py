@@ -12,8 +12,6 @@ The base image is this machine's /usr, and /opt/penstock is the environment of t
 containers share one private network. An option that this module does not know fails the test.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """The broker of penstock.testing: its clock, timeouts in real time, and crashes."""
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

@@ -1,7 +1,5 @@
 """How tasks are called: which jobs fail when a call of a batch task raises, and how many calls it takes to find out."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Iterator
 from math import log2

@@ -1,7 +1,5 @@
 """`Broker.run_handlers` runs a chain of handlers with the same outcomes as a pool."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import AsyncIterator, Callable, Iterator

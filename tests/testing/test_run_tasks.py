@@ -1,7 +1,5 @@
 """Tasks run by `Broker.run_tasks`: as a pool does it, on one rank, without MPI and without another process."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from typing import Any, assert_type

@@ -3,8 +3,6 @@
 `make drill-mistakes` looks at all of them, with many more seeds.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

@@ -4,8 +4,6 @@
 A part that a release does not have yet is left out: tables, users, saved values.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

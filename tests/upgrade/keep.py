@@ -9,8 +9,6 @@ users; one with a log only. Beside each lies `seen.json`: what a client of the s
 started again on the directory.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -7,8 +7,6 @@ tests/upgrade/0.4.0-study.tar.xz has a program, the directory that the program w
 Since 0.5.0, a second program has used the same study, and was interrupted.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

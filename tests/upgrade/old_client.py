@@ -6,8 +6,6 @@
 keep their leases until the input ends. `read` prints what it finds.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import time

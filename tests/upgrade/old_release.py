@@ -1,7 +1,5 @@
 """The code of released versions, out of the history of the repository."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tempfile

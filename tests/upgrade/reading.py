@@ -1,7 +1,5 @@
 """Reads everything that a client can see of a node, as JSON. It uses what every release offers."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Mapping
 from typing import Any

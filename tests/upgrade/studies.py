@@ -3,8 +3,6 @@
 `fill` runs with the code of the release, and `test_studies.py` goes on with its data.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

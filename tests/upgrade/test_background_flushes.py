@@ -1,7 +1,5 @@
 """A primary that flushes in the background works with 0.9.0, the last release that does not."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The broker of today opens whole what each release has stored, and goes on with it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

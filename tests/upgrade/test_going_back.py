@@ -1,7 +1,5 @@
 """An earlier release opens today's data if it knows the disk format. Otherwise it says so, and changes nothing."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

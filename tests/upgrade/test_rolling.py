@@ -1,7 +1,5 @@
 """A cluster of an earlier release is upgraded node by node, and loses nothing; nor does the way back."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Today's code goes on with the bundles, reusable results, run records, labels, notices and fair queues of releases."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`Executor.local("study")` reuses the results that an earlier release has stored in the directory."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

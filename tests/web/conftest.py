@@ -1,7 +1,5 @@
 """The web application in the test process: with a broker without users, whose clock stands still, and with users."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Tokens, keys and addresses that are nearly right, and the ways to send them. The same seed makes the same ones."""
 
-from __future__ import annotations
-
 import zlib
 from base64 import urlsafe_b64encode
 from random import Random

@@ -1,7 +1,5 @@
 """Who may use the console and the HTTP API, and what other web sites cannot do."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The HTTP API: each kind of resource once, and what is said about all of them."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from concurrent.futures import ThreadPoolExecutor

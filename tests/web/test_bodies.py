@@ -1,7 +1,5 @@
 """What people send to the HTTP API and get back: lines, compressed bodies, and values of any depth."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import zlib

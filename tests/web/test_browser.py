@@ -1,7 +1,5 @@
 """The console in a real browser: its script, its colours, its width and its keys."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """`POST /v1/queues/NAME/call` answers with a plain result, and leaves behind only the jobs that have failed."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

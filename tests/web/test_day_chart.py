@@ -1,7 +1,5 @@
 """The chart of a queue's last 24 hours, from the broker's counts to the drawing."""
 
-from __future__ import annotations
-
 from kit.world import Client, World
 
 from penstock.broker.node.turn_context import Limits

@@ -4,8 +4,6 @@ schemathesis tries out what /openapi.json describes: it finds no server error, a
 allow. And strangers show keys that are nearly right, while somebody else works.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

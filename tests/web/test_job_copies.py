@@ -1,7 +1,5 @@
 """The console's copies of a job, and jobs from the HTTP API, equal the job that the Python client submits."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from html import unescape

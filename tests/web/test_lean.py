@@ -1,7 +1,5 @@
 """The lean path for publishing and submitting gives the same responses as FastAPI's router."""
 
-from __future__ import annotations
-
 import gzip
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """docs/integrations/http.md is true: its requests are sent as they stand there, by curl."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

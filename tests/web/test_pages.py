@@ -1,7 +1,5 @@
 """The pages of the console as a browser without JavaScript gets them."""
 
-from __future__ import annotations
-
 import csv
 import json
 import re

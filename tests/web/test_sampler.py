@@ -1,7 +1,5 @@
 """What open pages ask the broker."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

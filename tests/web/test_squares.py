@@ -1,7 +1,5 @@
 """The squares of the page of an array, without a browser."""
 
-from __future__ import annotations
-
 from penstock.client.jobs.summaries import Neighbours, Part
 from penstock.web.console.squares import draw_by_duration, draw_by_status, draw_by_worst
 

@@ -1,7 +1,5 @@
 """People without a key: whatever they send, they get a clear answer, and keep nobody else out."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """HTTP clients set tenants, and the console lists them."""
 
-from __future__ import annotations
-
 import pytest
 from starlette.testclient import TestClient
 

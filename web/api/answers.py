@@ -1,7 +1,5 @@
 """Converts the Python client's return values to JSON responses, and describes them for OpenAPI."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Parses request bodies and formats message bodies, as raw bytes, JSON or msgpack."""
 
-from __future__ import annotations
-
 import json
 import re
 from base64 import b64encode

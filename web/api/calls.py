@@ -1,7 +1,5 @@
 """The API route that runs a job and answers with nothing but its result."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Annotated, Any, Final
 

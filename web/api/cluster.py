@@ -1,7 +1,5 @@
 """The API routes for nodes, pools and clients."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ...client.types.cluster_info import ClusterInfo

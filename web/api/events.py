@@ -1,7 +1,5 @@
 """The API route that streams events as server-sent events."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from dataclasses import asdict

@@ -1,7 +1,5 @@
 """The API routes for the consumer groups of topics."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Final
 
 from ...client.types.queues import GroupInfo

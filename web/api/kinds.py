@@ -4,8 +4,6 @@ Values have the same names, units and limits as in the protocol, so these are de
 integer everywhere. Responses use the same names, so you can send one queue's options to create another queue.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator, Collection, Mapping
 from typing import Annotated, Any

@@ -4,10 +4,8 @@ This module has no rules of its own. It calls the functions, dependencies and va
 it leaves a request to FastAPI if any of them objects to a parameter.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
-from inspect import iscoroutinefunction, signature, unwrap
+from inspect import iscoroutinefunction, unwrap
 from typing import Any, Final
 
 from fastapi import FastAPI, Request, Response
@@ -18,6 +16,7 @@ from starlette.routing import compile_path
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from ...common.errors import PenstockError
+from ...common.signatures import read_signature
 from . import jobs, messages
 
 # The parameters of these POST routes must be single, immutable values. Their dependencies must not read the body or
@@ -60,7 +59,7 @@ class _Call:
             *(entry[1].name for entry in self._fields),  # `entry[1]` is the field.
         }
         is_coroutine = iscoroutinefunction(self.function) or iscoroutinefunction(type(self.function).__call__)
-        if not is_coroutine or not supplied.issuperset(signature(self.function).parameters):
+        if not is_coroutine or not supplied.issuperset(read_signature(self.function).parameters):
             raise TypeError(f"only FastAPI can call {self.function!r}: remove its route from ROUTES in {__name__}")
 
     async def build_arguments(self, request: Request) -> dict[str, Any]:

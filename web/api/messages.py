@@ -1,7 +1,5 @@
 """The API routes that publish, read, lease and settle the messages of queues and topics."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The HTTP API of Penstock, for jobs, messages, tables, schedules and users."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from fastapi import APIRouter, FastAPI

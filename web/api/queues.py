@@ -1,8 +1,5 @@
 """The API routes that create, describe, change and delete queues, topics and tables."""
 
-# This module must not use `from __future__ import annotations`. The routes' annotations refer to local variables of the
-# enclosing function, which cannot be resolved from strings.
-
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from heapq import nlargest

@@ -1,7 +1,5 @@
 """The API routes for schedules."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Final
 
 from ...client.jobs.schedules import ScheduleOptions

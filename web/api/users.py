@@ -1,7 +1,5 @@
 """The API routes for logging in and for managing users, roles and tokens."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Annotated, Any, Final
 

@@ -1,7 +1,5 @@
 """Formats message bodies, job arguments and results as short text, whatever they contain."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from typing import Any, Final

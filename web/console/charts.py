@@ -1,7 +1,5 @@
 """Draws charts as SVG paths on the server, so that they need no JavaScript."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
 from typing import Any, Final, NamedTuple

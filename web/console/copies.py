@@ -1,7 +1,5 @@
 """Recovers the options of a stored job, and writes the commands that submit a copy of the job."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Formats the latest events for display, newest first."""
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Sequence

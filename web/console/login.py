@@ -1,7 +1,5 @@
 """The console's login, logout and error pages. A cookie holds the token that API clients send as a bearer token."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from fastapi import APIRouter, Form, Request

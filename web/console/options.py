@@ -1,7 +1,5 @@
 """Displays the options of queues, topics and tables, and parses the form that changes them."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple
 

@@ -7,8 +7,6 @@ opens it, and again periodically while it stays open: the same URL also serves a
 An action is a function that changes something. It responds with a redirect to a page, which shows the result once.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping

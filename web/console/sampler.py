@@ -4,8 +4,6 @@ There is no background polling. The first page that needs a value asks the broke
 afterwards get the same answer. All open pages refresh at the same moments. When no page is open, nothing is queried.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import deque

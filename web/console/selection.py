@@ -3,8 +3,6 @@
 This works on the web server's own copy of the counts, so long lists cost the broker nothing.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple

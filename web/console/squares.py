@@ -4,8 +4,6 @@ Each status has its own shape (see `templates/squares.html`), so the display doe
 array, one square represents several consecutive jobs and shows the worst status among them.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence

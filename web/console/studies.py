@@ -4,8 +4,6 @@ Here, a study is a job array: a range of jobs that one client has submitted. A s
 (first, count).
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Sequence

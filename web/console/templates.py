@@ -1,7 +1,5 @@
 """Sets up the Jinja2 templates and their filters. Every page gets `root`, the prefix for the paths of links."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Parses times typed into a form. Pages show times in the browser's time zone, so forms send that zone too."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The context in which a console page is rendered: the user, the URL and the page's state."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Long-running bulk actions, which run in batches while every page shows their progress."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Analyses each annotation once, and chooses its converter."""
 
-from __future__ import annotations
-
 import dataclasses
 import logging
 import os

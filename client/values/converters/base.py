@@ -5,8 +5,6 @@ annotation. A *lost class* is a subclass of a built-in container, such as a name
 arrive as plain tuples or dictionaries. The receiver can *restore* some of these classes if the sender names them.
 """
 
-from __future__ import annotations
-
 import typing
 from collections.abc import Callable, Container, Iterable, Iterator
 from functools import cached_property

@@ -3,8 +3,6 @@
 A `Reading` says where a plain value comes from: `is_json` is true for any JSON, and `is_event` for a JSON message.
 """
 
-from __future__ import annotations
-
 import json
 import typing
 from collections import Counter, abc

@@ -1,7 +1,5 @@
 """The converters for classes with annotated fields: dataclasses, named tuples and TypedDicts."""
 
-from __future__ import annotations
-
 import dataclasses
 import typing
 from collections.abc import Container, Iterable
@@ -207,7 +205,9 @@ class DataclassConverter(RecordConverter):
         for name, field in self._declared.items():
             if name in plain and name not in self.hints:
                 hint = "define or import that class at the top of the module, outside `if TYPE_CHECKING`"
-                raise InvalidArgument(f"the type {field.type!r} of {label}.{name} cannot be found", hint)
+                raise InvalidArgument(
+                    f"the type {format_annotation(field.type)!r} of {label}.{name} cannot be found", hint
+                )
             has_default = field.default is not field.default_factory  # Otherwise both are MISSING.
             if name not in plain and field.init and not has_default:
                 raise InvalidArgument(f"{label} lacks the field {name!r} of {self.cls.__name__}")

@@ -1,7 +1,5 @@
 """The converters for values without annotated parts: literals, enums, models, numbers as text, paths and times."""
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -4,8 +4,6 @@ An *event* is a JSON message, and a *record* is a dataclass or a pydantic model.
 named tuple, whose values arrive as plain containers. `reading.classes` names the lost classes that the sender passed.
 """
 
-from __future__ import annotations
-
 import typing
 from collections.abc import Container, Iterable, Iterator
 from contextlib import suppress

@@ -3,8 +3,6 @@
 # mypy runs without Snakemake installed, so it cannot check this file.
 # mypy: ignore-errors
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

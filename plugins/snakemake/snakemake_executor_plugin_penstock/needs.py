@@ -3,8 +3,6 @@
 # mypy runs without Snakemake installed, so it cannot check this file.
 # mypy: ignore-errors
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from snakemake_interface_executor_plugins.jobs import JobExecutorInterface

@@ -7,8 +7,6 @@ may be running, and asks the broker about them.
 # mypy runs without Snakemake installed, so it cannot check this file.
 # mypy: ignore-errors
 
-from __future__ import annotations
-
 import json
 import stat
 import uuid

@@ -1,7 +1,5 @@
 """The project of docs/integrations/django.md: its tests, its pool, and a drill with PostgreSQL and gunicorn."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import signal

@@ -1,7 +1,5 @@
 """What is in a bundle, what a worker process makes of it, and who may change it."""
 
-from __future__ import annotations
-
 import os
 import pickle
 import subprocess

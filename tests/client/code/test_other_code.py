@@ -1,7 +1,5 @@
 """A program that has a task's code is warned once about results of other code, and never without a reason."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 

@@ -1,7 +1,5 @@
 """`enqueue` and the default client."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """`if_exists="replace"`: of the jobs with one id, at most one runs and at most one waits."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

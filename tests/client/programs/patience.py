@@ -1,7 +1,5 @@
 """Lets the client wait for a broker on a busy machine: for today's tests, and for those of earlier releases."""
 
-from __future__ import annotations
-
 import pytest
 
 import penstock

@@ -1,7 +1,5 @@
 """`Job.run_here` and `penstock job debug`."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 

@@ -1,7 +1,5 @@
 """Finished jobs keep their arguments, and can run again as linked retries."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Tasks and executors with `reuse` on a shared broker."""
 
-from __future__ import annotations
-
 import logging
 
 import pytest

@@ -97,7 +97,7 @@ class Notice(Envelope[Deleted]):
 
 @dataclasses.dataclass
 class Unresolved:
-    part: "Missing"  # noqa: F821
+    part: Missing  # noqa: F821  # noqa: UP037
 
 
 ORDER = Order(UUID(int=7), date(2030, 1, 2), [Line(Decimal("1.10"), {Size.SMALL: 2})])

@@ -1,6 +1,6 @@
 """Dataclasses, models and similar values arrive as they were sent, or are refused. Plain jobs stay as they were."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251  # Users' modules may have annotations that are strings.
 
 import enum
 import os

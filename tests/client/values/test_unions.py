@@ -42,9 +42,9 @@ class Refunded(TypedDict):
 class Draft(typing.TypedDict, total=False):
     """Python does not see `Required` in a string, as with `from __future__ import annotations`."""
 
-    author: "typing.Required[str]"
-    level: "int"
-    place: "Point"
+    author: "typing.Required[str]"  # noqa: UP037
+    level: "int"  # noqa: UP037
+    place: "Point"  # noqa: UP037
 
 
 class Alarm(typing.TypedDict):

@@ -1,7 +1,5 @@
 """Tasks with one name and queue never run each other's jobs, and a schedule runs only its own task."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 

@@ -1,7 +1,5 @@
 """A job runs its own task, with one version of the code, and says which."""
 
-from __future__ import annotations
-
 import csv
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """Hooks, logs, probes and deploys with real pools."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import signal

@@ -1,7 +1,5 @@
 """Hooks and context variables, in `penstock.testing`. Each test imports a module of its own."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 import textwrap

@@ -1,7 +1,5 @@
 """What a task declares holds for all its jobs; `RetryLater`; jobs that meet another version of their task."""
 
-from __future__ import annotations
-
 import pickle
 
 import pytest

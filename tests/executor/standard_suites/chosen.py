@@ -1,7 +1,5 @@
 """Which tests of another project run with an executor of Penstock."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 import pytest

@@ -1,8 +1,6 @@
 """The tests of loky for its process executors, with executors of Penstock. The directory `tests` here is that of
 loky."""
 
-from __future__ import annotations
-
 import os
 import time
 from typing import Any

@@ -1,7 +1,5 @@
 """A plugin of pytest: `demo/futures/test_futures.py` of mpi4py gets executors of Penstock for its `MPIPoolExecutor`."""
 
-from __future__ import annotations
-
 import os
 import sys
 from typing import Self

@@ -1,7 +1,5 @@
 """The tests of Python's standard library for `ProcessPoolExecutor`, with `Executor.local()`."""
 
-from __future__ import annotations
-
 import multiprocessing
 import unittest
 from concurrent.futures import BrokenExecutor

@@ -5,8 +5,6 @@ They are no part of this project. CPython's tests come with Python or from Debia
 loky_executor.py say which are left out, and why.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -41,7 +41,7 @@ def record(plan: Plan, stage: Stage) -> History:
 
 
 @contextmanager
-def _running(plan: Plan, stage: Stage) -> Iterator["Run"]:
+def _running(plan: Plan, stage: Stage) -> Iterator[Run]:
     (stage.directory / "plan.json").write_text(json.dumps(plan.to_fields()))
     began = monotonic()
     stage.start_broker()

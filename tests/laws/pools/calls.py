@@ -32,7 +32,7 @@ def make_fault(place: int, error: Exception) -> Fault:
 class Process:
     """`crash` is called if a job ends the process."""
 
-    def __init__(self, pool: "Pool", crash: Callable[[], None]) -> None:
+    def __init__(self, pool: Pool, crash: Callable[[], None]) -> None:
         self.failures = RecentFailures()
         self.is_alive = True
         self._pool, self._run, self._crash = pool, pool.run, crash

@@ -32,7 +32,7 @@ class Flags(set):
 
 
 class Pool:
-    def __init__(self, run: "Run", name: str) -> None:
+    def __init__(self, run: Run, name: str) -> None:
         self.run, self.name, self.ranks, self.tasks, self.flags = run, name, run.plan.ranks, run.tasks, Flags()
         self._events, self._turn_at = run.events, inf
         source = Source(run.events, run.broker, [*self.tasks], self.wake, run.random)

@@ -35,7 +35,7 @@ class Job:
     attempt: int = 0
     failures: int = 0
     has_shared: bool = False
-    lease: "Lease | None" = None
+    lease: Lease | None = None
 
 
 @dataclass(eq=False)
@@ -43,7 +43,7 @@ class Lease:
     """One delivery of a job."""
 
     job: Job
-    source: "Source"
+    source: Source
     attempt: int
     failures: int
     backlog: Backlog = Backlog()  # noqa: RUF009
@@ -74,7 +74,7 @@ class Queues:
             job.lease.source.report_cancelled(job.lease)
         self.finish(job, "cancelled")
 
-    def lease(self, source: "Source", queues: list[str], count: int) -> list[Lease]:
+    def lease(self, source: Source, queues: list[str], count: int) -> list[Lease]:
         for queue in queues:
             ready, leases = self._ready[queue], []
             while ready and len(leases) < count:

@@ -24,7 +24,7 @@ KILL_S = 0.01
 class Workers:
     """The `WorkerProcesses` and the `RunningSlots` of a pool."""
 
-    def __init__(self, pool: "Pool") -> None:
+    def __init__(self, pool: Pool) -> None:
         self._pool, self._events = pool, pool.run.events
         self._workers = [Worker(pool, self, rank, 0) for rank in range(pool.ranks)]
 
@@ -58,7 +58,7 @@ class Workers:
 
 
 class Worker:
-    def __init__(self, pool: "Pool", workers: Workers, rank: int, start_s: float) -> None:
+    def __init__(self, pool: Pool, workers: Workers, rank: int, start_s: float) -> None:
         self.running: Running | None = None
         self.skipped = (0, 0), 0
         self._pool, self._workers, self._rank, self._events = pool, workers, rank, pool.run.events

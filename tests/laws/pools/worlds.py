@@ -26,7 +26,7 @@ class Worlds:
 
     is_available = True
 
-    def __init__(self, pool: "Pool") -> None:
+    def __init__(self, pool: Pool) -> None:
         self._pool, self._events = pool, pool.run.events
         self._world: World | None = World(pool, self)
 
@@ -47,7 +47,7 @@ class Worlds:
 
 
 class World:
-    def __init__(self, pool: "Pool", worlds: Worlds) -> None:
+    def __init__(self, pool: Pool, worlds: Worlds) -> None:
         self._pool, self._worlds, self._events = pool, worlds, pool.run.events
         self._ranks = [Process(pool, self.end) for _ in range(pool.ranks)]
         self._frames: deque[Frame] = deque()

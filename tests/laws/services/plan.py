@@ -44,7 +44,7 @@ class Plan(SimpleNamespace):
     def __str__(self) -> str:
         return " ".join(f"{part}={value}" for part, value in self.unusual.items())
 
-    def changed(self, **parts: object) -> "Plan":
+    def changed(self, **parts: object) -> Plan:
         return Plan(**vars(self) | parts)
 
     @property

@@ -20,7 +20,7 @@ class Value(NamedTuple):
 class Draw:
     """Makes the choices for one value. With the same seed, it makes the same choices, except for the edit `edited`."""
 
-    def __init__(self, seed: str, name: str, inner: Callable[["Draw"], Value] | None, edited: int = -1) -> None:
+    def __init__(self, seed: str, name: str, inner: Callable[[Draw], Value] | None, edited: int = -1) -> None:
         self.name, self.edits = name, 0
         self._random, self._inner, self._edited = Random(seed), inner, edited
 

@@ -16,8 +16,6 @@ One command in each line; their output is below a line of four dashes:
     compact N                           delete the log up to the applied index
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from random import Random

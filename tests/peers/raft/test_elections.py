@@ -1,7 +1,5 @@
 """Elections between nodes whose messages arrive at once."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -4,8 +4,6 @@ What is under way in messages is counted in a row, too, so the rows of one momen
 are sent again by others, under the same id. Guests are rows that end with a lease, or with their time to live.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any

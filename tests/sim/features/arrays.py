@@ -1,7 +1,5 @@
 """Arrays: no result expires until `result_ttl_ms` after the last job."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Calls: one request, one job, one answer, which is that of its own job; and what is forgotten is gone."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple

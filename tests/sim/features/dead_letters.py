@@ -1,7 +1,5 @@
 """Dead letters: a message that failed too often, or was rejected, is in one place at a time, and is never lost."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """What a feature brings to the world: queues, clients, and what has to hold of its ledger when all is over."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 

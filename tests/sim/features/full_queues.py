@@ -1,7 +1,5 @@
 """Full queues: one takes no more than it may hold, the other lets go of what waits longest, and of no more."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Gathers: a job of one queue that runs when all of a batch of another one have ended, and not before its own time."""
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_left
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Dead letters of groups: what died in one group is in its hands or among the letters, and the other has its own."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterator, Sequence

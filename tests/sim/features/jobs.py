@@ -1,7 +1,5 @@
 """Jobs: parents come first, what was cancelled comes no more, each ends once, and what is told of it is kept."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 

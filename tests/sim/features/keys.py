@@ -1,7 +1,5 @@
 """Order by key: one message of each key is out at a time, the lowest first; who waits for its retry blocks no other."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Local reads: one node sends what it knows, also when it knows no primary. What they must show is in `checks.py`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Due times that are moments: a message is not delivered before the wall clock of the primary shows its time."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from ..consumers import LeaseConsumer, Sender

@@ -1,7 +1,5 @@
 """Priorities: the most urgent goes first, and within one priority what was published first, or was given back."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Queues are deleted and created again, while handles and children still refer to their jobs."""
 
-from __future__ import annotations
-
 from penstock.protocol import values
 from penstock.protocol.headers import AFTER, FROM_PARENTS
 from penstock.protocol.incarnations import INCARNATIONS_REVISION

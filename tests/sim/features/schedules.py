@@ -1,7 +1,5 @@
 """Schedules: each due time makes one job, whoever is the primary, and no other time does."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 

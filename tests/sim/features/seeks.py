@@ -1,7 +1,5 @@
 """Seeks: a group reads on from where it was told to, all of it, and nothing from before."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterator
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Shared leases: whoever has the lease token settles the message, and who has pulled may be gone."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,8 +1,6 @@
 """Pulls for certain tasks, or with room for small jobs only, from two queues: nobody gets what it did not ask for, and
 nothing that it could have had stays behind."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any
 

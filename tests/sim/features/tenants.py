@@ -1,7 +1,5 @@
 """A fair queue: no job is lost or leased twice, and no tenant holds more jobs than its limit."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 

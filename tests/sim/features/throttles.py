@@ -1,7 +1,5 @@
 """Throttles: so many messages in a while, or in all hands together, and no more."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from ..consumers import LeaseConsumer, Sender

@@ -1,7 +1,5 @@
 """Times to live: a message that is not done by then ends, is not given any more, and no other one ends so."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Unique ids: of one id there is one job, until it has ended and for a while after its publish."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """The console page that shows the broker's nodes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from starlette.datastructures import FormData

@@ -1,7 +1,5 @@
 """The console page that shows the broker's events as they happen."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The console page of one job."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any, NamedTuple

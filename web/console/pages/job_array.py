@@ -4,8 +4,6 @@ A span is a range of job offsets, as (first, count). A run (`Neighbours`) is a r
 status. A block is an aligned range of BLOCK offsets. A study is a job array together with the statistics of its jobs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 from bisect import bisect_right

@@ -1,7 +1,5 @@
 """The console page that searches a queue's jobs, and retries or cancels them in bulk."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """The console's home page, which shows whether anything is wrong and where."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from heapq import nlargest

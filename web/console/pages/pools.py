@@ -1,7 +1,5 @@
 """The console page that shows the running pools and what each rank is doing."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

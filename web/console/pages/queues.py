@@ -1,7 +1,5 @@
 """The console pages for the list of queues and for one queue, and the actions that topics and tables share."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple

@@ -1,7 +1,5 @@
 """The console pages for the list of schedules and for one schedule."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterable

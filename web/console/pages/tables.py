@@ -1,7 +1,5 @@
 """The console pages for the list of tables, for one table and for one row."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from starlette.datastructures import FormData

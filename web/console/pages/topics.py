@@ -3,8 +3,6 @@
 The actions that pause, resume and configure a topic are shared with queues, in `queues.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from typing import Any, Final

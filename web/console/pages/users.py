@@ -1,7 +1,5 @@
 """The console pages for users, roles, tokens, connected clients and the audit log."""
 
-from __future__ import annotations
-
 import time
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The console action that stops a bulk operation, such as retrying all dead jobs, that runs in the background."""
 
-from __future__ import annotations
-
 from starlette.datastructures import FormData
 
 from ..page import Done, action

@@ -1,7 +1,5 @@
 """`manage.py penstock_pool`: runs a pool with the project's tasks, and submits the jobs left in the outbox."""
 
-from __future__ import annotations
-
 import os
 import sys
 from argparse import ArgumentParser, Namespace
