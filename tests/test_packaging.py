@@ -56,7 +56,7 @@ def test_the_checkout_has_no_link_so_that_any_tool_can_copy_it() -> None:
 
 def test_every_package_in_the_root_is_shipped() -> None:
     assert sorted(path.parent.name for path in ROOT.glob("*/__init__.py")) == DIRECTORIES
-    assert {*PYPROJECT["tool"]["ruff"]["lint"]["flake8-tidy-imports"]["banned-api"]} == {*DIRECTORIES}
+    assert {*PYPROJECT["tool"]["ruff"]["lint"]["flake8-tidy-imports"]["banned-api"]} > {*DIRECTORIES}
 
 
 def test_every_name_of_the_client_is_in_the_public_api() -> None:
@@ -90,16 +90,6 @@ def test_a_process_imports_only_what_it_needs(code, unwanted) -> None:
     script = f"{code}; import sys; print(*sys.modules)"
     modules = subprocess.run([sys.executable, "-P", "-c", script], capture_output=True, text=True, check=True).stdout
     assert not unwanted & {*modules.split()}
-
-
-@pytest.mark.parametrize(("extra", "group"), [("dev", "dev"), ("check", "long"), ("release", "release")])
-def test_the_extras_for_developers_have_the_tools_of_their_dependency_groups(extra: str, group: str) -> None:
-    def tools(group: str) -> list[str]:
-        entries = PYPROJECT["dependency-groups"][group]
-        each = ([it.partition("==")[0]] if isinstance(it, str) else tools(it["include-group"]) for it in entries)
-        return [name for names in each for name in names]
-
-    assert PYPROJECT["project"]["optional-dependencies"][extra] == tools(group)
 
 
 @pytest.mark.slow

@@ -35,6 +35,7 @@ from .old_release import (
     SECOND,
     SEVENTH,
     SIXTH,
+    TENTH,
     THIRD,
     OldRelease,
     unpack_release,
@@ -46,7 +47,13 @@ OLD_CLIENTS = (("produce", "p1"), ("complete", "w1"))
 NEW_CLIENTS = (("submit", "s2"), ("consume", "c2"), ("complete", "w2"))
 # Commands of the log that a release does not know. A new one, or a new field, needs a new protocol, and must not be
 # written before the cluster speaks that: see docs/internals/decisions/0039-upgrades.md.
-NEW_COMMANDS: dict[str, set[str]] = {NINTH: set(), EIGHTH: set(), SEVENTH: set(), SIXTH: {"StartJobs", "DrainPools"}}
+NEW_COMMANDS: dict[str, set[str]] = {
+    TENTH: set(),
+    NINTH: set(),
+    EIGHTH: set(),
+    SEVENTH: set(),
+    SIXTH: {"StartJobs", "DrainPools"},
+}
 NEW_COMMANDS[FIFTH] = NEW_COMMANDS[SIXTH] | {"Measure", "EndOrphans"}
 NEW_COMMANDS[FOURTH] = NEW_COMMANDS[FIFTH] | {
     "Reclaim", "KeepArray", "ForgetArrays", "PutValue", "ReleaseValues", "FreeValue", "RestorePool"
@@ -55,7 +62,7 @@ NEW_COMMANDS[THIRD] = NEW_COMMANDS[FOURTH] | {"Replace", "DeclareTasks", "Rerun"
 NEW_COMMANDS[SECOND] = NEW_COMMANDS[THIRD] | {"GiveSchedule"}
 NEW_COMMANDS[FIRST] = NEW_COMMANDS[SECOND] | {"SetProtocol", "CreateBound", "Restore", "RestoreAnswers"}
 # The commands that have gained a field since a release, once for each field.
-NEW_FIELDS: dict[str, list[str]] = {NINTH: [], EIGHTH: [], SEVENTH: [], SIXTH: []}
+NEW_FIELDS: dict[str, list[str]] = {TENTH: [], NINTH: [], EIGHTH: [], SEVENTH: [], SIXTH: []}
 NEW_FIELDS[FIFTH] = [*NEW_FIELDS[SIXTH], "Create", "CreateBound", "Configure", "ForgetJobs"]
 NEW_FIELDS[FOURTH] = [*NEW_FIELDS[FIFTH], "NotePool", "Restore"]
 NEW_FIELDS[THIRD] = [*NEW_FIELDS[FOURTH], "Complete", "Nack", "Reject", "Release", "Progress", "Pull"]
@@ -83,7 +90,7 @@ class MixedCluster(Cluster):
         return {info.protocol for node in NODES if (info := self.info(node)) is not None}
 
 
-@pytest.fixture(params=[NINTH, EIGHTH, SEVENTH, SIXTH, FIFTH, FOURTH, THIRD, SECOND, FIRST])
+@pytest.fixture(params=[TENTH, NINTH, EIGHTH, SEVENTH, SIXTH, FIFTH, FOURTH, THIRD, SECOND, FIRST])
 def old(request: pytest.FixtureRequest, tmp_path: Path) -> OldRelease:
     return unpack_release(tmp_path, request.param)
 
