@@ -49,6 +49,7 @@ _UNSTABLE: Final = re.compile(
     "|__classdictcell__$"
 )
 _HEAP_TYPE: Final = 1 << 9  # the flag of classes that were created at run time
+FUNCTION_LABEL: Final = "the function"  # the part for the function itself
 
 Parts = dict[str, bytes]  # digests by a description for users, such as "the module helpers"
 ReadSources = Callable[[Collection[str]], Sources]  # returns at least the sources of the named modules that are loaded
@@ -118,7 +119,7 @@ class Fingerprint:
     """
 
     def __init__(
-        self, function: Any, scope: Scope, label: str = "the function", callee: Set[str] | None = None
+        self, function: Any, scope: Scope, label: str = FUNCTION_LABEL, callee: Set[str] | None = None
     ) -> None:
         """Follow all references from `function`, and compute its parts and its digest."""
         walker = _CodeWalker(scope, callee)

@@ -55,6 +55,7 @@ from ..common.errors import InvalidArgument, PenstockError
 from ..common.warnings import warn_once
 from ..protocol import values
 from ..protocol.headers import AS_TASK, CALL, CALLED, STATE, TARGET, without_suffix
+from ..protocol.pythons import python_of_task
 from ..protocol.reuse import DISCARD, SAVED_VALUES
 from .descriptions import Describer, describe
 from .shared_values import SharedValues
@@ -431,9 +432,7 @@ class CallMaker:
         """
         offers = self._connection.run(list_pool_offers(self._queue))
         tasks = {without_suffix(task) for offer in offers for queue, task in offer.runs if queue == self._queue}
-        # A task that runs bytecode is named CALL, a dot and the Python version. VERSIONED_CALL is the name for this
-        # Python.
-        other_versions = sorted(task.removeprefix(f"{CALL}.") for task in tasks if task.startswith(f"{CALL}."))
+        other_versions = sorted(filter(None, map(python_of_task, tasks)))
         return (
             make_python_mismatch_error(None, other_versions) if other_versions and VERSIONED_CALL not in tasks else None
         )

@@ -3,7 +3,6 @@
 joblib does the same for its own processes. Here, the directory must be shared by all hosts that run pools.
 """
 
-import pickle
 import shutil
 import sys
 import tempfile
@@ -15,15 +14,16 @@ from io import BytesIO
 from pathlib import Path
 from typing import Any
 
-import cloudpickle
 import numpy as np
+
+from ...capture.objects import bytecode, reducers
 
 SHARED_BYTES = 1 << 20  # joblib's default for `max_nbytes`
 
 
 def run(call: bytes) -> Any:
     """Unpickle and run a call in a pool. Its large arrays are memory-mapped and read-only."""
-    return pickle.loads(call)()
+    return bytecode.loads(call)()
 
 
 def count_shared_arrays(batch: Any) -> Counter[int]:
@@ -97,7 +97,7 @@ class ArrayFolder:
         shutil.rmtree(self._path, ignore_errors=True)
 
 
-class _Pickler(cloudpickle.Pickler):
+class _Pickler(reducers.Pickler):
     def __init__(self, buffer: BytesIO, folder: ArrayFolder) -> None:
         super().__init__(buffer)
         self._folder = folder

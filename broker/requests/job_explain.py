@@ -5,16 +5,17 @@ each kind in a queue has a number. A `JobFilter` says which kinds a consumer acc
 tenants take turns. `queue.groups[""]` is the queue's only consumer group.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from ...common.units import moment_text, size_text
 from ...peers.commands import JobKinds, Ranges
-from ...protocol.headers import CALL, pool_option, without_suffix
+from ...protocol.headers import pool_option, without_suffix
 from ...protocol.job_needs import JobKind, Room, kind_of
 from ...protocol.job_status import IN_HAND, UNFINISHED, JobStatus, status_in
+from ...protocol.pythons import format_python, python_of_task
 from ...protocol.version import TASKS_PROTOCOL
 from ..commands.endings import holder_of
 from ..commands.retries import is_isolated
@@ -79,9 +80,7 @@ def explain(state: State, name: str, offset: int, now_ms: int, consumers: Consum
     if status in IN_HAND:  # The job is leased or running.
         return [*full_reasons, _explain_leased(jobs, offset, status, refusal)]
     if status not in UNFINISHED:
-        reason_text = f": {info['reason']}" if info.get("reason") else ""
-        retry_text = f"; it was retried as {info['retried_as']}" if "retried_as" in info else ""
-        return [_reason("ended", f"it has ended: {status_in(info)}{reason_text}{retry_text}")]
+        return [_explain_ended(queue, offset, info)]
 
     reasons = [*full_reasons, *_explain_waiting(state, queue, jobs, offset, consumers)]
     # If the last reason is about the job's position, append remarks on the pools to its text. The remarks get no code
@@ -134,6 +133,22 @@ def _reason(code: str, text: str) -> dict[str, Any]:
     return {"code": code, "text": text}
 
 
+def _explain_ended(queue: Queue, offset: int, info: Mapping[str, Any]) -> dict[str, Any]:
+    """Say how a job has ended. For a dead job, add its last error, because the reason may only name a category."""
+    text = f"it has ended: {status_in(info)}"
+    if info.get("reason"):
+        text += f": {info['reason']}"
+
+    record = queue.job_records.at(offset)
+    last_error = record.failures[-1].reason if record is not None and record.failures else None
+    if info["status"] == JobStatus.DEAD and last_error and last_error not in text:
+        text += f"; its last error was {last_error}"
+
+    if "retried_as" in info:
+        text += f"; it was retried as {info['retried_as']}"
+    return _reason("ended", text)
+
+
 def _explain_leased(jobs: Jobs, offset: int, status: JobStatus, refusal: str | None) -> dict[str, Any]:
     """Say which client holds a leased job. `refusal` is the error code if the broker has had no room for its result."""
     lease = jobs.lease_at(offset)
@@ -176,7 +191,10 @@ def _explain_waiting(
         yield _reason("other_host", consumers.other_host)
 
     if not consumers.present:
-        yield _explain_no_consumer(state, queue.name, consumers.granted_ms)
+        reason = _explain_no_consumer(state, queue.name, consumers.granted_ms)
+        if python_text := _explain_other_python(queue.name, kind, consumers.present):
+            reason["text"] += f"; {python_text}"
+        yield reason
     elif not acceptors:
         yield _explain_unaccepted(queue.name, kind, consumers.present)
         return
@@ -229,7 +247,7 @@ def _explain_unaccepted(name: str, kind: JobKinds, present: AbstractSet[JobFilte
     rooms = [selector.room for selector in present if selector.room and JobFilter(selector.tasks).accepts(kind)]
     if rooms:
         return _reason("no_room", _explain_no_room(name, kind, rooms))
-    return _reason("no_taker", _explain_no_taker(name, kind, present))
+    return _reason("no_taker", _explain_other_python(name, kind, present) or _explain_no_taker(name, kind, present))
 
 
 def _explain_position(
@@ -281,6 +299,21 @@ def _explain_turn(
         yield _reason("next", "it is the next job that a consumer gets")
 
 
+def _explain_other_python(name: str, kind: JobKinds, present: AbstractSet[JobFilter]) -> str | None:
+    """Return the explanation for a call whose bytecode no consumer can run, or None for any other job."""
+    task = _parse_kind(kind).task
+    python = python_of_task(task)
+    pool_pythons = {python_of_task(offered) for selector in present for offered in selector.tasks or ()}
+    if task is None or python is None or python in pool_pythons:
+        return None
+
+    text = f"it was pickled by {format_python(python)}"
+    if pool_names := sorted(format_python(tag) for tag in pool_pythons if tag is not None):
+        text += f", and the pools of {name} run {' and '.join(pool_names)}"
+    command = f"`penstock pool start {pool_option(task)}`" + ", with MPI" * (without_suffix(task) != task)
+    return f"{text}: start a pool on {format_python(python)} with {command}, or cancel the job and submit it again"
+
+
 def _explain_no_taker(name: str, kind: JobKinds, present: AbstractSet[JobFilter]) -> str:
     """Return the explanation for a job whose task no consumer accepts."""
     tasks = {task for selector in present for task in selector.tasks or ()}
@@ -298,9 +331,6 @@ def _explain_no_taker(name: str, kind: JobKinds, present: AbstractSet[JobFilter]
         if option := pool_option(task):
             # Multiplying by the condition appends ", with MPI" only if the name has a suffix.
             advice = f"start a pool with `penstock pool start {option}`" + ", with MPI" * (without_suffix(task) != task)
-        # The task of a function call names the Python version with which the call was submitted.
-        if task.startswith(f"{CALL}."):
-            advice += f" on the Python of the submitter, {without_suffix(task).removeprefix(f'{CALL}.')}"
     return f"it {job}, and the consumers of {name} take only {_join_names(iter(task_names))}: {advice}"
 
 

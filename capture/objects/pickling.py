@@ -14,7 +14,6 @@ globals of the program's own modules, which is sent apart from calls, starting a
 import dis
 import functools
 import io
-import marshal
 import operator
 import os
 import pickle
@@ -40,6 +39,7 @@ from ..code.modules import attributes_of, codes_in
 from ..code.statements import CACHE, has_identity, home_of
 from ..code.surroundings import imports_of
 from . import definitions, reducers, unpickling
+from .bytecode import reduce_code
 from .contents import has_chosen_seed, is_generator, is_importable
 from .generators import is_unseeded
 from .imported import digest_of_imported, own_or_copy, version_of_part
@@ -455,7 +455,7 @@ class _Pickler(reducers.Pickler):
         if kind is CodeType:
             findings.has_code = True
             findings.modules |= imports_of(obj)
-            return marshal.loads, (_marshalled(obj, obj.co_filename),)
+            return reduce_code(obj)
 
         # The handle or future of another call cannot be pickled.
         if issubclass(kind, BaseHandle):
@@ -700,15 +700,6 @@ def _contents(cells: tuple[CellType, ...] | None) -> Iterator[object]:
             yield cell.cell_contents
         except ValueError:  # the closure variable has not been assigned yet
             yield None
-
-
-@functools.lru_cache(maxsize=1_000)
-def _marshalled(code: CodeType, filename: str) -> bytes:
-    """Serialize code with `marshal`, which keeps the file name for tracebacks, unlike cloudpickle.
-
-    `filename` is part of the cache key, because code objects from different files can compare equal.
-    """
-    return marshal.dumps(code)
 
 
 @functools.lru_cache(maxsize=1_000)

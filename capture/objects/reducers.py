@@ -13,7 +13,7 @@ import operator
 import typing
 from collections.abc import Callable
 from importlib import import_module
-from types import FunctionType, ModuleType
+from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final
 
 import cloudpickle
@@ -22,6 +22,7 @@ from ...common.moved import get_stored_name, is_in_new_package
 from ..code.hints import read_annotations
 from ..code.modules import LAZY, codes_in, resolve_global
 from . import definitions
+from .bytecode import reduce_code
 from .classes import complete_class
 from .definitions import Unresolved, is_importable
 
@@ -43,13 +44,38 @@ class Reduced:
         return self._reduced
 
 
-class PortablePickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no types
-    """A pickler that names Penstock's own modules so that older pools can import them."""
+class Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no types
+    """A pickler that also sends type aliases, `NewType`, type parameters, generic functions and lazy annotations."""
+
+    _parameter_owners: dict[int, tuple[Any, int]] = {}  # noqa: RUF012  # the alias and position of type parameters, by `id`
 
     def reducer_override(self, obj: Any) -> Any:
-        if type(obj) is ModuleType and (name := get_stored_name(obj.__name__)) != obj.__name__:
-            return import_module, (name,)
-        return super().reducer_override(obj)
+        """Return how to pickle an object that cloudpickle gets wrong, or NotImplemented for any other object."""
+        kind = type(obj)
+        if kind is FunctionType:
+            return self._complete_function(obj)
+        if issubclass(kind, type):
+            return self._complete_class(obj)
+        if kind is CodeType:
+            return reduce_code(obj)
+        if id(obj) in _MARKERS:
+            return getattr, (dataclasses, _MARKERS[id(obj)])
+        if kind is functools.partialmethod:  # Its `__new__` needs the function.
+            return kind, (obj.func,), vars(obj)
+        if kind is functools.singledispatchmethod:
+            return kind, (obj.func,), {"dispatcher": obj.dispatcher}
+        if kind is _BOUND_DISPATCHER:
+            return kind, (obj._unbound, obj._obj, obj._cls)
+        if kind is typing.ForwardRef:  # It holds all globals of its module.
+            options = {"module": obj.__forward_module__, "owner": obj.__owner__, "is_class": obj.__forward_is_class__}
+            state = None, {"__extra_names__": obj.__extra_names__}
+            return functools.partial(typing.ForwardRef, **options), (obj.__forward_arg__,), state
+        # A `NewType`, a type alias, a sentinel or a type parameter is sent by value unless workers can import it.
+        if kind in _DEFINITIONS and not is_importable(obj):
+            return self._definition(obj)
+        if kind is ModuleType and (name := get_stored_name(obj.__name__)) != obj.__name__:
+            return import_module, (name,)  # Older pools know one of Penstock's own modules by this name.
+        return NotImplemented
 
     def _dynamic_function_reduce(self, function: FunctionType) -> Any:
         """Reduce a function by value, without its failed lazy imports and without submodules that older pools lack."""
@@ -75,36 +101,6 @@ class PortablePickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle
                 if not is_in_new_package(get_stored_name(getattr(module, "__name__", "")))
             ]
         return reduced
-
-
-class Pickler(PortablePickler):
-    """A pickler that also sends type aliases, `NewType`, type parameters, generic functions and lazy annotations."""
-
-    _parameter_owners: dict[int, tuple[Any, int]] = {}  # noqa: RUF012  # the alias and position of type parameters, by `id`
-
-    def reducer_override(self, obj: Any) -> Any:
-        """Return how to pickle an object that cloudpickle gets wrong, or NotImplemented for any other object."""
-        kind = type(obj)
-        if kind is FunctionType:
-            return self._complete_function(obj)
-        if issubclass(kind, type):
-            return self._complete_class(obj)
-        if id(obj) in _MARKERS:
-            return getattr, (dataclasses, _MARKERS[id(obj)])
-        if kind is functools.partialmethod:  # Its `__new__` needs the function.
-            return kind, (obj.func,), vars(obj)
-        if kind is functools.singledispatchmethod:
-            return kind, (obj.func,), {"dispatcher": obj.dispatcher}
-        if kind is _BOUND_DISPATCHER:
-            return kind, (obj._unbound, obj._obj, obj._cls)
-        if kind is typing.ForwardRef:  # It holds all globals of its module.
-            options = {"module": obj.__forward_module__, "owner": obj.__owner__, "is_class": obj.__forward_is_class__}
-            state = None, {"__extra_names__": obj.__extra_names__}
-            return functools.partial(typing.ForwardRef, **options), (obj.__forward_arg__,), state
-        # A `NewType`, a type alias, a sentinel or a type parameter is sent by value unless workers can import it.
-        if kind in _DEFINITIONS and not is_importable(obj):
-            return self._definition(obj)
-        return super().reducer_override(obj) if kind is ModuleType else NotImplemented
 
     def _definition(self, obj: Any) -> Any:
         """Return how to pickle a `NewType`, a sentinel, a type alias or a type parameter by value.

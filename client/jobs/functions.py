@@ -10,7 +10,6 @@ retried if its process or pool is lost.
 """
 
 import io
-import re
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
@@ -20,10 +19,10 @@ import msgpack
 
 from ...common.errors import InvalidArgument
 from ...protocol.headers import CALL, FUNCTION, PICKLED
+from ...protocol.pythons import PYTHON, format_python
 
 FUNCTIONS_QUEUE = "functions"  # the default queue for function calls and for pools that run them
 EVERYTHING = "*"  # the value of `--allow` that allows all modules and pickled functions
-PYTHON = str(sys.implementation.cache_tag)  # such as "cpython-314"; bytecode runs only on the version that compiled it
 VERSIONED_CALL = f"{CALL}.{PYTHON}"
 _APPENDIX_END = b"penstock"  # the last bytes of a pickle that has extra data appended; a bare pickle ends with a dot
 
@@ -103,17 +102,12 @@ def make_python_mismatch_error(call_version: str | None, pool_versions: Sequence
     `call_version` is the version that pickled the call, or None for this process's version. `pool_versions` lists
     the pools' versions.
     """
-    call_python = _python_name(call_version or PYTHON)
-    pool_pythons = " and ".join(map(_python_name, pool_versions))
+    call_python = format_python(call_version or PYTHON)
+    pool_pythons = " and ".join(map(format_python, pool_versions))
     return InvalidArgument(
         f"the call was pickled by {call_python}, and its pool runs {pool_pythons}",
         f"start a pool with {call_python}, or move the function into a module, whose source runs on any version",
     )
-
-
-def _python_name(tag: str) -> str:
-    match = re.fullmatch(r"cpython-(\d)(\d+)", tag)
-    return tag if match is None else f"Python {match[1]}.{match[2]}"
 
 
 def make_pickling_error(error: Exception) -> InvalidArgument:
@@ -126,10 +120,10 @@ def make_pickling_error(error: Exception) -> InvalidArgument:
 
 
 def _pickle(call: tuple[Any, ...]) -> bytes:
-    from ...capture.objects.reducers import PortablePickler  # It imports cloudpickle, which is slow.
+    from ...capture.objects.reducers import Pickler  # It imports cloudpickle, which is slow.
 
     try:
-        PortablePickler(file := io.BytesIO()).dump(call)
+        Pickler(file := io.BytesIO()).dump(call)
     except Exception as error:  # pickling runs user code, which can raise anything
         raise make_pickling_error(error) from error
     return file.getvalue()

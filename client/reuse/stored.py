@@ -13,15 +13,14 @@ from weakref import WeakValueDictionary
 from ...capture.fingerprint import Digests, Parts, digest_of_parts
 from ...capture.inputs.checks import InputCheck, Viewpoint, setup_warning
 from ...capture.inputs.record import ALL_RANKS, Record
-from ...common.errors import AlreadyExists, InvalidArgument, LimitReached, NotFound, PermissionDenied, TooLarge
+from ...common.errors import AlreadyExists, PermissionDenied
 from ...common.units import duration_text
 from ...common.warnings import warn
 from ...protocol import values, wire
-from ...protocol.bundles import NO_USER, Reference
+from ...protocol.bundles import NO_USER
 from ...protocol.headers import NEEDS, OWN_TENANT, TIME_LIMIT
 from ...protocol.job_needs import NOTHING
 from ...protocol.reuse import INPUTS, LOOKUPS_MAX, OTHER_CODE, Stored
-from ..code import rows
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import AllOf, Steps
 from ..jobs.other_code import accept_reused
@@ -30,14 +29,13 @@ from ..jobs.submit import JOIN, Batch, check_revision
 from ..messages.in_order import args_of
 from ..messages.producer import BaseProducer
 from ..session.request import Request
+from .last_run import compare_with_last_run
 from .options import ANY_AGE_MS
 from .reports import CHANGED, FORCED, UNFIT
 
 log = logging.getLogger("penstock")
 
-_TABLE_ERRORS: Final = (NotFound, PermissionDenied, LimitReached, TooLarge, InvalidArgument)
 OPTIONS: Final = "the headers, key or ranks"
-VERSION: Final = "the version"
 ONE_RANK_WARNING: Final = (
     "results of {} from a pool of Penstock 0.6.0 or older are reused. It recorded only the files that a job's own rank "
     "read. If a file has changed that another rank reads, upgrade the pool and pass reuse=False once"
@@ -149,7 +147,7 @@ class StoredResults:
         if (changed := self._changes.get((name, digest))) is None:
             if len(self._changes) >= CACHED_MAX:
                 self._changes.clear()
-            changed = yield from self._compare_with_last_run(name, parts)
+            changed = yield from compare_with_last_run(self._connection, self.queue, self._user, name, parts)
             is_known_function = any(earlier_name == name for earlier_name, _ in self._changes)
             if is_known_function:
                 # This run has already used the function with other parts, so the stored parts are its own. Changes of
@@ -336,30 +334,6 @@ class StoredResults:
                 "penstock queue configure %s --result-ttl %s --unique %s",
                 reuse_text, name, self.queue, duration_text(retention_ms), self.queue, reuse_text, reuse_text,
             )  # fmt: skip
-
-    def _compare_with_last_run(self, name: str, parts: Parts) -> Steps[list[str]]:
-        """Store the digests of a function's parts for the next run, and return the parts that differ from the last."""
-        # Only the queue matters for the name of the table.
-        table = Reference(self.queue, "", "", "", "").table
-        key = f"{self._user}/reuse/{sha256(name.encode(errors='replace')).hexdigest()[:32]}"
-        # Four bytes of each digest are enough to notice a change. The round trip replaces lone surrogates in a name.
-        current = {part.encode(errors="replace").decode(): digest[:4] for part, digest in parts.items()}
-        try:
-            previous = yield from rows.get(self._connection, table, key)
-            if previous != current:
-                yield from rows.put(self._connection, table, key, current, rows.KEPT_S)
-        except _TABLE_ERRORS as error:  # The comparison only explains, so reuse works without it.
-            log.debug("the fingerprint of %s cannot be compared with that of the last run: %s", name, error)
-            return []
-
-        if not isinstance(previous, dict):
-            return []
-        # An explicit version replaces the other parts, so a run with a version cannot be compared with one without.
-        if (VERSION in current) != (VERSION in previous):
-            return [VERSION]
-        changed = {part for part in current.keys() | previous.keys() if current.get(part) != previous.get(part)}
-        # A part such as "f in m" is left out if "the module m" has changed too, since that already explains it.
-        return sorted(part for part in changed if f"the module {part.rpartition(' in ')[2]}" not in changed)
 
 
 def _has_all_ranks(record: bytes) -> bool:

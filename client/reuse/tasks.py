@@ -24,8 +24,9 @@ from ..jobs.submit import Batch, OnSkip, PackedJobs, batches_of, submit_many
 from ..messages.producer import BaseProducer
 from ..types.job_ids import Span, spans_of
 from .earlier import find_earlier
+from .last_run import VERSION
 from .reports import Tally
-from .stored import VERSION, ReusableCall, StoredResults, find_missing, ids_of, job_id, part_of, with_options
+from .stored import ReusableCall, StoredResults, find_missing, ids_of, job_id, part_of, with_options
 
 # With one of these options, a job's result depends on other jobs, or the caller has chosen how to find equal jobs.
 _EXCLUDING_OPTIONS: Final = ("after", "afters", "id", "ids", "once")

@@ -8,7 +8,6 @@ The error of a command has "command", with "exit_code", "stdout" and "stderr", i
 """
 
 import builtins
-import pickle
 import socket
 import traceback
 from collections.abc import Mapping
@@ -140,8 +139,10 @@ def rebuild_exception(data: bytes | None, pickled: bool = False) -> Exception | 
     """
     error = values.unpack(data) if data else None
     if pickled and isinstance(error, Mapping) and isinstance(error.get("pickle"), bytes):
+        from ...capture.objects import bytecode  # Only executors need this package.
+
         try:
-            unpickled = pickle.loads(error["pickle"])
+            unpickled = bytecode.loads(error["pickle"])
         except Exception as exception:  # unpickling can raise anything
             return exception
         return unpickled if isinstance(unpickled, Exception) else None

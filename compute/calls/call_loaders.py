@@ -13,11 +13,13 @@ from functools import lru_cache, partial
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
-from ...client.jobs.functions import PYTHON, make_python_mismatch_error, read_appendix
+from ...capture.objects import bytecode
+from ...client.jobs.functions import make_python_mismatch_error, read_appendix
 from ...common.errors import InvalidArgument, PenstockError
 from ...protocol import values
 from ...protocol.headers import AS_TASK, FROM_PARENTS, FUNCTION, REUSE, without_suffix
 from ...protocol.large_values import is_stub
+from ...protocol.pythons import PYTHON
 from ..tasks.current_job import Running, running_call
 from ..tasks.job_metadata import Headers
 from ..tasks.retry_later import mark_refusal
@@ -159,7 +161,7 @@ def load_pickled(call: bytes, final: bool = False, pickled_results: bool = False
         raise FinalError from make_python_mismatch_error(appendix["python"], [PYTHON])
     if appendix.get("call"):
         return load_bundled(**appendix["call"], final=final, pickled_results=pickled_results)
-    return _unpickle(partial(pickle.loads, call), final, pickled_results)
+    return _unpickle(partial(bytecode.loads, call), final, pickled_results)
 
 
 def load_bundled(

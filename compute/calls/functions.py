@@ -11,10 +11,11 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import cache
 from typing import Any, NoReturn
 
-from ...client.jobs.functions import EVERYTHING, PYTHON, VERSIONED_CALL, make_python_mismatch_error
+from ...client.jobs.functions import EVERYTHING, VERSIONED_CALL, make_python_mismatch_error
 from ...common.errors import InvalidArgument
 from ...protocol.bundles import Reference, reference_in
 from ...protocol.headers import BUNDLED, CALL, FUNCTION, IN_BATCHES, ON_RANKS, PICKLED, without_suffix
+from ...protocol.pythons import PYTHON, python_of_task
 from ..process.lone_mpi import lone_mpi
 from ..tasks.task import Task
 from .call_loaders import BuiltInTask, load_bundled, load_pickled, make_named_loader
@@ -149,9 +150,8 @@ def find_function_refusal(name: str | None) -> InvalidArgument | None:
             "the job calls a plain function, and this pool runs only its tasks",
             "start a pool with `penstock pool start --allow MODULE`",
         )
-    # The rest of such a name is the submitter's Python version, and VERSIONED_CALL has the pool's version.
-    if name is not None and name.startswith(f"{CALL}.") and name != VERSIONED_CALL:
-        return make_python_mismatch_error(name.removeprefix(f"{CALL}."), [PYTHON])
+    if (python := python_of_task(name)) not in (None, PYTHON):
+        return make_python_mismatch_error(python, [PYTHON])
     if name in (PICKLED, CALL, VERSIONED_CALL, BUNDLED):
         return InvalidArgument(
             "the job is a pickled function, which this pool does not run, since it could contain any code",

@@ -1,12 +1,12 @@
 """Loads the results of a job's parents where its arguments refer to them. `client/jobs/inputs.py` is the other side."""
 
-import pickle
 from bisect import bisect_right
 from collections.abc import Iterator, Mapping
 from functools import partial
 from itertools import accumulate, groupby
 from typing import TYPE_CHECKING, Any, Final
 
+from ...capture.objects import bytecode
 from ...client.connection.queue_ref import QueueRef
 from ...client.connection.steps import AllOf, Deadline, Steps
 from ...client.jobs.array_reading import ArrayReading
@@ -93,14 +93,14 @@ class ParentValues:
         A large result is only a stub that refers to a stored value, which is then read.
         """
         if outcome.data is None or not is_stub(outcome.data):
-            return pickle.loads(outcome.value)
+            return bytecode.loads(outcome.value)
         files = files_of(self._origin.client._connection)
 
         def run(steps: Any) -> Any:
             return self._origin.read(lambda client: client._run(steps()))
 
         with open_pickle(run, files, outcome.queue, outcome.offset, outcome.data, is_old=True) as file:
-            return pickle.load(file)
+            return bytecode.Unpickler(file).load()
 
 
 def _fetch_outcomes(queue: QueueRef, offsets: list[int], client: Any) -> list[JobOutcome]:

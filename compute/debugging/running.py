@@ -9,7 +9,7 @@ from typing import Any
 from ...capture.code.bundle import Bundle
 from ...client import Client, Job
 from ...client.connection.operations import ask, fetch_job_message, list_pool_offers
-from ...client.jobs.functions import EVERYTHING, PYTHON, make_python_mismatch_error
+from ...client.jobs.functions import EVERYTHING, make_python_mismatch_error
 from ...client.large.stubs import read_inline
 from ...common.errors import InvalidArgument, NotFound, PermissionDenied
 from ...protocol import values, wire
@@ -17,7 +17,6 @@ from ...protocol.bundles import reference_in
 from ...protocol.headers import (
     AS_TASK,
     BUNDLED,
-    CALL,
     COMMAND,
     FIRST_JOB,
     FUNCTION,
@@ -32,6 +31,7 @@ from ...protocol.headers import (
 )
 from ...protocol.incarnations import INCARNATIONS
 from ...protocol.log_lines import STDERR
+from ...protocol.pythons import PYTHON, python_of_task
 from ..calls.bundles import fetch_bundle, import_bundled_task
 from ..calls.call_loaders import BuiltInTask, loader_of
 from ..calls.commands import command_tasks
@@ -216,7 +216,7 @@ def _load_task(
     if function_task is None:
         # The function was pickled by another version of Python.
         # Loading the bytecode could crash this process.
-        raise make_python_mismatch_error(str(name).removeprefix(f"{CALL}."), [PYTHON])
+        raise make_python_mismatch_error(python_of_task(name), [PYTHON])
     return function_task
 
 

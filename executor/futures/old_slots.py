@@ -8,6 +8,8 @@ import pickle
 from pickle import _Unpickler
 from typing import Any
 
+from ...capture.objects import bytecode
+
 
 def load_result(source: Any) -> Any:
     """Unpickle a result from bytes or from a file.
@@ -18,7 +20,7 @@ def load_result(source: Any) -> Any:
     is_file = hasattr(source, "read")
     start = source.tell() if is_file and source.seekable() else None
     try:
-        return pickle.load(source) if is_file else pickle.loads(source)
+        return bytecode.Unpickler(source).load() if is_file else bytecode.loads(source)
     except AttributeError as error:
         if error.name != "__dict__":
             raise
@@ -33,6 +35,9 @@ def load_result(source: Any) -> Any:
 
 class _SlotFiller(_Unpickler):
     """Python's slower unpickler, which lets a subclass change how objects get their state."""
+
+    def find_class(self, module: str, name: str) -> Any:
+        return bytecode.guard_global(module, name, super().find_class(module, name))
 
     def _build(self: Any) -> None:
         instance, state = self.stack[-2:]

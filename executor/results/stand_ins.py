@@ -7,12 +7,11 @@ While a result is unpickled, a *stand-in* class takes the place of each of these
 data. Afterwards, they are replaced with built-in values. `unresolved` lists the stand-ins that still await this.
 """
 
-import pickle
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import IO, Any, Final
 
-from ...capture.objects import unpickling
+from ...capture.objects import bytecode, unpickling
 from ...common.errors import NotFound
 from ..reuse.run_record import Context
 
@@ -165,7 +164,7 @@ class ResultUnpickler:
         return stand_in
 
 
-class _Unpickler(pickle.Unpickler):
+class _Unpickler(bytecode.Unpickler):
     owner: ResultUnpickler
 
     def find_class(self, module: str, name: str) -> Any:

@@ -168,10 +168,10 @@ def main() -> None:
         written = {"at_ms": time.time_ns() // 1_000_000, "python": sys.implementation.cache_tag}
         (directory / "written.json").write_text(json.dumps(written))
         with tarfile.open(archive_of(f"{version}-study"), "w:xz", preset=9) as archive:
-            archive.add(directory, ".", filter=_kept)
+            archive.add(directory, ".", filter=choose_kept)
 
 
-def _kept(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
+def choose_kept(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
     return None if Path(member.name).name in {*NOT_KEPT, "lock", "__pycache__"} else without_owner(member)
 
 

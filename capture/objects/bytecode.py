@@ -1,0 +1,101 @@
+"""Pickles bytecode with a label that names its Python, and keeps the bytecode of another Python from being loaded.
+
+Even creating a code object from such bytecode can crash the process. So `Unpickler` puts a stand-in in its place. The
+rest of a stored result stays readable, and a function with the stand-in raises an error when it is called.
+
+Calls need no such check, because the name of their task says which Python they need.
+"""
+
+import io
+import marshal
+import pickle
+from collections.abc import Callable, Sequence
+from functools import lru_cache, partial
+from types import CodeType
+from typing import Any, Final
+
+from ...protocol.pythons import PYTHON, format_python
+from . import old_bytecode
+
+# The label follows the marshalled code, where `marshal.loads` ignores it. After this marker, it has the tag of the
+# Python and the names of the closure's variables, each followed by a space.
+_MARKER: Final = b"\0bytecode of "
+_OWN_LABEL: Final = _MARKER + f"{PYTHON} ".encode()
+_STAND_IN: Final = """
+def enclose({cells}):
+    def function(*args, **kwargs):
+        [{cells}]
+        from penstock import InvalidArgument
+        raise InvalidArgument({message!r}, {hint!r})
+    return function
+"""
+
+
+def reduce_code(code: CodeType) -> tuple[Any, ...]:
+    """Return how to pickle a code object. Unlike cloudpickle, `marshal` keeps its file name for tracebacks."""
+    return marshal.loads, (_dump_code(code, code.co_filename),)
+
+
+def loads(data: bytes) -> Any:
+    """Unpickle bytes as `Unpickler` does. This is faster for a pickle that needs no stand-in."""
+    has_code = _MARKER in data or b"CodeType" in data
+    if not has_code or _OWN_LABEL in data:
+        return pickle.loads(data)
+    return Unpickler(io.BytesIO(data)).load()
+
+
+class Unpickler(pickle.Unpickler):
+    """An unpickler that replaces the bytecode of another Python with a stand-in."""
+
+    def find_class(self, module: str, name: str) -> Any:
+        return guard_global(module, name, super().find_class(module, name))
+
+
+def guard_global(module: str, name: str, value: Any) -> Any:
+    """Return a global of a pickle. If that global creates code objects, return a version that checks them first."""
+    if value is marshal.loads:
+        return _load_marshalled
+    if name == "_builtin_type" and module.endswith("cloudpickle"):
+        return partial(_find_type, value)
+    return value
+
+
+@lru_cache(maxsize=1_000)
+def _dump_code(code: CodeType, filename: str) -> bytes:
+    """Marshal and label a code object. `filename` is for the cache, since code from different files can be equal."""
+    return marshal.dumps(code) + _OWN_LABEL + "".join(f"{name} " for name in code.co_freevars).encode()
+
+
+def _load_marshalled(data: bytes, /, **options: Any) -> Any:
+    _, marker, label = bytes(data).rpartition(_MARKER)
+    if marker:
+        tag, *variables = label.decode().split()
+        if tag != PYTHON:
+            return _make_stand_in(format_python(tag), variables)
+    return marshal.loads(data, **options)
+
+
+def _find_type(find: Callable[[str], type], name: str) -> Any:
+    return _build_code if name == "CodeType" else find(name)
+
+
+def _build_code(*fields: Any) -> CodeType:
+    """Create a code object that cloudpickle has taken apart into the arguments of `CodeType`."""
+    instructions = fields[6]
+    variables = fields[-2]
+    if python := old_bytecode.find_other_python(instructions):
+        return _make_stand_in(python, variables)
+    return CodeType(*fields)
+
+
+def _make_stand_in(python: str, variables: Sequence[str]) -> CodeType:
+    """Return code that raises an error about its `python`, and that fits a closure with these `variables`."""
+    cells = [f"_{index}" for index in range(len(variables))]
+    message = f"the function was pickled by {python}, and this process runs {format_python(PYTHON)}"
+    hint = f"compute the result again with reuse=False, or use it with {python}"
+    source = _STAND_IN.format(cells=", ".join(cells), message=message, hint=hint)
+
+    namespace: dict[str, Any] = {}
+    exec(compile(source, f"<bytecode of {python}>", "exec"), namespace)
+    code: CodeType = namespace["enclose"](*cells).__code__
+    return code.replace(co_freevars=tuple(variables))
