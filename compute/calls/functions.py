@@ -3,12 +3,15 @@
 Anyone who may push to the queue chooses the function, so the pool runs only functions that are defined in an allowed
 module or its submodules. Names that such a module merely imports do not count; otherwise `from os import system` would
 offer everyone a shell. `AllowedModules` therefore checks every attribute on the way from the module to the function.
+The C functions in the `__all__` of a standard module count as its own.
 """
 
 import importlib
 import importlib.util
+import sys
 from collections.abc import Callable, Mapping, Sequence
-from functools import cache
+from functools import cache, cached_property
+from types import BuiltinFunctionType
 from typing import Any, NoReturn
 
 from ...client.jobs.functions import EVERYTHING, VERSIONED_CALL, make_python_mismatch_error
@@ -33,6 +36,9 @@ class AllowedModules:
 
     def _find(self, name: str) -> Callable[..., Any]:
         """Import and return the function "module:name". Raises InvalidArgument if it is missing or not allowed."""
+        if name in self._compiled_functions:
+            return self._compiled_functions[name]
+
         module_name, _, path = name.partition(":")
         if not self._allows(module_name):
             raise InvalidArgument(
@@ -65,6 +71,21 @@ class AllowedModules:
             raise InvalidArgument(f"{name!r} is no function")
         function: Callable[..., Any] = target
         return function
+
+    @cached_property
+    def _compiled_functions(self) -> dict[str, Callable[..., Any]]:
+        """The public C functions of the allowed standard modules, by the names that clients send.
+
+        Python defines many of them in a private module, and moves them between versions: `io.open` is `_io:open`.
+        """
+        functions: dict[str, Callable[..., Any]] = {}
+        for module_name in sys.stdlib_module_names.intersection(self._names):
+            module = importlib.import_module(module_name)
+            for attribute in getattr(module, "__all__", ()):
+                if type(function := getattr(module, attribute, None)) is BuiltinFunctionType and function.__module__:
+                    functions[f"{module_name}:{attribute}"] = function
+                    functions[f"{function.__module__}:{function.__qualname__}"] = function
+        return functions
 
     def _allows(self, module: Any) -> bool:
         if not isinstance(module, str) or module.endswith("__main__"):  # importing __main__ would run a script

@@ -44,7 +44,9 @@ def test_all_messages_are_stored(end: str, timed: penstock.Client, broker: Broke
 
 
 def test_the_child_of_a_fork_sends_nothing_of_its_parent(timed: penstock.Client, broker: Broker) -> None:
-    program = SENDS + "import os, sys; send(1000, linger='1h'); child = os.fork(); child and os.waitpid(child, 0)"
+    # Python warns of any fork in a process with threads, such as those of ZeroMQ.
+    program = SENDS + "import os, warnings; warnings.filterwarnings('ignore', 'This process .* is multi-threaded')\n"
+    program += "send(1000, linger='1h'); child = os.fork(); child and os.waitpid(child, 0)"
     assert ended(program, broker).stderr == ""
     assert timed.describe("q").ready == 1000
 

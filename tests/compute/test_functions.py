@@ -2,6 +2,7 @@
 
 import asyncio
 import functools
+import importlib
 import operator
 from pathlib import Path
 
@@ -33,6 +34,29 @@ def test_functions_of_an_allowed_module_are_found_by_the_name_that_clients_send(
         {"function": f"allowed_module:{name}", "args": [1], "kwargs": {"y": 2}, "final": True},
     )
     assert found(f"allowed_module:{name}") == function
+
+
+@pytest.mark.parametrize(
+    ("module", "name"), [("io", "open"), ("operator", "add"), ("os", "getpid"), ("bisect", "insort")]
+)
+def test_a_standard_module_covers_its_functions_that_python_defines_elsewhere(module, name):
+    function = getattr(importlib.import_module(module), name)
+    _, arguments = function_job(function, (), {}, False)
+    assert found(arguments["function"], module) is found(f"{module}:{name}", module) is function
+
+
+@pytest.mark.parametrize(
+    ("module", "name"),
+    [
+        ("statistics", "statistics:sqrt"),
+        ("statistics", "math:sqrt"),
+        ("random", "posix:urandom"),
+        ("io", "_io:_IOBase"),
+    ],
+)
+def test_a_standard_module_does_not_cover_what_it_merely_uses(module, name):
+    with pytest.raises(InvalidArgument, match="allow"):
+        found(name, module)
 
 
 @pytest.mark.slow

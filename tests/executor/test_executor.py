@@ -26,7 +26,7 @@ from penstock.testing.fixtures import broker as broker
 from ..client.programs.patience import allow_late_answers, set_retry_for
 
 LIMIT_S = 20
-ALLOWED = ["builtins", "time", "_operator", "io"]
+ALLOWED = ["builtins", "time", "operator", "io"]
 
 
 class Custom(Exception):

@@ -62,7 +62,8 @@ def test_the_habits_of_other_libraries_are_told_what_to_write():
 @pytest.mark.slow
 def test_a_forked_process_connects_again(desk):
     done = desk.python("""
-        import os, penstock
+        import os, penstock, warnings
+        warnings.filterwarnings("ignore", "This process .* is multi-threaded")  # Python sees the threads of ZeroMQ.
         work = penstock.task(queue=QUEUE, name="work")(lambda: None)
         work.enqueue()
         if not os.fork():

@@ -97,6 +97,7 @@ if not is_runner:
 for module, names in LINUX_ONLY.items():
     for name in names.split():
         vars(module).pop(name, None)
+os.process_cpu_count = os.cpu_count  # `os` chooses this where it lacks `sched_getaffinity`.
 selectors.DefaultSelector = selectors.PollSelector
 os.stat, os.readlink, os.killpg, fcntl.fcntl = hiding(os.stat), hiding(os.readlink), killpg, control
 subprocess.Popen.__init__ = start
