@@ -11,6 +11,7 @@ import inspect
 import re
 import sys
 import types
+from annotationlib import Format
 from collections.abc import Iterator
 from enum import Enum
 from typing import Any
@@ -154,10 +155,13 @@ def _value(name: str, value: Any, note: str = "") -> Found:
         value = value.__func__
     if isinstance(value, (property, functools.cached_property)):
         function = value.fget if isinstance(value, property) else value.func
-        yield Promise(f"python {name}", "attribute"), str(inspect.signature(function).return_annotation)
+        yield (
+            Promise(f"python {name}", "attribute"),
+            str(inspect.signature(function, annotation_format=Format.STRING).return_annotation),
+        )
     elif isinstance(value, types.FunctionType):
         waits = inspect.iscoroutinefunction(value)
-        returned = str(inspect.signature(value).return_annotation)
+        returned = str(inspect.signature(value, annotation_format=Format.STRING).return_annotation)
         kinds = [f"gives {kind}" for kind in PLAIN.findall(returned)]
         yield Promise(f"python {name}", "function", *["awaitable"] * waits, *kinds), returned
         yield from _parameters(f"python {name}", value)
@@ -167,7 +171,7 @@ def _value(name: str, value: Any, note: str = "") -> Found:
 
 def _parameters(name: str, function: Any) -> Found:
     try:
-        parameters = [*inspect.signature(function).parameters.values()]
+        parameters = [*inspect.signature(function, annotation_format=Format.STRING).parameters.values()]
     except ValueError, TypeError:
         return
     position = 0
