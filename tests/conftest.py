@@ -35,9 +35,6 @@ settings.load_profile("search" if SEARCH else "fixed")
 # Tests that CI may skip, by name, with the reason.
 NO_HISTORY = "a shallow clone does not have the earlier releases"
 MAY_SKIP = {
-    "test_collective_jobs_run_with_open_mpi_on_one_host_and_on_several": (
-        "the mpi4py of Debian works only with the Python of Debian"
-    ),
     "test_a_daemon_listens_on_ipv6": "not every machine has IPv6",
     "test_a_group_works_through_a_year": NO_HISTORY,
     "test_a_cluster_is_upgraded_node_by_node_under_load": NO_HISTORY,

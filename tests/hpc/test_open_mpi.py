@@ -1,7 +1,6 @@
-"""Pools with the Open MPI of a site and an mpi4py that was built with it: here, those of Debian."""
+"""Pools with the Open MPI of a site, here that of Debian. The wheel of mpi4py has a module for it."""
 
 import shutil
-import sysconfig
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -17,18 +16,16 @@ from penstock.common.errors import JobFailed
 pytestmark = pytest.mark.slow
 
 HERE = Path(__file__).parent
-MPI4PY = Path("/usr/lib/python3/dist-packages/mpi4py")
-LIBRARY = MPI4PY / f"MPI{sysconfig.get_config_var('EXT_SUFFIX')}"
+OPEN_MPI = "MPI4PY_LIBMPI=libmpi.so.40"  # Otherwise mpi4py would choose the MPICH of this environment.
 AS_ROOT = "OMPI_ALLOW_RUN_AS_ROOT=1 OMPI_ALLOW_RUN_AS_ROOT_CONFIRM=1"
 
 
 @pytest.fixture
 def desk(site: Site) -> Iterator[Desk]:
-    if not LIBRARY.exists() or shutil.which("mpiexec.openmpi") is None:
-        pytest.skip("needs the Debian packages openmpi-bin and python3-mpi4py, and the Python of Debian")
+    if shutil.which("mpiexec.openmpi") is None:
+        pytest.skip("needs the Debian package openmpi-bin")
     with ExitStack() as stack:
         desk = Desk(site, stack, "openmpi")
-        shutil.copytree(MPI4PY, desk.home / "site" / "mpi4py")
         (desk.home / "wide.py").write_text((HERE / "wide.py").read_text())
         yield desk
 
@@ -37,7 +34,7 @@ def desk(site: Site) -> Iterator[Desk]:
 @pytest.mark.parametrize("where", ["--ranks 4", "--hosts n1,n2"])
 def test_collective_jobs_run_with_open_mpi_on_one_host_and_on_several(desk: Desk, where: str) -> None:
     ssh = f"dbclient -y -y -i {desk.site.home}/.ssh/id_dropbear"
-    variables = f"{AS_ROOT} OMPI_MCA_plm_rsh_agent='{ssh}' PYTHONPATH={desk.home}/site"
+    variables = f"{AS_ROOT} OMPI_MCA_plm_rsh_agent='{ssh}' {OPEN_MPI}"
     launcher = "--launcher 'mpiexec.openmpi -n {ranks}'"
     with desk.running(f"{variables} penstock pool start --tasks wide {launcher} {where}") as log:
         try:

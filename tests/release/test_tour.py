@@ -29,8 +29,8 @@ def test_the_readme_from_the_installation_on(source: Path | str, folder: Path) -
     here = folder / "clone"
     here.mkdir()
     if source == "git URL":
-        # The pip of Python 3.11 refuses a URL without a host. HEAD may be on no branch, so the commit is named.
-        wanted = f"penstock-broker[mpi,web] @ git+file://localhost{ROOT}@{git('rev-parse', 'HEAD')}"
+        # HEAD may be on no branch, so the commit is named.
+        wanted = f"penstock-broker[mpi,web] @ git+file://{ROOT}@{git('rev-parse', 'HEAD')}"
     elif source == "clone":
         git("clone", "--quiet", ROOT, str(here))
         wanted = ".[mpi,web]"

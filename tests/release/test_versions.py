@@ -15,6 +15,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 import pytest
+from kit.conda import create_python
 from kit.function_pool import function_pool
 from kit.project import PYPROJECT, ROOT
 from kit.waiting import wait_until
@@ -121,25 +122,6 @@ def test_the_lowest_versions_of_the_libraries_that_are_allowed(folder: Path) -> 
     (lowest,) = [each.partition(">=")[2] for each in PYPROJECT["project"]["dependencies"] if each.startswith("lmdb")]
     assert run("python -c 'import lmdb; print(lmdb.__version__)'", environment, folder).startswith(lowest)
     use(environment, folder / "place")
-
-
-def create_python(folder: Path, wanted: str) -> Path:
-    """Install a Python from conda-forge, and return its interpreter."""
-    if not shutil.which("micromamba"):
-        pytest.skip("there is no micromamba, which installs from conda-forge")
-    # micromamba keeps its downloads in its root. A root of its own disturbs nobody, and leaves nothing behind.
-    create = [
-        "micromamba",
-        "create",
-        "--yes",
-        "--quiet",
-        "--root-prefix",
-        folder / "root",
-        "--prefix",
-        folder / "conda",
-    ]
-    subprocess.run([*create, "--override-channels", "--channel", "conda-forge", wanted], check=True)
-    return folder / "conda" / "bin" / "python"
 
 
 @pytest.fixture(

@@ -1,6 +1,6 @@
 """A Debian machine with a real systemd, which QEMU emulates without a network.
 
-Building it needs root, `debootstrap`, and the Python version of this machine's Debian in /usr/bin.
+Building it needs root, `debootstrap`, and micromamba, because Debian's own Python is too old.
 """
 
 import shutil
@@ -8,10 +8,11 @@ import subprocess
 import time
 from pathlib import Path
 
+from kit.conda import create_python
 from kit.project import ROOT
 
 PROGRAMS = ("debootstrap", "qemu-system-x86_64", "mkfs.ext4")
-PACKAGES = "linux-image-amd64 systemd-sysv udev dbus dbus-user-session libpam-systemd polkitd sudo procps python3-venv"
+PACKAGES = "linux-image-amd64 systemd-sysv udev dbus dbus-user-session libpam-systemd polkitd sudo procps"
 BOOT_S = 900
 # At each boot, the guest unpacks its second disk, and runs the script in it. The output goes to the second serial port.
 UNIT = """\
@@ -42,9 +43,10 @@ class Guest:
         (self._root / "etc/fstab").write_text("/dev/vda / ext4 defaults 0 1\n")
         (self._root / "etc/hostname").write_text("localhost\n")
         (self._root / "etc/systemd/system/script.service").write_text(UNIT)
-        run("/usr/bin/python3", "-m", "venv", directory / "builder")
-        run(directory / "builder/bin/pip", "wheel", "-w", self._root / "wheels", f"{ROOT}[mpi]")
-        install = "python3 -m venv /opt/penstock; /opt/penstock/bin/pip install --no-index /wheels/*.whl"
+        python = create_python(directory / "builder", "python")
+        run(python, "-m", "pip", "wheel", "-w", self._root / "wheels", f"{ROOT}[mpi]")
+        shutil.copytree(python.parents[1], self._root / "opt/python", symlinks=True)
+        install = "/opt/python/bin/python -m venv /opt/penstock; /opt/penstock/bin/pip install --no-index /wheels/*.whl"
         inside = f"{install}; systemctl enable script; systemctl mask apt-daily.timer apt-daily-upgrade.timer"
         run("chroot", self._root, "env", "-i", "PATH=/usr/sbin:/usr/bin", "sh", "-ec", inside)
         run("mkfs.ext4", "-d", self._root, self._disk, "6G")

@@ -18,7 +18,8 @@ from kit.function_pool import function_pool
 HERE = Path(__file__).parent
 SOURCES = Path(sys.prefix) / "sources"  # see the Makefile
 OWN_TESTS = Path(sysconfig.get_path("stdlib"), "test")
-DEBIAN_TESTS = Path("/usr/lib/python{}.{}/test".format(*sys.version_info))
+# The builds of conda-forge lack these tests. Those of Debian's older Python run on the newer ones too.
+DEBIAN_TESTS = sorted(Path("/usr/lib").glob("python3.*/test"), reverse=True)
 RANKS = 5
 ROUNDS = 3  # these tests sleep for fractions of a second, so a busy machine may fail some of them once
 
@@ -61,9 +62,9 @@ def test_the_tests_of_process_executors_pass_with_a_local_executor(project: str,
     if project == "loky":
         directory = max(SOURCES.glob("loky-*/"))
     else:
-        found = [each for each in (OWN_TESTS, DEBIAN_TESTS) if any(each.glob("test_concurrent_futures*"))]
+        found = [each for each in (OWN_TESTS, *DEBIAN_TESTS) if any(each.glob("test_concurrent_futures*"))]
         if not found:
-            pytest.skip("this Python lacks its executor tests; for Python 3.11, install libpython3.11-testsuite")
+            pytest.skip("this Python lacks its executor tests: install the Debian package that .ci/packages names")
         directory = tmp_path / "site-packages"  # by this name, the tests count as installed and do not travel
         directory.mkdir()
         (directory / "test").symlink_to(found[0])
