@@ -10,6 +10,8 @@ and looks up the exit code in `common/exit_codes.py`. A traceback therefore alwa
 To add a command, write it in a module of `commands/` and list it in `SECTIONS`.
 """
 
+__lazy_modules__ = ["penstock.cli.common.placed_arguments"]
+
 import atexit
 import gc
 import os

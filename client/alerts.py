@@ -1,5 +1,7 @@
 """Alerts for operators, derived from the statistics that a client can request."""
 
+__lazy_modules__ = ["penstock.client.types.queues"]
+
 from collections import Counter
 from collections.abc import Container, Iterable, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple

@@ -4,6 +4,15 @@ Each method builds a generator of requests (its "steps") and passes it to `_run`
 the replies.
 """
 
+__lazy_modules__ = [
+    "penstock.client.jobs.completed",
+    "penstock.client.jobs.completions",
+    "penstock.client.jobs.outcomes",
+    "penstock.client.messages.replay",
+    "penstock.client.tables.transaction",
+    "penstock.client.types.queues",
+]
+
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import count

@@ -1,5 +1,7 @@
 """The administration of users, roles, tokens and connected clients, available as `Client.users`."""
 
+__lazy_modules__ = ["concurrent.futures", "penstock.protocol.users.passwords"]
+
 import builtins
 import time
 from collections.abc import Iterable

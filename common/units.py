@@ -5,6 +5,8 @@ case are ignored, except that `M` is refused in a duration because it could mean
 is refused. `text/moments.py` parses times, and docs/reference/values.md lists all accepted formats.
 """
 
+__lazy_modules__ = ["decimal"]
+
 import re
 import unicodedata
 from datetime import UTC, datetime, timedelta

@@ -2,10 +2,12 @@
 
 import ast
 import importlib
+import re
 from collections import defaultdict
 from collections.abc import Iterator
 from functools import cache
 from graphlib import CycleError, TopologicalSorter
+from importlib.util import resolve_name
 from pathlib import Path
 
 import pytest
@@ -51,6 +53,31 @@ def test_no_modules_import_each_other_in_a_circle() -> None:
         TopologicalSorter(graph).prepare()
     except CycleError as error:
         raise AssertionError(f"circular imports: {' -> '.join(error.args[1])}") from None
+
+
+def test_each_lazy_module_is_one_that_its_module_imports() -> None:
+    """Python ignores a name in `__lazy_modules__` that is misspelled, or whose module has moved."""
+    checked = 0
+    for module in sources():
+        imported_names, lazy_names = set(), set()
+        for node in parsed(module).body:
+            match node:
+                case ast.Import(aliases):
+                    imported_names |= {alias.name for alias in aliases}
+                case ast.ImportFrom(name, _, level):
+                    imported_names.add(resolve_name("." * level + (name or ""), module.rpartition(".")[0]))
+                case ast.Assign([ast.Name("__lazy_modules__")], names):
+                    lazy_names = {*ast.literal_eval(names)}
+        assert lazy_names <= imported_names, module
+        checked += len(lazy_names)
+    assert checked
+
+
+def test_the_signatures_of_functions_are_read_with_forward_references() -> None:
+    """`inspect.signature` raises NameError if an annotation of the user's names an import under TYPE_CHECKING."""
+    use = re.compile(r"inspect\.signature\(|from inspect import .*\bsignature\b")
+    users = {module for module, path in sources().items() if use.search(path.read_text())}
+    assert users == {"penstock.common.signatures", "penstock.capture.fingerprint"}
 
 
 @pytest.mark.quick

@@ -1,5 +1,7 @@
 """Maps errors to exit codes, and prints errors."""
 
+__lazy_modules__ = ["json"]
+
 import json
 import signal
 import threading

@@ -5,6 +5,15 @@ A command function receives them as an `Options` object through `@click.pass_obj
 --json`.
 """
 
+__lazy_modules__ = [
+    "penstock.cli.common.other_words",
+    "penstock.cli.common.placed_arguments",
+    "penstock.common.text.endpoints",
+    "penstock.common.text.ssh_addresses",
+    "penstock.common.units",
+    "penstock.protocol.kinds",
+]
+
 import os
 import re
 import sys

@@ -10,6 +10,8 @@ pipes often end at a terminal. Only message bodies (`print_body`) and the output
 unchanged.
 """
 
+__lazy_modules__ = ["json", "penstock.common.units"]
+
 import codecs
 import io
 import json

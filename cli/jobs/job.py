@@ -4,6 +4,8 @@ A job is a message whose result is stored. Where a command takes an id, that is 
 QUEUE/FIRST-LAST for several, as `job submit --array` prints it.
 """
 
+__lazy_modules__ = ["penstock.cli.jobs.table"]
+
 from typing import TYPE_CHECKING, Any
 
 import click

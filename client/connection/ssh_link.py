@@ -9,6 +9,15 @@ libzmq needs something to connect to, and on Windows that must be TCP. So a link
 proxy (RFC 1928). The host name that libzmq asks for is a secret, which keeps other users of the machine out.
 """
 
+__lazy_modules__ = [
+    "concurrent.futures",
+    "hmac",
+    "subprocess",
+    "tempfile",
+    "penstock.client.connection.ssh_command",
+    "penstock.client.connection.ssh_prompts",
+]
+
 import atexit
 import hmac
 import os

@@ -5,6 +5,8 @@ one request covers 5,000 jobs. Two groups of jobs never appear in that stream: j
 jobs that finished without an outcome (acked by a plain consumer, or expired). `Completions` finds them by their status.
 """
 
+__lazy_modules__ = ["penstock.client.types.queues"]
+
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from typing import Any

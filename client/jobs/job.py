@@ -10,6 +10,8 @@ A long wait is a series of requests that each wait at the broker for at most `LO
 would never notice a connection that broke silently.
 """
 
+__lazy_modules__ = ["penstock.client.jobs.outcomes", "penstock.client.jobs.read_ahead"]
+
 from contextlib import suppress
 from copy import copy
 from importlib import import_module

@@ -7,6 +7,8 @@ list, so a program can still connect to a private broker without users.
 A password is used only to log in. The client then creates a fresh key, which the broker accepts for some hours.
 """
 
+__lazy_modules__ = ["penstock.client.login.far_address", "penstock.protocol.users.passwords"]
+
 import contextlib
 import os
 import time

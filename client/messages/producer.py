@@ -10,6 +10,8 @@ Messages share a batch only if they have the same *shape*, which is their send o
 in its lane's backlog behind a refused batch.
 """
 
+__lazy_modules__ = ["penstock.client.types.queues"]
+
 import json
 import logging
 import threading

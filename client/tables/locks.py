@@ -5,6 +5,8 @@ candidate waits for the deletion of the row just before its own, so a release wa
 row is deleted when its lease ends.
 """
 
+__lazy_modules__ = ["penstock.client.tables.transaction"]
+
 from typing import Any
 
 from ...common.errors import LeaseLost, PenstockError, make_overdue

@@ -1,5 +1,7 @@
 """The handle of a table, which `Client.table` and `Client.create_table` return."""
 
+__lazy_modules__ = ["penstock.client.tables.transaction", "penstock.client.types.queues"]
+
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 

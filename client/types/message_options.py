@@ -3,6 +3,8 @@
 `PROPERTIES` declares these options. The TypedDicts here repeat them for type checkers, and a test compares the two.
 """
 
+__lazy_modules__ = ["penstock.client.types.moments"]
+
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, TypedDict
 

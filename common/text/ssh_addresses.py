@@ -4,6 +4,8 @@ Only clients use SSH addresses. `to_reach` parses any address that a client may 
 endpoints on which brokers listen.
 """
 
+__lazy_modules__ = ["urllib.parse"]
+
 import re
 from typing import Final, NamedTuple
 from urllib.parse import quote, unquote
