@@ -1,7 +1,7 @@
 """Sends large values to the broker in parts, and reads them back."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from itertools import islice
+from itertools import batched, islice
 from typing import TYPE_CHECKING, Any, Final
 
 from ...protocol import wire
@@ -43,8 +43,8 @@ def send(connection: BaseConnection, args: Mapping[str, Any], buffers: Sequence[
     start = (yield Request("value_put", args)).body["stored"]
     parts = _split_into_parts(buffers, start, min(PART_BYTES, connection.session.max_message - PAYLOAD_BYTES))
     requests = (Request("value_put", {**args, "start": offset}, wire.pack_payload([part])) for offset, part in parts)
-    while request_group := [*islice(requests, PARTS_IN_FLIGHT_MAX)]:
-        yield AllOf(request_group)
+    for request_group in batched(requests, PARTS_IN_FLIGHT_MAX, strict=False):
+        yield AllOf([*request_group])
 
 
 def _split_into_parts(buffers: Sequence[Buffer], start: int, size: int) -> Iterator[tuple[int, Any]]:

@@ -10,7 +10,7 @@ from bisect import bisect_right
 from collections import Counter
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
-from itertools import islice
+from itertools import batched
 from typing import Any, Final, NamedTuple
 
 from fastapi import Request
@@ -263,8 +263,7 @@ async def save(request: Request) -> Response:
 
     def stream_csv() -> Iterator[bytes]:
         with resources:
-            lines = sheet.lines()
-            while chunk := [*islice(lines, CSV_CHUNK_LINES)]:
+            for chunk in batched(sheet.lines(), CSV_CHUNK_LINES, strict=False):
                 yield b"".join(chunk)
 
     name = id.replace("/", "-")[:NAME_MAX]
