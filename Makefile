@@ -3,8 +3,10 @@
 # The version in .python-version comes first, because all tests can run on it. If pyenv lacks that version, it starts no
 # Python in this directory, so the search is repeated outside.
 PRINT_IF_SUPPORTED := -c 'import sys; print(sys.executable) if sys.version_info >= (3, 14) else sys.exit(1)' 2>/dev/null
-PYTHON ?= $(shell for directory in . /; do for program in python3.14 python3 python3.15; do \
+find_python = $(shell for directory in . /; do for program in $(1); do \
 	(cd $$directory && $$program $(PRINT_IF_SUPPORTED)) && break 2; done; done)
+PYTHON ?= $(call find_python,python3.14 python3 python3.15)
+NEWEST_PYTHON ?= $(call find_python,python3.15)
 VENV ?= .venv
 BIN  := $(VENV)/bin
 PIP  := $(BIN)/python -m pip --quiet --quiet --disable-pip-version-check
@@ -20,6 +22,8 @@ EXTRAS    := $(VENV)/.extras
 LONG      := $(VENV)/.long
 SOURCES   := $(VENV)/sources
 SNAKEMAKE := $(VENV)/snakemake
+# A second environment, for NEWEST_PYTHON.
+NEWEST    := $(VENV)/newest
 
 # Some containers set this variable. Every process that a test starts would then compile all modules again, for 0.3 s.
 unexport PYTHONDONTWRITEBYTECODE
@@ -53,12 +57,19 @@ help: ## List the targets.
 
 ## Checks
 
-check: lint types imports docs test test-slow ## Run everything that continuous integration runs.
+check: lint types imports docs test test-slow ## Run all checks, and the quick and the slow tests.
 
 # These tests often wait for other processes, so two cores can run more of them at once.
 test-slow: JOBS := 4
 test-slow: install-all ## Run the tests marked `slow`, in under 20 minutes on two cores: [ONLY=tests/executor].
 	$(PYTEST) --tier slow --durations 10 $(ONLY)
+
+# These tests are of code that reads bytecode, annotations or pickles, or whose imports are lazy.
+VERSION_TESTS := tests/capture tests/client/values tests/compute/tasks tests/compute/test_wrapper_code.py \
+	tests/executor/test_executor.py tests/upgrade/test_other_python.py tests/test_fixed_costs.py
+test-newest: JOBS := 4
+test-newest: install-newest ## Run the slow tests that depend on the version of Python on Python 3.15.
+	$(NEWEST)/bin/pytest -q -n $(JOBS) --dist worksteal --tier slow $(VERSION_TESTS)
 
 # pytest exits with 2 if it was interrupted, and with 5 if it has selected no test.
 test-long: JOBS := 3
@@ -216,7 +227,7 @@ docs-options: $(PACKAGE) ## Generate the manual's page of options again, from th
 docs-pictures: $(EXTRAS) ## Take the pictures of the manual again, from a real cluster.
 	@PYTHONPATH=docs $(BIN)/python -P -m pictures
 
-release: $(EXTRAS) ## Build the packages in dist/, and try them on every supported Python, and run `make test` on two.
+release: $(EXTRAS) ## Build the packages in dist/, and try them and `make test` on every supported Python.
 	@$(INSTALL) --group release
 	rm -rf dist build
 	$(BIN)/python -m build --outdir dist .
@@ -226,6 +237,9 @@ release: $(EXTRAS) ## Build the packages in dist/, and try them on every support
 ## The environment
 
 install-all: $(EXTRAS) $(SOURCES)/.celery $(SNAKEMAKE)/.ready ## Install everything that the slow tests need. They do so by themselves.
+
+install-newest: $(EMPTY)
+	@$(MAKE) --no-print-directory VENV=$(NEWEST) PYTHON="$(NEWEST_PYTHON)" $(NEWEST)/.extras
 
 clean: ## Remove the environment, all builds and all caches.
 	rm -rf $(VENV) .editable build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
