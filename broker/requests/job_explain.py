@@ -310,7 +310,9 @@ def _explain_other_python(name: str, kind: JobKinds, present: AbstractSet[JobFil
     text = f"it was pickled by {format_python(python)}"
     if pool_names := sorted(format_python(tag) for tag in pool_pythons if tag is not None):
         text += f", and the pools of {name} run {' and '.join(pool_names)}"
-    command = f"`penstock pool start {pool_option(task)}`" + ", with MPI" * (without_suffix(task) != task)
+    command = f"`penstock pool start {pool_option(task)}`"
+    if without_suffix(task) != task:
+        command += ", with MPI"
     return f"{text}: start a pool on {format_python(python)} with {command}, or cancel the job and submit it again"
 
 

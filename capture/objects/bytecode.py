@@ -3,17 +3,23 @@
 Even creating a code object from such bytecode can crash the process. So `Unpickler` puts a stand-in in its place. The
 rest of a stored result stays readable, and a function with the stand-in raises an error when it is called.
 
-Calls need no such check, because the name of their task says which Python they need.
+Libraries such as Numba and joblib nest pickles of their own, which `Unpickler` cannot change. It refuses the whole
+pickle if one of those has such bytecode.
 """
 
 import io
 import marshal
 import pickle
-from collections.abc import Callable, Sequence
-from functools import lru_cache, partial
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
+from functools import cache, lru_cache, partial
 from types import CodeType
 from typing import Any, Final
 
+from ...common.audit_hook import listen
+from ...common.errors import InvalidArgument
 from ...protocol.pythons import PYTHON, format_python
 from . import old_bytecode
 
@@ -29,6 +35,8 @@ def enclose({cells}):
         raise InvalidArgument({message!r}, {hint!r})
     return function
 """
+
+_is_loading: ContextVar[bool] = ContextVar("penstock-loading", default=False)
 
 
 def reduce_code(code: CodeType) -> tuple[Any, ...]:
@@ -47,8 +55,22 @@ def loads(data: bytes) -> Any:
 class Unpickler(pickle.Unpickler):
     """An unpickler that replaces the bytecode of another Python with a stand-in."""
 
+    def load(self) -> Any:
+        with checking_nested_pickles():
+            return super().load()
+
     def find_class(self, module: str, name: str) -> Any:
         return guard_global(module, name, super().find_class(module, name))
+
+
+@contextmanager
+def checking_nested_pickles() -> Iterator[None]:
+    """Mark a block that loads a pickle with `guard_global`. Other code may create any code objects."""
+    token = _is_loading.set(True)
+    try:
+        yield
+    finally:
+        _is_loading.reset(token)
 
 
 def guard_global(module: str, name: str, value: Any) -> Any:
@@ -57,7 +79,27 @@ def guard_global(module: str, name: str, value: Any) -> Any:
         return _load_marshalled
     if name == "_builtin_type" and module.endswith("cloudpickle"):
         return partial(_find_type, value)
+    if _may_nest_pickles(module):
+        _refuse_other_code_objects()
     return value
+
+
+@cache
+def _may_nest_pickles(module: str) -> bool:
+    """Return whether a module uses cloudpickle without being a copy of it."""
+    names = module, *getattr(sys.modules.get(module), "__dict__", ())
+    return not module.endswith("cloudpickle") and any("cloudpickle" in name for name in names)
+
+
+@cache
+def _refuse_other_code_objects() -> None:
+    """Let `CodeType` refuse the instructions of another Python during loads. The audit hook stays forever."""
+
+    def check_instructions(event: str, args: tuple[Any, ...]) -> None:
+        if _is_loading.get() and (python := old_bytecode.find_other_python(args[0])):
+            raise InvalidArgument(*_describe_mismatch(python))
+
+    listen(["code.__new__"], check_instructions)
 
 
 @lru_cache(maxsize=1_000)
@@ -91,11 +133,16 @@ def _build_code(*fields: Any) -> CodeType:
 def _make_stand_in(python: str, variables: Sequence[str]) -> CodeType:
     """Return code that raises an error about its `python`, and that fits a closure with these `variables`."""
     cells = [f"_{index}" for index in range(len(variables))]
-    message = f"the function was pickled by {python}, and this process runs {format_python(PYTHON)}"
-    hint = f"compute the result again with reuse=False, or use it with {python}"
+    message, hint = _describe_mismatch(python)
     source = _STAND_IN.format(cells=", ".join(cells), message=message, hint=hint)
 
     namespace: dict[str, Any] = {}
     exec(compile(source, f"<bytecode of {python}>", "exec"), namespace)
     code: CodeType = namespace["enclose"](*cells).__code__
     return code.replace(co_freevars=tuple(variables))
+
+
+def _describe_mismatch(python: str) -> tuple[str, str]:
+    """Return the message and the hint of the error for the bytecode of another `python`."""
+    message = f"the function was pickled by {python}, and this process runs {format_python(PYTHON)}"
+    return message, f"compute the result again with reuse=False, or use it with {python}"

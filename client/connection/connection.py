@@ -14,6 +14,7 @@ releasing the lock (`_turn`).
 
 import logging
 import math
+import sys
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
@@ -243,6 +244,8 @@ class Connection(BaseConnection):
             self._local.end()
         with self.lock:
             self._end(Closed("the client is closed", "connect again"))
+        if sys.is_finalizing():  # A `__del__` closes the client. The thread can no longer run, or be joined.
+            return
         if threading.get_ident() != self._io_ident:
             self._io_thread.join()
         self._io_loop.end()

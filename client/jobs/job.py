@@ -381,4 +381,6 @@ class Job[T = Any](TiedMethods, BaseJob):
 
         Raises `NotFound` if the job never existed.
         """
-        return self._run(operations.explain(self.queue, self.offset))
+        from .explaining import explain_job  # Few programs need this module.
+
+        return self._run(explain_job(self.queue, self.offset))

@@ -30,7 +30,8 @@ def load_result(source: Any) -> Any:
 
     file = source if is_file else io.BytesIO(source)
     file.seek(start or 0)
-    return _SlotFiller(file).load()
+    with bytecode.checking_nested_pickles():
+        return _SlotFiller(file).load()
 
 
 class _SlotFiller(_Unpickler):

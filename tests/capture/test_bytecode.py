@@ -54,6 +54,32 @@ def test_a_function_in_an_exception_of_another_python_raises():
         error.args[0]()
 
 
+class Nesting:
+    """An object that pickles its function by itself, as those of Numba and joblib do."""
+
+    def __init__(self, data):
+        self.data = data
+
+    def __reduce__(self):
+        return load_nested, (self.data,)
+
+
+def load_nested(data):
+    return cloudpickle.loads(data)
+
+
+@pytest.mark.slow  # The check installs an audit hook, which would slow down the quick tests.
+@pytest.mark.parametrize("load", [load_result, lambda data: load_result(io.BytesIO(data))])
+def test_a_nested_pickle_is_refused_only_if_it_has_the_bytecode_of_another_python(load):
+    nested = cloudpickle.dumps(closure := make_closure(2))
+    assert load(pickle.dumps(Nesting(nested)))(3) == 5
+
+    instructions = closure.__code__.co_code
+    older_instructions = bytes.fromhex("95 00").ljust(len(instructions), b"\0")
+    with pytest.raises(InvalidArgument, match=f"pickled by Python 3.13, and this process runs {THIS_PYTHON}"):
+        load(pickle.dumps(Nesting(nested.replace(instructions, older_instructions))))
+
+
 def test_a_pickle_can_still_use_marshal_for_data():
     assert bytecode.loads(pickle.dumps(marshal.loads))(marshal.dumps(["c"] * 30)) == ["c"] * 30
 

@@ -51,6 +51,20 @@ def test_the_child_of_a_fork_sends_nothing_of_its_parent(timed: penstock.Client,
     assert timed.describe("q").ready == 1000
 
 
+def test_a_finalizer_can_close_the_client_while_python_exits(timed: penstock.Client, broker: Broker) -> None:
+    program = """
+import penstock
+class Service:
+    client = penstock.connect()
+    def __del__(self):
+        self.client.close()
+        print("closed")
+service = Service()
+"""
+    end = ended(program, broker)
+    assert (end.stdout, end.stderr) == ("closed\n", "")
+
+
 def test_acks_are_stored(timed: penstock.Client, broker: Broker) -> None:
     timed.submit_many("q", range(100))
     program = """

@@ -57,6 +57,12 @@ def test_the_annotations_of_every_public_name_can_be_evaluated(reference):
     assert failures == []
 
 
+@pytest.mark.parametrize("name", ["bind", "abind"])
+def test_the_signatures_of_a_handler_can_be_read(name):
+    handler = penstock.handler("orders")(lambda order: None)
+    assert "producer" in inspect.signature(getattr(handler, name)).parameters
+
+
 def names_of(command, name):
     yield name
     if isinstance(command, click.Group):

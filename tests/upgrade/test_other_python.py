@@ -94,6 +94,7 @@ def test_waiting_calls_and_the_jobs_of_a_schedule_say_which_python_they_need(pro
             waiting_ids = written["direct"], desk.client.schedules.run("nightly").id
             for job_id in waiting_ids:
                 assert "it was pickled by Python 3.11: start a pool on Python 3.11" in explain(job_id)
+            assert "it was pickled by Python 3.11, so a pool on another" in explain(written["older_format"])
 
             desk.pool("--allow=*", queue=False)
             # Only the pool can see which Python a call in the older format needs.
