@@ -301,6 +301,8 @@ def _explain_turn(
 
 def _explain_other_python(name: str, kind: JobKinds, present: AbstractSet[JobFilter]) -> str | None:
     """Return the explanation for a call whose bytecode no consumer can run, or None for any other job."""
+    if isinstance(kind, tuple):  # The job's kind is unknown.
+        return None
     task = _parse_kind(kind).task
     python = python_of_task(task)
     pool_pythons = {python_of_task(offered) for selector in present for offered in selector.tasks or ()}

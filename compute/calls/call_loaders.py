@@ -13,7 +13,6 @@ from functools import lru_cache, partial
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
-from ...capture.objects import bytecode
 from ...client.jobs.functions import make_python_mismatch_error, read_appendix
 from ...common.errors import InvalidArgument, PenstockError
 from ...protocol import values
@@ -161,6 +160,9 @@ def load_pickled(call: bytes, final: bool = False, pickled_results: bool = False
         raise FinalError from make_python_mismatch_error(appendix["python"], [PYTHON])
     if appendix.get("call"):
         return load_bundled(**appendix["call"], final=final, pickled_results=pickled_results)
+
+    from ...capture.objects import bytecode  # The workers of tasks do not need this package.
+
     return _unpickle(partial(bytecode.loads, call), final, pickled_results)
 
 

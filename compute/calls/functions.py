@@ -3,7 +3,7 @@
 Anyone who may push to the queue chooses the function, so the pool runs only functions that are defined in an allowed
 module or its submodules. Names that such a module merely imports do not count; otherwise `from os import system` would
 offer everyone a shell. `AllowedModules` therefore checks every attribute on the way from the module to the function.
-The C functions in the `__all__` of a standard module count as its own.
+A standard module also owns the C functions that are in its `__all__`, or come from its private twin, such as `_bisect`.
 """
 
 import importlib
@@ -81,8 +81,10 @@ class AllowedModules:
         functions: dict[str, Callable[..., Any]] = {}
         for module_name in sys.stdlib_module_names.intersection(self._names):
             module = importlib.import_module(module_name)
-            for attribute in getattr(module, "__all__", ()):
-                if type(function := getattr(module, attribute, None)) is BuiltinFunctionType and function.__module__:
+            for attribute, function in vars(module).items():
+                if type(function) is not BuiltinFunctionType or attribute.startswith("_"):
+                    continue
+                if attribute in getattr(module, "__all__", ()) or function.__module__ == f"_{module_name}":
                     functions[f"{module_name}:{attribute}"] = function
                     functions[f"{function.__module__}:{function.__qualname__}"] = function
         return functions

@@ -287,6 +287,7 @@ def test_after_a_fork_the_child_has_to_connect_again(fake: FakeDaemon, connectio
 
 
 @pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
 def test_a_client_can_be_closed_after_a_fork_while_another_thread_used_it(client: penstock.Client) -> None:
     producer = client.producer("any")
     is_held, may_end = threading.Event(), threading.Event()

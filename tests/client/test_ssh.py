@@ -190,6 +190,7 @@ def test_without_a_daemon_the_error_names_the_machine(
     assert f"no broker answers at ipc://{tmp_path}/nobody of {socket.gethostname()}" in caught.value.hint
 
 
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
 def test_a_forked_child_does_not_keep_the_connection_open(address: str, home: Home) -> None:
     client = penstock.connect(address)
     reader, writer = os.pipe()

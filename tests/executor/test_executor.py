@@ -413,6 +413,7 @@ def test_a_timeout_of_map_counts_from_the_call(broker: Broker, client: penstock.
 
 
 @pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
 def test_after_a_fork_the_child_needs_an_executor_of_its_own(broker: Broker, client: penstock.Client) -> None:
     executor = Executor(broker.endpoints)
     waiting = executor.submit(time.sleep, 0)  # no pool runs it before the fork

@@ -21,9 +21,9 @@ TOOLS = [errors, errors.shown]
 def describe(value):
     return TOOLS[1](value)
 """
+# It has no dataclass, because the digests of those differ between 0.5.0 and all later releases on Python 3.15.
 SCRIPT = """
-from dataclasses import dataclass
-from typing import NewType
+from typing import NamedTuple, NewType
 
 import model
 import penstock
@@ -35,8 +35,7 @@ Metres = NewType("Metres", int)
 RATES["base"] = 3
 model.describe.register(float, lambda value: "a float")
 
-@dataclass
-class Trial:
+class Trial(NamedTuple):
     protocol: str
     distance: Metres
 

@@ -7,7 +7,7 @@ import pytest
 from kit.dated_daemon import set_date
 
 from . import keep, keep_study
-from .old_release import FOURTH, RELEASES, unpack_release
+from .old_release import FIFTH, FOURTH, RELEASES, unpack_release
 
 pytestmark = pytest.mark.slow
 VERSIONS = [*filter(keep.has_studies, RELEASES)]
@@ -34,7 +34,9 @@ def test_an_interrupted_study_is_reused_whole_and_continues(version, tmp_path, c
     else:
         keep_study.write(unpack_release(tmp_path / "old", version), project := tmp_path / "project")
     results, calls = keep_study.run(project, 3, "landings.py")
-    assert calls == ["train from halfway"]
+    # On Python 3.15, `dataclasses.MISSING` is a `sentinel`. Release 0.6.0 gave sentinels another digest, which has stayed.
+    has_other_ids = version == FIFTH and sys.version_info >= (3, 15)
+    assert calls == (["land 0", "land 1", "land 2"] if has_other_ids else []) + ["train from halfway"]
     assert results == {"land": [0, 2, 4], "look_up": [f"no record of {n}" for n in range(3)], "train": "halfway"}
     assert "reuse=False" not in capfd.readouterr().err
 
