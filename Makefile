@@ -65,8 +65,10 @@ test-slow: install-all ## Run the tests marked `slow`, in under 20 minutes on tw
 	$(PYTEST) --tier slow --durations 10 $(ONLY)
 
 # These tests are of code that reads bytecode, annotations or pickles, or whose imports are lazy.
-VERSION_TESTS := tests/capture tests/client/values tests/compute/tasks tests/compute/test_wrapper_code.py \
-	tests/executor/test_executor.py tests/upgrade/test_other_python.py tests/test_fixed_costs.py
+VERSION_TESTS := tests/capture tests/client/reuse tests/client/values tests/compute/tasks tests/laws/values \
+	$(addprefix tests/compute/test_,functions.py wrappers.py) tests/adapters/test_joblib.py \
+	tests/executor/pipelines tests/executor/test_executor.py tests/test_fixed_costs.py tests/test_layers.py \
+	$(addprefix tests/upgrade/test_,moved_modules.py other_python.py pickles.py study_of_classes.py)
 test-newest: JOBS := 4
 test-newest: install-newest ## Run the slow tests that depend on the version of Python on Python 3.15.
 	$(NEWEST)/bin/pytest -q -n $(JOBS) --dist worksteal --tier slow $(VERSION_TESTS)

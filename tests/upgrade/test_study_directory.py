@@ -34,7 +34,7 @@ def test_an_interrupted_study_is_reused_whole_and_continues(version, tmp_path, c
     else:
         keep_study.write(unpack_release(tmp_path / "old", version), project := tmp_path / "project")
     results, calls = keep_study.run(project, 3, "landings.py")
-    # On Python 3.15, `dataclasses.MISSING` is a `sentinel`. Release 0.6.0 gave sentinels another digest, which has stayed.
+    # On Python 3.15, `dataclasses.MISSING` is a `sentinel`. Their digests have changed in 0.6.0.
     has_other_ids = version == FIFTH and sys.version_info >= (3, 15)
     assert calls == (["land 0", "land 1", "land 2"] if has_other_ids else []) + ["train from halfway"]
     assert results == {"land": [0, 2, 4], "look_up": [f"no record of {n}" for n in range(3)], "train": "halfway"}
