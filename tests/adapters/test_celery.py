@@ -42,6 +42,7 @@ def tasks(cluster: PrivateCluster) -> Iterator[Any]:
         import celery_tasks
 
         yield celery_tasks
+        del sys.modules["celery_tasks"]  # pytest-xdist may return to this file, and then starts another cluster.
     from penstock.adapters.celery.clients import close_clients
 
     close_clients()

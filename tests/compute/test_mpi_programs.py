@@ -203,8 +203,9 @@ def work(x):
     import programs
     return has_paid, programs.constants(x), programs.compiled(x)
 
-with (ProcessPoolExecutor if sys.argv[1] == "control" else penstock.Executor.local)(max_workers=1) as executor:
-    print(list(executor.map(work, [5, 15])))
+if __name__ == "__main__":
+    with (ProcessPoolExecutor if sys.argv[1] == "control" else penstock.Executor.local)(max_workers=1) as executor:
+        print(list(executor.map(work, [5, 15])))
 """
 
 

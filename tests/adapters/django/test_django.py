@@ -6,6 +6,7 @@ import signal
 import socket
 import subprocess
 import sys
+import urllib.error
 import urllib.request
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
@@ -210,8 +211,11 @@ def send_requests(url, faults):
 
     def send(number):
         faults.get(number, os.getpid)()
-        with suppress(OSError, HTTPException), opener.open(f"{url}/order/{number}", timeout=60):
-            pass
+        with suppress(OSError, HTTPException):
+            try:
+                opener.open(f"{url}/order/{number}", timeout=60).close()
+            except urllib.error.HTTPError as error:
+                error.close()
 
     with ThreadPoolExecutor(3) as threads:
         list(threads.map(send, range(1, REQUESTS + 1)))

@@ -187,9 +187,9 @@ settings.configure(
 )
 django.setup()
 call_command("migrate", verbosity=0)
-from penstock.adapters.django.framework import base
+from django.tasks import task
 
-@base.task
+@task
 def double(x):
     return 2 * x
 
