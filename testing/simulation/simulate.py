@@ -9,7 +9,6 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from multiprocessing import get_context
 from pathlib import Path
-from types import CoroutineType
 from typing import NamedTuple
 
 from ...client import connect
@@ -265,9 +264,10 @@ def silence_output(stops: bool = False) -> Iterator[None]:
     logging.disable()
     if not stops:
         sys.breakpointhook = lambda *_, **__: None
-    # Drop the errors that Python reports about leftover coroutines, and pass on all others.
+    # Drop the errors that Python reports about leftover coroutines, and pass on all others. Only the message
+    # names the coroutine.
     sys.unraisablehook = lambda unraisable: (
-        None if isinstance(unraisable.object, CoroutineType) else unraisablehook(unraisable)
+        None if "<coroutine object " in (unraisable.err_msg or "") else unraisablehook(unraisable)
     )
     try:
         yield
