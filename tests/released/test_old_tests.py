@@ -12,7 +12,7 @@ pytestmark = pytest.mark.slow
 
 TESTS = Path(__file__).parents[1]
 # The plugin, and what it imports. Not the folder above `kit`: the old tests import a `kit` of their own.
-PLUGIN_PATH = f"{TESTS / 'client' / 'programs'}{os.pathsep}{TESTS / 'kit'}"
+PLUGIN_PATH = os.pathsep.join(str(TESTS / name) for name in ("client/programs", "kit", "released/site"))
 TESTS_S = 280.0
 
 # Tests of what programs can do with the client, with penstock.testing and with the command line, and the examples.
@@ -148,6 +148,7 @@ def test_programs_and_tests_of_earlier_releases_pass(chosen, selection, tmp_path
     # Since 0.4.0, every test that starts a process is slow.
     marks = "not long" if version in (FOURTH, FIFTH, SIXTH) else "not slow"
     options = ["-q", "-p", "earlier_tests", "-p", "no:cacheprovider", "-m", marks, "--tb", "short", *left_out]
+    options += ["-W", "ignore:unclosed database:ResourceWarning"]  # An example of 0.2.0 leaves SQLite to the collector.
     done = subprocess.run(
         [sys.executable, "-m", "pytest", *options, *selection, *files],
         cwd=tmp_path / "code",
