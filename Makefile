@@ -240,7 +240,7 @@ release: $(EXTRAS) ## Build the packages in dist/, and try them and `make test` 
 
 install-all: $(EXTRAS) $(SOURCES)/.celery $(SNAKEMAKE)/.ready ## Install everything that the slow tests need. They do so by themselves.
 
-install-newest: $(EMPTY)
+install-newest: $(EMPTY) ## Install what `make test-newest` needs. It does so by itself.
 	@$(MAKE) --no-print-directory VENV=$(NEWEST) PYTHON="$(NEWEST_PYTHON)" $(NEWEST)/.extras
 
 clean: ## Remove the environment, all builds and all caches.
