@@ -4,7 +4,7 @@
 |---|---|
 | `pickling`, `unpickling` | pickle a call so that the program's globals behave as in a process of its own |
 | `reducers`, `definitions` | send the definitions that cloudpickle cannot send |
-| `bytecode`, `old_bytecode` | label bytecode with its Python, and keep that of another Python from being loaded |
+| `bytecode`, `old_bytecode` | label bytecode with its Python, and never load the bytecode of another Python |
 | `imported` | sends the objects that the script has imported by their names |
 | `generators` | gives each worker its own seed for a global generator that has none |
 | `digests` | computes digests of data that are the same in every process |

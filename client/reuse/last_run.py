@@ -42,12 +42,12 @@ def compare_with_last_run(
 
         previous = dict(previous_row) if isinstance(previous_row, dict) else {}
         python = previous.pop(_PYTHON_KEY, None)
-        # Another Python changes the digests of all code, unless an explicit version stands in for the code.
+        # Another Python changes the digests of all code, unless an explicit version replaces the code.
         may_be_of_python = VERSION not in current and previous.get(FUNCTION_LABEL) != current[FUNCTION_LABEL]
         if may_be_of_python and python is None:  # The row has expired, or is from a release before 0.11.0.
             python = yield from _find_python_of_latest_call(queue, name)
     except _REFUSALS as error:  # Reuse works without the comparison.
-        log.debug("the fingerprint of %s cannot be compared with that of the last run: %s", name, error)
+        log.debug("cannot compare %s with its last run: %s", name, error)
         return []
 
     if may_be_of_python and python not in (None, PYTHON):
