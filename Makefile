@@ -162,10 +162,10 @@ sim: $(READY) ## Simulate nodes and clients under faults, for SEEDS seeds from F
 	PYTHONPATH=tests $(BIN)/python -P -m sim.run --seeds $(SEEDS) $(if $(FIRST_SEED),--first-seed $(FIRST_SEED))
 
 # Without FIRST_SEED, each run plays new seeds. A failure prints a command that repeats it. AGAINST=REVISION compares the
-# outcomes with those of an earlier release instead.
+# outcomes with the last release or a later commit instead.
 laws: SEEDS = $(if $(AGAINST),50,200)
 laws: SUBJECT = services jobs $(if $(AGAINST),,pools pipelines schedules)
-laws: $(READY) ## Check the laws of each SUBJECT with generated programs, for SEEDS seeds from FIRST_SEED on: [AGAINST=c0f52c3c].
+laws: $(READY) ## Check the laws of each SUBJECT with generated programs, for SEEDS seeds from FIRST_SEED on: [AGAINST=main~5].
 	status=0; for subject in $(SUBJECT); do \
 		PYTHONPATH=tests $(BIN)/python -P -m laws.command --subject $$subject --seeds $(SEEDS) \
 			$(if $(FIRST_SEED),--first-seed $(FIRST_SEED)) $(if $(AGAINST),--against "$(AGAINST)") || status=1; \
@@ -190,7 +190,7 @@ drill-properties: $(READY) ## Run the property tests with new random examples in
 	RANDOM_EXAMPLES=1 $(PYTEST) $(ENDLESS) tests/broker tests/client tests/common tests/peers tests/protocol
 
 drill-soak: $(READY) ## Kill real brokers, pools and examples PENSTOCK_ROUNDS times, at moments chosen by PENSTOCK_SEED.
-	PENSTOCK_ROUNDS=$${PENSTOCK_ROUNDS:-50} $(BIN)/pytest -q -s $(ENDLESS) -m slow tests/faults tests/cli/test_bench_jobs.py tests/released examples
+	PENSTOCK_ROUNDS=$${PENSTOCK_ROUNDS:-50} $(BIN)/pytest -q -s $(ENDLESS) -m slow tests/faults tests/cli/test_bench_jobs.py examples
 
 OUTAGE_S ?= 150
 drill-results: $(READY) ## Check that no function returns twice through outages of up to OUTAGE_S, full disks and failovers.
@@ -298,22 +298,3 @@ $(SNAKEMAKE)/.ready: $(EXTRAS) tests/adapters/snakemake.txt
 	@rm -rf $(SNAKEMAKE)
 	@$(INSTALL) --no-compile --no-deps --target $(SNAKEMAKE) -r tests/adapters/snakemake.txt
 	@touch $@
-
-# Earlier names of the targets keep working.
-allocations: bench-allocations
-clone: drill-clone
-console: bench-console
-contract: drill-http
-cutoff: drill-cutoff
-fuzz: drill-fuzz
-mistakes: drill-mistakes
-mutants: drill-mutants
-peers: bench-peers
-pictures: docs-pictures
-powercuts: drill-powercuts
-prepared: install-all
-properties: drill-properties
-ratio: bench-ratio
-sizes: bench-sizes
-soak: drill-soak
-stalls: bench-stalls

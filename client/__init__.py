@@ -12,8 +12,6 @@ from ..common.lazy_names import lazy_names as _lazy_names
 if _typing.TYPE_CHECKING:
     from .async_client import AsyncClient as AsyncClient
     from .client import Client as Client
-    from .earlier_exports import Executor as Executor
-    from .earlier_exports import JobFuture as JobFuture
     from .factory import connect as connect
     from .factory import connect_async as connect_async
     from .jobs.async_jobs import AsyncJob as AsyncJob
@@ -117,8 +115,5 @@ _MODULES = {
 }
 
 if not _typing.TYPE_CHECKING:
-    # Releases up to 0.5.0 have exported the executor from this package.
-    _MODULES |= {"..executor.executor": "Executor", "..executor.futures.futures": "JobFuture"}
     __all__ = sorted(" ".join(_MODULES.values()).split())
-    # The examples of release 0.3.0 import `contexts` from this package.
     __getattr__, __dir__ = _lazy_names(globals(), {**_MODULES, ".login": "contexts"})

@@ -162,10 +162,7 @@ def test_make_targets_in_documents_exist() -> None:
             assert target in make_targets(), f"{path.name}: make {target}"
 
 
-def test_make_help_explains_every_target_but_the_earlier_names() -> None:
+def test_make_help_explains_every_target() -> None:
     printed = subprocess.run(["make", "-s", "help"], cwd=ROOT, capture_output=True, text=True, check=True).stdout
     explained = set(re.findall(r"^  ([\w-]+) +\S", printed, re.MULTILINE))
-    text = (ROOT / "Makefile").read_text()
-    aliases = dict(re.findall(r"^(\w+): ([\w-]+)$", text.partition("# Earlier names")[2], re.MULTILINE))
-    assert explained == make_targets() - aliases.keys()
-    assert {*aliases.values()} <= explained
+    assert explained == make_targets()

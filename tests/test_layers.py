@@ -13,8 +13,8 @@ from kit.project import DIRECTORIES, PYPROJECT, ROOT
 BASE = {"protocol", "common"}
 # These directories of tests/ test the whole system, or have no counterpart in the package.
 OWN_TEST_DIRECTORIES = {
-    "benchmarks", "entry_points", "faults", "fuzz", "hpc", "kit", "laws", "manual", "powercut", "release", "released",
-    "sim", "systems", "upgrade",
+    "benchmarks", "entry_points", "faults", "fuzz", "hpc", "kit", "laws", "manual", "powercut", "release", "sim",
+    "systems", "upgrade",
 }  # fmt: skip
 # The names come from the modules themselves, because `sys.modules` also has the old paths of some of them.
 LOADED = 'sorted({it.__name__[9:] for name, it in [*sys.modules.items()] if name.startswith("penstock.")})'
@@ -70,8 +70,6 @@ def test_module_names_in_strings_follow_the_table():
     }
     assert upwards == {
         ("client/jobs/job.py", "compute.debugging.running"),  # `Job.run_here` needs it.
-        ("client/__init__.py", "executor.executor"),  # Earlier releases exported the executor from the client.
-        ("client/__init__.py", "executor.futures.futures"),
         ("compute/loading/import_watch.py", "executor"),  # This only recognizes the frames of a stack.
     }
 

@@ -4,7 +4,6 @@ import re
 import shutil
 import subprocess
 import sys
-import types
 import zipfile
 from pathlib import Path
 
@@ -65,10 +64,7 @@ def test_every_name_of_the_client_is_in_the_public_api() -> None:
 
 
 @pytest.mark.parametrize("package", [penstock, penstock.client])
-def test_type_checkers_see_the_names_that_are_imported_on_first_use(package, monkeypatch) -> None:
-    stub = types.ModuleType("penstock.client.earlier_exports")  # Only type checkers can import a `.pyi` file.
-    exec(Path(penstock.client.__file__).with_name("earlier_exports.pyi").read_text(), vars(stub))
-    monkeypatch.setitem(sys.modules, stub.__name__, stub)
+def test_type_checkers_see_the_names_that_are_imported_on_first_use(package) -> None:
     source = Path(package.__file__).read_text().replace("_typing.TYPE_CHECKING", "True")
     eager = {"__name__": package.__name__, "__package__": package.__name__}
     exec(source, eager)

@@ -17,8 +17,7 @@ pytestmark = pytest.mark.slow
 # Each string is a part of a test's id.
 KEPT = (
     "tests/sim/test_sim.py::",
-    "test_all_names_of_the_releases_are_there",
-    "test_all_answers_have_the_keys_of_the_releases",
+    "tests/upgrade/test_last_clients.py::",
     f"test_a_cluster_is_upgraded_node_by_node_under_load[{LAST}]",
     *(f"test_everything_is_there_and_work_goes_on[{release}-" for release in RELEASES),
     *(f"sessions_still_know_their_answers[{release}-{how}]" for release in RELEASES for how in keep.FOLDERS),

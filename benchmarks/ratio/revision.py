@@ -35,9 +35,6 @@ class Revision:
         packages = [place for place in sys.path if Path(place).name in ("site-packages", "dist-packages")]
         (own,) = (folder / "venv" / "lib").glob("python*/site-packages")
         (own / LINK).write_text("".join(f"{place}\n" for place in [str(links), *packages]), encoding="utf-8")
-        # Revisions up to 0.1.0 read their version from the metadata of a distribution called `penstock`.
-        (own / "penstock-0.dist-info").mkdir()
-        (own / "penstock-0.dist-info" / "METADATA").write_text("Name: penstock\nVersion: 0\n", encoding="utf-8")
         # MPI from PyPI is outside site-packages, and is looked up beside the interpreter.
         for file in (*Path(sys.prefix).glob("bin/mpiexec"), *Path(sys.prefix).glob("bin/hydra_*")):
             (folder / "venv" / "bin" / file.name).symlink_to(file)

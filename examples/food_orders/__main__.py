@@ -13,7 +13,7 @@ from shared.options import up_options
 from shared.shells import patience, silent_client
 
 import penstock
-from penstock.client import contexts
+from penstock.client.login import contexts
 
 from . import drill as drills
 from . import server as processes

@@ -3,6 +3,8 @@
 import inspect
 import re
 import runpy
+import subprocess
+import sys
 from functools import cached_property
 
 import click
@@ -55,6 +57,31 @@ def test_the_annotations_of_every_public_name_can_be_evaluated(reference):
         except (NameError, TypeError) as error:
             failures.append(f"{name}: {error}")
     assert failures == []
+
+
+RESOLVE_ANNOTATIONS = """
+import inspect, typing, penstock, penstock.testing
+
+assert typing.get_type_hints(penstock.Executor.submit)["return"] is penstock.JobFuture
+count = 0
+for module in penstock, penstock.testing:
+    for value in [getattr(module, name) for name in module.__all__]:
+        names = [name for name in dir(value) if name[0] != "_" or name[-2:] == "__"] if inspect.isclass(value) else []
+        for member in [value, *(inspect.getattr_static(value, name) for name in names)]:
+            member = member.fget if isinstance(member, property) else getattr(member, "__func__", member)
+            if member is value and inspect.isclass(value) or inspect.isfunction(member):
+                typing.get_type_hints(member)
+                count += 1
+print(count)
+"""
+
+
+@pytest.mark.slow
+def test_the_type_hints_of_all_public_names_can_be_resolved_in_a_new_process():
+    """In this process, an import by another test could define a missing name."""
+    ended = subprocess.run([sys.executable, "-P", "-c", RESOLVE_ANNOTATIONS], capture_output=True, text=True)
+    assert ended.returncode == 0, ended.stderr
+    assert int(ended.stdout) > 500
 
 
 @pytest.mark.parametrize("name", ["bind", "abind"])

@@ -1,2 +1,0 @@
-# This module has moved, and the stub shows its old path to type checkers. See common/moved.py.
-from penstock.common.durable_file import *  # noqa: F403

@@ -1,2 +1,0 @@
-# This module has moved, and the stub shows its old path to type checkers. See common/moved.py.
-from penstock.protocol.users.addresses import *  # noqa: F403
