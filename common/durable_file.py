@@ -11,7 +11,6 @@ from importlib import import_module
 from pathlib import Path
 from typing import BinaryIO
 
-from .moved import keep_stored_names
 from .system import system
 
 try:
@@ -88,6 +87,3 @@ def alone_in(directory: Path) -> Iterator[None]:
         yield
     finally:
         os.close(descriptor)  # This releases the lock.
-
-
-keep_stored_names(__name__)

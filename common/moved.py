@@ -1,8 +1,8 @@
-"""Keeps the old paths of moved modules working, for programs, stored pickles and fingerprints.
+"""Keeps the old paths of moved modules working, for stored pickles and for the ids of stored results.
 
-Importing an old path gives the same module object as the new path. In the other direction, whatever can appear in a
-pickle or a fingerprint keeps its old path as its *stored name*. Stored results then stay valid, and older pools can
-load new calls. See docs/internals/decisions/0046-promises.md.
+Importing an old path gives the same module object as the new path, so a stored pickle still loads. In the other
+direction, whatever can appear in a fingerprint keeps its old path as its *stored name*, so stored results are still
+reused. See docs/internals/decisions/0046-promises.md.
 """
 
 import sys
@@ -66,10 +66,6 @@ _RENAMED: Final = {
     "peers.texts.plain_values": "common.text.json_values",
     "peers.texts.spreadsheet": "common.spreadsheets.csv_writer",
 }
-# No release up to 0.5.0 has these packages.
-_NEW_PACKAGES: Final = tuple(
-    f"penstock.{name}." for name in ("capture", "common", "compute.calls", "compute.loading", "executor", "protocol")
-)
 
 NEW_NAMES: Final = {
     f"penstock.{old}.{name}": f"penstock.{new}.{name}" for (old, new), names in _MOVED.items() for name in names.split()
@@ -78,17 +74,16 @@ _OLD_NAMES: Final = {new: old for old, new in NEW_NAMES.items()}
 
 
 def get_stored_name(module: str) -> str:
-    """Return the name that stands for a module in pickles and fingerprints."""
+    """Return the name that stands for a module in fingerprints."""
     return _OLD_NAMES.get(module, module)
 
 
-def is_in_new_package(module: str) -> bool:
-    """Return whether a module's name leads through a package that older pools lack."""
-    return f"{module}.".startswith(_NEW_PACKAGES)
-
-
 def keep_stored_names(module: str) -> None:
-    """Give the classes, functions and methods of a moved module their old `__module__`. Call this in its last line."""
+    """Give the classes, functions and methods of a moved module their old `__module__`. Call this in its last line.
+
+    A fingerprint has the `__module__` of each class that a call uses. So a module needs this if users can import or
+    receive one of its classes.
+    """
     old_name = _OLD_NAMES[module]
     sys.modules[old_name] = sys.modules[module]  # An import of the old path would load the old package, too.
 

@@ -8,7 +8,6 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from ..common.errors import InvalidArgument, shown
-from ..common.moved import keep_stored_names
 from .kinds import NAME_PATTERN
 
 SEE: Final = "see"  # See that a queue exists, and see its statistics and events. Every other right includes this right.
@@ -181,6 +180,3 @@ ANYONE = Rule()  # Open to all users. The operation filters its reply, or checks
 HOLDER = Rule(expired=True)
 OVERSEER = Rule(frozenset([SEE]), everywhere=True)
 ADMINS = Rule(frozenset([ADMIN]), everywhere=True)
-
-
-keep_stored_names(__name__)

@@ -11,7 +11,6 @@ from operator import call
 from typing import Any
 
 from ..common.errors import InvalidArgument, shown
-from ..common.moved import keep_stored_names
 from ..common.units import (
     MOMENT_MAX_MS,
     MOMENT_SECONDS,
@@ -340,6 +339,3 @@ def _is_range(value: Any) -> bool:
         type(value) is tuple and len(value) == 2 and type(value[0]) is int and type(value[1]) is int
         and 0 <= value[0] <= OFFSET_MAX and 0 < value[1] <= OFFSET_MAX
     )  # fmt: skip
-
-
-keep_stored_names(__name__)

@@ -56,5 +56,5 @@ def _fill_slots(self: Any, state: Any) -> None:
         setattr(self, name, value)
 
 
-# This copy cannot be imported, so it travels by value, and works in older pools too.
+# This copy cannot be imported, so it travels by value with its class.
 _FILL_SLOTS: Final = FunctionType(_fill_slots.__code__, {"__builtins__": __builtins__})

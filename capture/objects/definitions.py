@@ -10,7 +10,6 @@ from collections.abc import Callable, Mapping, Sequence
 from types import FunctionType
 from typing import Any, Final, NamedTuple
 
-from ...common.moved import keep_stored_names
 from . import namesakes, unpickling
 
 _DISPATCHER: Final = functools.singledispatch(len)
@@ -128,6 +127,3 @@ def definition_of(key: str) -> Any:
     """Return this program's definition for a key in a result."""
     sent = (value for value, sent_key in [*_sent.values()] if sent_key == key)
     return namesakes.find(key, next(sent, None) or unpickling.received_definitions().get(key))
-
-
-keep_stored_names(__name__)

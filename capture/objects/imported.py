@@ -1,6 +1,7 @@
 """Sends an object that the script has imported by its name, so that the worker uses its own object.
 
-Stored jobs refer to `own_or_copy` through the module `pickling`, which older pools have too.
+Stored jobs refer to `own_or_copy` by name, so do not move it. Jobs that were stored up to 0.10.0 look it up in the
+module `pickling`, which must therefore import it under this name.
 """
 
 from contextlib import suppress

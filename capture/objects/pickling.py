@@ -28,7 +28,6 @@ from importlib import import_module
 from types import BuiltinFunctionType, CellType, CodeType, FunctionType, ModuleType, SimpleNamespace
 from typing import Any, Final, NamedTuple
 
-from ...common.moved import get_stored_name, keep_stored_names
 from ...common.system.file_system import identify_disk
 from ...common.warnings import warn_once
 from ...protocol.large_values import LARGE_BYTES
@@ -231,7 +230,7 @@ class Findings:
                 self.roots[home_key] = home_key
             # These are the arguments of `own_or_copy`, which the worker calls when it unpickles the stand-in.
             arguments = (None if digest is None else value), home_key, digest, version_of_part(home_key, value)
-            self._imported[id(value)] = Reduced(operator.call, (_IMPORTED, arguments))
+            self._imported[id(value)] = Reduced(own_or_copy, (arguments,))
         return self._imported[id(value)]
 
 
@@ -399,15 +398,10 @@ class _SmallFile(io.BytesIO):
 
 
 _GLOBALS: Final = Reduced(unpickling.current_globals)
-# An older pool lacks the function, and takes the copy.
-_IMPORTED: Final = Reduced(getattr, (sys.modules[__name__], own_or_copy.__name__, operator.itemgetter(0)))
 
 
 def _reseed_on_load(generator: Any) -> Reduced:
-    """Give the worker's copy of a generator fresh entropy, in place, because other globals may refer to it.
-
-    The pickle names no function of Penstock, so that older pools do the same.
-    """
+    """Give the worker's copy of a generator fresh entropy, in place, because other globals may refer to it."""
     method = operator.attrgetter("bit_generator.__init__" if hasattr(generator, "bit_generator") else "seed")
     seeding = Reduced(operator.call, (Reduced(method, (generator,)),))
     return Reduced(operator.getitem, ((generator, seeding), 0))
@@ -761,13 +755,8 @@ def _mapped(array: Any, findings: Findings) -> tuple[Any, ...]:
     # Describe where the array is in the file. The inode lets the worker check that it sees the same file.
     start = base_array.offset + array.ctypes.data - base_array.ctypes.data
     path = os.fspath(array.filename)
-    # A pool before 0.7.0 lacks `own_inode`. It calls `{}.get` instead, which returns the inode unchanged.
-    check = Reduced(getattr, (Reduced(import_module, (get_stored_name(unpickling.__name__),)), "own_inode", {}.get))
-    inode = Reduced(operator.call, (check, (path, identify_disk(path)), os.stat(path).st_ino))
+    inode = Reduced(unpickling.own_inode, ((path, identify_disk(path)), os.stat(path).st_ino))
     location = path, inode, start, array.dtype, array.shape, array.strides
     contents = view if findings.sends_mapped and array.nbytes <= MAPPED_BYTES_MAX else None
     # These are the arguments of `unpickling.mapped`, which maps the file in the worker or falls back on `contents`.
     return unpickling.mapped, (*location, is_shared, contents)
-
-
-keep_stored_names(__name__)

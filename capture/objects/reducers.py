@@ -1,7 +1,5 @@
 """A pickler for the definitions that cloudpickle cannot send, or sends incompletely.
 
-What cloudpickle could already send is rebuilt without `definitions`, because older pools lack that module.
-
 The methods return what `__reduce__` returns: a function, its arguments, and optionally a state, two iterators and a
 function that sets the state. NotImplemented leaves an object to the usual pickling.
 """
@@ -12,13 +10,11 @@ import functools
 import operator
 import typing
 from collections.abc import Callable
-from importlib import import_module
-from types import CodeType, FunctionType, ModuleType
+from types import CodeType, FunctionType
 from typing import Any, Final
 
 import cloudpickle
 
-from ...common.moved import get_stored_name, is_in_new_package
 from ..code.hints import read_annotations
 from ..code.modules import LAZY, codes_in, resolve_global
 from . import definitions
@@ -73,12 +69,10 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no 
         # A `NewType`, a type alias, a sentinel or a type parameter is sent by value unless workers can import it.
         if kind in _DEFINITIONS and not is_importable(obj):
             return self._definition(obj)
-        if kind is ModuleType and (name := get_stored_name(obj.__name__)) != obj.__name__:
-            return import_module, (name,)  # Older pools know one of Penstock's own modules by this name.
         return NotImplemented
 
     def _dynamic_function_reduce(self, function: FunctionType) -> Any:
-        """Reduce a function by value, without its failed lazy imports and without submodules that older pools lack."""
+        """Reduce a function by value, without its failed lazy imports."""
         # Complete the lazy imports that the function uses. LAZY is the type of their placeholders, from Python 3.15.
         if LAZY:
             for name in [global_name for code in codes_in(function.__code__) for global_name in code.co_names]:
@@ -91,15 +85,6 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no 
             slots["__globals__"] = {
                 name: value for name, value in slots["__globals__"].items() if type(value) is not LAZY
             }
-
-        # cloudpickle would import `penstock.protocol` for any function that has the words "penstock" and "protocol".
-        # So drop the submodules that older pools lack from its list of modules to import.
-        if submodules := reduced[2][1]["_cloudpickle_submodules"]:
-            submodules[:] = [
-                module
-                for module in submodules
-                if not is_in_new_package(get_stored_name(getattr(module, "__name__", "")))
-            ]
         return reduced
 
     def _definition(self, obj: Any) -> Any:

@@ -315,4 +315,5 @@ def mapped(
     return contents
 
 
+# A table of results recognizes `class_of` by the path under which all stored results have it.
 keep_stored_names(__name__)

@@ -12,7 +12,6 @@ from pkgutil import resolve_name
 from types import FunctionType
 from typing import Any, Final
 
-from ...common.moved import keep_stored_names
 from ..code.constants import global_generator
 from ..code.modules import attributes_of
 from ..code.statements import CACHE
@@ -118,6 +117,3 @@ def _substitute(value: Any) -> bytes | None:
             return pickle.dumps(value if reduced is None else Reduced(*reduced))
         reduced = type(value), ()
     return None if reduced is None else pickle.dumps(Reduced(*reduced))
-
-
-keep_stored_names(__name__)

@@ -15,7 +15,6 @@ from zmq.utils import z85
 
 from ..durable_file import write_durably
 from ..errors import AlreadyExists, InvalidArgument
-from ..moved import keep_stored_names
 from ..text.decoding import text_of
 from ..text.secret_files import mode_if_open
 
@@ -145,6 +144,3 @@ class ZapAuthenticator:
             self._refused(address.decode(), key, self._removed.get(key, 0))
 
         self.socket.send_multipart(reply, zmq.NOBLOCK)
-
-
-keep_stored_names(__name__)

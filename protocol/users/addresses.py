@@ -13,7 +13,6 @@ from typing import Any, NamedTuple
 import msgpack
 
 from ...common.errors import InvalidArgument
-from ...common.moved import keep_stored_names
 from ...common.units import MOMENT_MAX_MS
 from ..limits import INTEGER_MAX
 
@@ -155,6 +154,3 @@ def _unpack(text: str, prefix: str, kind: str, count: int) -> list[Any]:
     if len(fields) != count:
         raise InvalidArgument(f"this {kind} is from another version of Penstock", "use the same version as the broker")
     return fields
-
-
-keep_stored_names(__name__)

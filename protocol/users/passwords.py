@@ -10,7 +10,6 @@ import unicodedata
 from zmq.utils import z85
 
 from ...common.errors import InvalidArgument
-from ...common.moved import keep_stored_names
 from ...common.sockets.curve import KeyPair, pair_of
 
 LENGTH_MIN = 12  # The minimum number of characters in a password.
@@ -40,6 +39,3 @@ def check_password(password: str) -> None:
         raise InvalidArgument(
             f"the password has {len(password)} characters", f"use at least {LENGTH_MIN}, such as four random words"
         )
-
-
-keep_stored_names(__name__)

@@ -1,19 +1,15 @@
-"""Modules that have moved keep their old paths: for imports, in pickles and in fingerprints."""
+"""Modules that have moved keep their old paths in stored pickles and in fingerprints."""
 
 import inspect
 import pickle
-import pickletools
 import subprocess
 import sys
 from importlib import import_module
 
 import pytest
-from released.lists import read_lists
 
-import penstock
-from penstock.capture.objects import pickling
-from penstock.client.jobs.functions import function_job
-from penstock.common.moved import NEW_NAMES, is_in_new_package
+from penstock.capture.objects import imported, unpickling
+from penstock.common.moved import NEW_NAMES
 
 
 @pytest.mark.slow
@@ -27,39 +23,33 @@ def test_an_old_path_gives_the_module_itself():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "code",
-    [
-        "import penstock; assert penstock.peers.errors.NotFound is penstock.NotFound",
-        "import penstock.client.client, penstock.peers.transport.curve; penstock.peers.transport.curve.new_keys()",
-        "from penstock.peers.users import addresses as a; import penstock.protocol.users.addresses as b; assert a is b",
-        "from penstock.client import *; import penstock; assert Executor is penstock.Executor and JobFuture",
-    ],
-)
-def test_an_old_path_works_as_the_first_import(code):
+@pytest.mark.parametrize("name", ["peers.errors\nNotFound", "client.code.state.packing\n_dispatcher"])
+def test_an_old_path_works_as_the_first_import_of_a_pickle(name):
+    code = f"import pickle; assert callable(pickle.loads({f'cpenstock.{name}\n.'.encode()}))"
     subprocess.run([sys.executable, "-P", "-W", "error", "-c", code], check=True, timeout=60)
 
 
-def test_released_classes_and_functions_keep_their_stored_names_and_their_source():
-    lines = [line.split() for line in read_lists()["0.5.0"]]
-    released = [getattr(import_module(words[1]), words[2]) for words in lines if words[:1] == ["import"]]
-    names = {*penstock.__all__} - {"results"}  # Older pools lack this function under any name.
-    released += [*(getattr(penstock, name) for name in names), penstock.Executor.local]
-    assert [each for each in filter(callable, released) if is_in_new_package(each.__module__)] == []
-    assert inspect.getsource(penstock.NotFound).startswith("class NotFound(")
+@pytest.mark.parametrize(
+    ("module", "name", "stored_module"),
+    [
+        ("penstock", "NotFound", "peers.errors"),
+        ("penstock", "Room", "peers.job_needs"),
+        ("penstock", "Executor", "client.executor"),
+        ("penstock", "JobFuture", "client.jobs.futures"),
+        ("penstock.protocol.job_status", "JobStatus", "peers.job_status"),
+        ("penstock.executor.futures.crashes", "ProcessLost", "client.jobs.crashes"),
+    ],
+)
+def test_the_classes_that_users_get_keep_their_stored_names_and_their_source(module, name, stored_module):
+    cls = getattr(import_module(module), name)
+    assert cls.__module__ == f"penstock.{stored_module}"
+    assert f"class {name}" in inspect.getsource(cls)
 
 
-def test_a_pickled_call_names_only_modules_that_older_pools_have():
-    errors, room = import_module("penstock.common.errors"), penstock.Room
-
-    def function(settings):
-        return penstock.NotFound, errors.shown, room, settings.protocol, settings.common
-
-    arguments = (penstock.NotFound("gone"), penstock.Executor)
-    pickles = [pickling.dump((function, arguments), pickling.Findings()).data]
-    pickles.append(function_job(function, arguments, {}, pickled=True)[1]["call"])
-    for data in pickles:
-        strings = {value for _, value, _ in pickletools.genops(data) if isinstance(value, str)}
-        modules = {each.removeprefix("penstock.") for each in strings if each.startswith("penstock.")}
-        assert modules == {"peers.errors", "peers.job_needs", "client.executor"}
-        assert type(pickle.loads(data)[1][0]) is penstock.NotFound
+@pytest.mark.parametrize(
+    ("name", "function"),
+    [("pickling\nown_or_copy", imported.own_or_copy), ("unpickling\nown_inode", unpickling.own_inode)],
+)
+def test_the_functions_that_stored_jobs_look_up_with_a_fallback_exist(name, function):
+    """Up to 0.10.0, a job looked these functions up with `getattr`, and went on without them."""
+    assert pickle.loads(f"cpenstock.client.code.{name}\n.".encode()) is function
