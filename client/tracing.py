@@ -35,7 +35,7 @@ from opentelemetry.util.types import AttributeValue
 
 from ..common.errors import PenstockError
 from ..protocol import wire
-from ..protocol.headers import ONLY_TASK, TASK, client_header
+from ..protocol.headers import TASK, client_header
 from ..protocol.version import VERSION
 from .types.headers import TRACE, TRACE_STATE, Header, Headers, trace_id
 
@@ -272,7 +272,7 @@ class Tracing:
             attributes |= {"penstock.rank": rank, "host.name": self._host}
         # The arguments are the span's name, parent context, kind, attributes, links and start time.
         span = self._tracer.start_span(
-            f"process {_task_in(jobs[0].headers) or queue}",
+            f"process {client_header(jobs[0].headers, TASK) or queue}",
             _context_of(traced_contexts[0]) if is_child else Context(),
             SpanKind.CONSUMER,
             attributes,
@@ -375,8 +375,3 @@ def _attributes(queue: str, operation: str = "", kind: str = "") -> dict[str, At
     attributes: dict[str, AttributeValue] = {**dict.fromkeys(_system_attribute_names(), "penstock")}
     attributes["messaging.destination.name"] = queue
     return attributes | ({"messaging.operation.name": operation, "messaging.operation.type": kind} if operation else {})
-
-
-def _task_in(headers: Mapping[str, Any] | None) -> str | None:
-    """Return the task name for a job's span, or None if the queue has only one task. The span then names the queue."""
-    return None if not headers or headers.get(ONLY_TASK) else client_header(headers, TASK)

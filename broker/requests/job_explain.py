@@ -5,6 +5,7 @@ each kind in a queue has a number. A `JobFilter` says which kinds a consumer acc
 tenants take turns. `queue.groups[""]` is the queue's only consumer group.
 """
 
+import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from itertools import islice
@@ -242,7 +243,7 @@ def _explain_no_consumer(state: State, name: str, granted_ms: int) -> dict[str, 
 def _explain_unaccepted(name: str, kind: JobKinds, present: AbstractSet[JobFilter]) -> dict[str, Any]:
     """Say why none of the consumers accepts a job: because of its size, its needs or its task."""
     if any(selector._replace(takes_large=True).accepts(kind) for selector in present):
-        return _reason("no_taker", "its arguments exceed max_message: start a pool of Penstock 0.5.0 or later")
+        return _reason("no_taker", "its arguments exceed max_message, which the consumers cannot read: start a pool")
 
     rooms = [selector.room for selector in present if selector.room and JobFilter(selector.tasks).accepts(kind)]
     if rooms:
@@ -312,30 +313,34 @@ def _explain_other_python(name: str, kind: JobKinds, present: AbstractSet[JobFil
     text = f"it was pickled by {format_python(python)}"
     if pool_names := sorted(format_python(tag) for tag in pool_pythons if tag is not None):
         text += f", and the pools of {name} run {' and '.join(pool_names)}"
-    command = f"`penstock pool start {pool_option(task)}`"
-    if without_suffix(task) != task:
-        command += ", with MPI"
-    return f"{text}: start a pool on {format_python(python)} with {command}, or cancel the job and submit it again"
+    advice = f"start a pool on {format_python(python)} with {_format_pool_start(task)}"
+    return f"{text}: {advice}, or cancel the job and submit it again"
 
 
 def _explain_no_taker(name: str, kind: JobKinds, present: AbstractSet[JobFilter]) -> str:
     """Return the explanation for a job whose task no consumer accepts."""
     tasks = {task for selector in present for task in selector.tasks or ()}
     task_names = sorted("jobs without a task" if task is None else f"{task!r}" for task in tasks)
-    job = "names no task"
-    advice = "submit it again with the name of its task"
-    if (task := _parse_kind(kind).task) is not None:
-        # A pool does not ask for tasks that need more ranks than it has, so a running pool may have the task after all.
-        job = f"names the task {task!r}"
-        advice = (
-            "start a pool that has this task, and enough ranks for it, with MPI if it runs on several; "
-            f"if you have renamed its function, write @task(name={task!r}) above it"
-        )
-        # A built-in task needs an option of `penstock pool start`. A suffix in its name means that it also needs MPI.
-        if option := pool_option(task):
-            # Multiplying by the condition appends ", with MPI" only if the name has a suffix.
-            advice = f"start a pool with `penstock pool start {option}`" + ", with MPI" * (without_suffix(task) != task)
-    return f"it {job}, and the consumers of {name} take only {_join_names(iter(task_names))}: {advice}"
+    consumers_text = f"the consumers of {name} take only {_join_names(iter(task_names))}"
+
+    task = _parse_kind(kind).task
+    if task is None:
+        return f"it names no task, and {consumers_text}: submit it again with the name of its task"
+    text = f"it names the task {task!r}, and {consumers_text}"
+    if pool_option(task):
+        return f"{text}: start a pool with {_format_pool_start(task)}"
+    # A pool does not ask for tasks that need more ranks than it has, so a running pool may have the task after all.
+    return (
+        f"{text}, so no pool has the task or can run it: "
+        "start a pool that has this task, and enough ranks for it, with MPI if it runs on several; "
+        f"if you have renamed its function, write @task(name={json.dumps(task, ensure_ascii=False)}) above it"
+    )
+
+
+def _format_pool_start(task: str) -> str:
+    """Return the command that starts a pool for a built-in task. A name with a suffix also needs MPI."""
+    command = f"`penstock pool start {pool_option(task)}`"
+    return command if without_suffix(task) == task else f"{command}, with MPI"
 
 
 def _explain_no_room(name: str, kind: JobKinds, rooms: Sequence[Room]) -> str:

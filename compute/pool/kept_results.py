@@ -19,7 +19,6 @@ from typing import Any
 
 from ...client import Consumer, Message
 from ...client.connection.base_connection import BaseConnection
-from ...client.large.parts import has_values
 from ...client.messages import at_exit
 from ...client.messages.ack_batcher import Settlement
 from ...client.messages.ack_sender import AckSender, reject_args
@@ -41,7 +40,6 @@ from ...common.errors import (
 from ...common.units import size_text
 from ...protocol.large_values import MISSING
 from ...protocol.runs import RunFields
-from ...protocol.version import PROTOCOLS, RESULTS_PROTOCOL
 from ..tasks.result_error import DID_RUN
 
 log = logging.getLogger("penstock")
@@ -90,10 +88,6 @@ class KeepingSender(AckSender):
         self._log_ms = 0  # The earliest time for the next warning about held results.
         self._is_abandoned = False  # Whether the pool has stopped waiting for the broker.
         connection.timers.append(self)
-
-    @property
-    def can_reclaim(self) -> bool:
-        return self.reclaims and self.connection.session.revision >= PROTOCOLS[RESULTS_PROTOCOL].revision
 
     def tick(self, now_ms: int) -> None:
         """Offer one held settlement again. Each acceptance makes the next one due."""
@@ -148,11 +142,6 @@ class KeepingSender(AckSender):
             super()._send(settlement)
 
     def _on_refusal_reply(self, settlement: Settlement, request: Request) -> None:
-        if isinstance(request.error, InvalidArgument) and not self._is_abandoned:
-            # A broker before 0.10.0 knows no refusals. The next primary may be newer, so this is not remembered.
-            settlement.args = {name: value for name, value in settlement.args.items() if name != "refused"}
-            self._send(settlement)
-            return
         if request.error is None and "dead" not in request.body:  # The broker has left the jobs to other pools.
             settlement.root.op = "release"
         self._on_reply(settlement, request.error)
@@ -168,7 +157,7 @@ class KeepingSender(AckSender):
             self._end(settlement, error)
         elif isinstance(error, (LeaseLost, SessionExpired)):
             # Get the lease back, and send the settlement again afterwards.
-            if self.can_reclaim:
+            if self.reclaims:
                 self.reclaim(delivery).append(settlement)
             else:
                 super()._on_reply(settlement, error)
@@ -322,7 +311,7 @@ class KeepingPrefetcher(Prefetcher):
     awaits_arrivals = True
 
     def lose(self, delivery: Delivery, reason: str) -> None:
-        if self._ack_sender.can_reclaim:
+        if self._ack_sender.reclaims:
             self._ack_sender.reclaim(delivery)
         else:
             super().lose(delivery, reason)
@@ -360,7 +349,7 @@ class KeepingPrefetcher(Prefetcher):
             if attempt > 1
             for offset in range(first, first + count)
         }
-        if not redelivered or not self._ack_sender.can_reclaim:
+        if not redelivered or not self._ack_sender.reclaims:
             return []
 
         # Find the deliveries in which such a job has an outcome that the broker has not confirmed.
@@ -400,8 +389,7 @@ class PoolConsumer(Consumer):
     inline_max = 0  # A larger body arrives as a stub.
 
     def _source_args(self) -> dict[str, Any]:
-        args = super()._source_args()
-        return args | {"inline_max": self.inline_max} if has_values(self._connection) else args
+        return super()._source_args() | {"inline_max": self.inline_max}
 
     @property
     def has_undelivered(self) -> bool:

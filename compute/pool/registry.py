@@ -203,10 +203,7 @@ class StateFile:
         self._has_warned = False
 
     def write(self, state: PoolState) -> None:
-        stored = state.to_dict()
-        if not state.handlers:  # The commands of releases before 0.10.0 ignore a file with a key that they lack.
-            del stored["handlers"]
-        text = json.dumps(stored)
+        text = json.dumps(state.to_dict())
         if text != self._written and self._replace(self.path, text):
             self._written = text
 
@@ -290,7 +287,7 @@ def read_state(path: Path) -> PoolState | None:
     except FileNotFoundError, json.JSONDecodeError:
         return None
     field_names = {state_field.name for state_field in fields(PoolState)}
-    # The file must have exactly the fields of `PoolState`, except that `handlers` may be left out.
+    # The file must have exactly the fields of `PoolState`, except that a pool of 0.10.0 may leave out `handlers`.
     if not isinstance(stored, dict) or stored.keys() | {"handlers"} != field_names:
         return None
     return PoolState(**stored)
@@ -308,7 +305,7 @@ def pool_status(state_dir: Path | None = None) -> list[PoolState]:
 def _with_true_phase(path: Path, state: PoolState) -> PoolState:
     try:
         beat_s, is_connected = json.loads(_beat_file(path).read_text())
-    except FileNotFoundError, ValueError:  # Pools older than 0.4.0 write no heartbeat.
+    except FileNotFoundError, ValueError:  # The pool has not written a heartbeat yet.
         return state
     if beat_s is not None and time.monotonic() - beat_s > SILENT_S:
         return replace(state, phase=UNRESPONSIVE)
@@ -321,14 +318,11 @@ def _find_running(state_dir: Path | None) -> dict[Path, PoolState]:
     Also remove the files of pools that have died.
     """
     states = {}
-    for path in ensure_state_directory(state_dir).glob("*.json"):
-        _, _, namespace = path.stem.partition("-")
-        if namespace not in (pid_space(), ""):  # Versions up to 0.2.0 did not put the pid namespace in the file name.
-            continue
+    for path in ensure_state_directory(state_dir).glob(f"*-{pid_space()}.json"):
         state = read_state(path)
         if state is not None and state.alive:
             states[path] = state
-        elif state is not None and namespace:
+        elif state is not None:
             _remove_dead(path, state)
     return states
 
@@ -350,8 +344,6 @@ def _find_pool(name_or_pid: str | int, state_dir: Path | None = None) -> tuple[P
     """
     pools = _find_running(state_dir)
     matches = [(path, pool) for path, pool in pools.items() if str(name_or_pid) in (pool.name, str(pool.pid))]
-    if not matches:  # Until 0.3.0, the pool of `up --allow-commands` was named after its queues.
-        matches = [(path, pool) for path, pool in pools.items() if name_or_pid == "+".join(pool.queues)]
     if not matches:
         pool_names = ", ".join(f"{pool.name} (pid {pool.pid})" for pool in pools.values()) or "none"
         raise NotFound(f"no pool {name_or_pid!r} runs here", f"running: {pool_names}")
@@ -371,7 +363,7 @@ def stop_pool(name_or_pid: str | int, state_dir: Path | None = None, timeout_s: 
 
 
 def stop_and_count(name_or_pid: str | int, state_dir: Path | None, timeout_s: float) -> tuple[PoolState, int]:
-    """Like `stop_pool`, but also return the number of interrupted jobs. Pools before 0.7.0 do not report it."""
+    """Like `stop_pool`, but also return the number of interrupted jobs."""
     path, pool = _find_pool(name_or_pid, state_dir)
 
     def has_exited() -> bool:

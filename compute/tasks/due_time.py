@@ -29,7 +29,7 @@ def find_due_time(headers: Mapping[str, Any], origin: JobOrigin) -> datetime | N
 
 
 def _fetch_zone(name: str, origin: JobOrigin) -> str:
-    """Return the time zone of a schedule. Brokers before 0.10.0 do not deliver it with the job."""
+    """Return the time zone of a schedule, for a job that was stored without it."""
     try:
         return origin.read(lambda client: client.schedules.get(name)).tz
     except (NotFound, PermissionDenied) as error:

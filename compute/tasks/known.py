@@ -2,7 +2,7 @@
 
 A job normally carries the name of its task, so that stubs and moved modules match. If this process knows different
 tasks with one name and queue (namesakes), each job carries its task's full name instead, such as `drafts.delete`. Only
-a pool whose task has that full name asks for these jobs (`pool/stand_ins.py`).
+a pool whose task has that full name asks for these jobs (`pool/full_names.py`).
 
 A "stub" is a task with an empty function, which a submitter defines in place of the real task. A task's "home" is the
 module whose top-level code has created it.

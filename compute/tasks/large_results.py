@@ -26,15 +26,13 @@ def store(connection: Connection, job: JobMetadata, buffers: Sequence[Buffer], m
     """Store a value for a running job, and return its reference. Raises TooLarge, LeaseLost or StorageFull.
 
     Wait through an outage or a full disk, because the value may have taken hours to compute. With `may_give_up`, return
-    None instead, unless the broker is private. Also return None if the broker is too old to store large values. A
-    "private" broker belongs to a local executor, and its values are written directly into a directory.
+    None instead, unless the broker is private. A "private" broker belongs to a local executor, and its values are
+    written directly into a directory.
     """
     size = parts.size_of(buffers)
     files = files_of(connection)  # The directory for large values if the broker is private, and otherwise None.
     has_warned = False
 
-    if not parts.has_values(connection):
-        return None
     if files is None and size > connection.session.max_body:
         raise make_too_large_error("the value", size, connection.session.max_body)
     if files is not None and not files.is_durable:  # The executor is temporary, and is not a study.

@@ -106,8 +106,8 @@ class JobOrigin:
     def store(self, job: JobMetadata, buffers: Sequence[Buffer], fits_inline: bool) -> Ref | None:
         """Store a large value for a running job. Return None if the caller has to send it inline instead.
 
-        That is so for an older broker. If the value `fits_inline`, it is also so while the broker is unreachable or
-        full, because the pool can then hold the result. Raises TooLarge, LeaseLost or StorageFull.
+        That happens only if the value `fits_inline` and the broker is unreachable or full, because the pool can then
+        hold the result. Raises TooLarge, LeaseLost or StorageFull.
         """
         from .large_results import STORE_TIMEOUT_S, store  # Imported late to keep startup fast.
 
@@ -387,11 +387,7 @@ class SavedValues:
             ref = self._origin.store(self._job, [data], fits_inline=False)
         except TooLarge as error:
             raise InvalidArgument(f"{subject} cannot be saved: {error.message}", error.hint) from None
-        if ref is None:
-            raise InvalidArgument(
-                f"{subject} has {len(data)} bytes, and a broker before 0.5.0 saves at most {SAVED_BYTES}",
-                "write large data to a file, and save its path",
-            )
+        assert ref is not None, "only a value that fits inline may be left unstored"
         return pack_stub([ref])
 
     def _store(self, name: str, data: bytes) -> None:

@@ -28,7 +28,7 @@ def read_batch_max(task: Any) -> int:
         return 0
     if isinstance(task.batch, SupportsIndex) and int(task.batch) > 0:
         return min(int(task.batch), sys.maxsize)
-    # Earlier releases have accepted any value, so this cannot be an error.
+    # Any other true value still makes a working batch task, so this is only a warning.
     warn(task, f"batch={shown(task.batch)} sets no limit: write batch=True, or a positive integer such as batch=32")
     return 0
 

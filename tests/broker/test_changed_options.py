@@ -7,7 +7,6 @@ from kit.world import Client, World
 
 from penstock.broker.commands.admin import OLD_DELAY_NOTE, OLD_TTL_NOTE, OLD_UNIQUE_NOTE
 from penstock.client.connection import operations
-from penstock.common.errors import InvalidArgument
 from penstock.protocol import wire
 from penstock.protocol.headers import TASK
 from penstock.protocol.queue_options import get_changeable_options
@@ -75,13 +74,6 @@ def test_unset_refuses_unknown_fixed_and_contradictory_options() -> None:
     ana = with_queue(ordered_by="key")
     for name in ("colour", "ordered_by", "max_failures"):
         assert ana.do("configure", name="q", options={"max_failures": 1}, unset=[name]).status == "InvalidArgument"
-
-
-def test_a_client_unsets_an_option_of_an_older_broker_by_sending_the_default() -> None:
-    steps = operations.configure("q", {}, "max_failures")
-    assert next(steps).args["unset"] == ["max_failures"]
-    again = steps.throw(InvalidArgument("unknown argument 'unset'", "arguments are name, options"))
-    assert again.args == {"name": "q", "options": {"max_failures": 5}}
 
 
 def test_a_raised_rate_wakes_a_waiting_consumer() -> None:

@@ -273,9 +273,9 @@ def test_explain_says_that_no_consumer_takes_the_task() -> None:
     assert offsets(bob, "one", count=1) == [0]
     (text,) = reasons(ana, 1).values()
     assert text == (
-        "it names the task 'two', and the consumers of jobs take only 'one': "
+        "it names the task 'two', and the consumers of jobs take only 'one', so no pool has the task or can run it: "
         "start a pool that has this task, and enough ranks for it, with MPI if it runs on several; "
-        "if you have renamed its function, write @task(name='two') above it"
+        'if you have renamed its function, write @task(name="two") above it'
     )
     text = reasons(ana, 2)["no_taker"]
     assert text == (

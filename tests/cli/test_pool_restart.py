@@ -10,7 +10,6 @@ from penstock.cli.main import run
 from penstock.client.connection.operations import report_pool
 from penstock.client.types.info import PoolInfo, PoolOffer
 from penstock.common.errors import InvalidArgument, NotFound
-from penstock.protocol import wire
 from penstock.testing import Broker
 
 
@@ -42,14 +41,13 @@ def test_nothing_is_chosen_after_a_typo_or_without_names_for_different_modules()
 @pytest.mark.parametrize(
     ("name", "offer", "exit_code", "text"),
     [
-        ("prices", {}, 1, "it runs Penstock 0.9.0 or older"),
         ("prices", {"release": "0.10.0"}, 1, "it is part of another program"),
         ("prices, lent", {"release": "0.10.0"}, 0, "it ends with the job that has lent its rank"),
     ],
 )
 def test_a_pool_that_cannot_restart_is_named_with_the_reason(capsys, name, offer, exit_code, text):
     with Broker() as broker:
-        broker.connect()._run(report_pool(describe("n1", name), wire.REVISION, offer))
+        broker.connect()._run(report_pool(describe("n1", name), offer))
         assert Rollout(broker.connect(), None, as_json=True).run([]) == exit_code
     printed = capsys.readouterr()
     (message,) = json.loads(printed.err).values()
@@ -60,7 +58,7 @@ def test_a_pool_that_cannot_restart_is_named_with_the_reason(capsys, name, offer
 def test_a_pool_that_has_not_reported_to_the_new_primary_is_not_left_out_silently(capsys, monkeypatch):
     monkeypatch.setattr(pool_restart, "REPORT_TIMEOUT_S", 0)
     with Broker(3) as broker:
-        broker.connect()._run(report_pool(describe("n1", "prices"), wire.REVISION))
+        broker.connect()._run(report_pool(describe("n1", "prices")))
         broker.crash()
         assert Rollout(broker.connect(), None, as_json=False).run([]) == 1
     assert "the pool prices on n1 (pid 7) was left out: it does not report" in capsys.readouterr().err
@@ -77,7 +75,7 @@ def test_a_pool_is_still_asked_if_a_primary_of_an_earlier_release_has_listed_it_
 
         def report(can_restart):
             offer = {"release": "0.10.0", "restart": (answered_number, "", "")} if can_restart else {}
-            return pool_client._run(report_pool(pool, wire.REVISION, offer))
+            return pool_client._run(report_pool(pool, offer))
 
         def report_and_poll(rollout, polled_pool):
             nonlocal pool, answered_number, poll_count

@@ -24,7 +24,6 @@ from penstock.client.connection.socket import NodeSocket
 from penstock.client.login.keys import get_known_address, resolve
 from penstock.client.types.info import PoolInfo
 from penstock.common.sockets.curve import new_keys, raw
-from penstock.protocol import wire
 from penstock.protocol.users.addresses import Address, Token
 
 from .conftest import Shell
@@ -441,7 +440,7 @@ def test_another_user_takes_over_what_ends_with_one_who_leaves(client: penstock.
     ):
         ci.schedules.add("nightly", "reports", cron="@daily")
         about = PoolInfo("n1", 7, "work", "ready", ("reports",), 2, 1, 3, 0, 0, "tasks", 0)
-        pool._run(report_pool(about, wire.REVISION))
+        pool._run(report_pool(about))
         hand_over = ("user", "delete", "olaf", "--hand-over-to", "services")
         refused = admin(*hand_over)
         assert (refused.returncode, "push:reports, pull:reports" in refused.stderr) == (USAGE, True)

@@ -134,6 +134,4 @@ def test_a_pool_learns_which_jobs_have_a_single_attempt(limit_of):
         source = QueueSource(client, {"work": [None]}, "30s")
         messages = source.take(4, 60)
         assert source.find_only_attempts(messages) == {2, 3}
-        del messages[0]._delivery._reply["once"]  # An older broker does not send this key.
-        assert source.find_only_attempts(messages) == {0, 1, 2, 3}
         source.close()

@@ -1,5 +1,6 @@
 """The state files of pools: how pools are found and stopped, and how files of dead pools are removed."""
 
+import json
 import os
 import shutil
 import signal
@@ -100,14 +101,13 @@ def test_the_files_of_a_pool_on_another_host_are_left_alone(
     assert folder.exists()
 
 
-def test_a_pool_of_version_0_2_is_found_and_its_file_is_left_alone(tmp_path: Path) -> None:
+def test_a_state_file_of_the_last_release_may_lack_the_handlers(tmp_path: Path) -> None:
     file = StateFile(tmp_path, os.getpid())
     file.write(state_of(os.getpid()))
-    old = file.path.rename(tmp_path / f"{os.getpid()}.json")
+    stored = json.loads(file.path.read_text())
+    del stored["handlers"]
+    file.path.write_text(json.dumps(stored))
     assert pool_status(tmp_path) == [state_of(os.getpid())]
-    old.write_text(old.read_text().replace(f'"pid_started": {started_ticks(os.getpid())}', '"pid_started": 1'))
-    assert pool_status(tmp_path) == []
-    assert old.exists()
 
 
 def test_stopping_ends_the_process_of_that_name(tmp_path: Path, sleeper: subprocess.Popen[bytes]) -> None:

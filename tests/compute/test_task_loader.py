@@ -7,7 +7,7 @@ from penstock.compute.calls import parent_values
 from penstock.compute.calls.task_loader import load_arguments
 from penstock.compute.tasks.retry_later import OtherVersion
 from penstock.compute.tasks.task import Task
-from penstock.protocol.headers import CHECKED, FROM_PARENTS, HTTP_CALL, TYPED
+from penstock.protocol.headers import CHECKED, FROM_PARENTS, HTTP_CALL, OLD_CHECKED, TYPED
 from penstock.protocol.values import pack
 
 
@@ -17,6 +17,8 @@ def test_a_refusal_means_another_version_only_if_the_submitter_could_check_all_a
     body = pack({"x": 0, "unknown": 0})
     with pytest.raises(OtherVersion):
         load_arguments(task, body, {CHECKED: True})
+    with pytest.raises(OtherVersion):
+        load_arguments(task, body, {OLD_CHECKED: True})
     with pytest.raises(InvalidArgument):
         load_arguments(task, body, {CHECKED: True, FROM_PARENTS: True})
 

@@ -13,7 +13,7 @@ from starlette.testclient import TestClient
 import penstock
 from penstock.client.connection.operations import fetch_job_message
 from penstock.protocol import wire
-from penstock.protocol.headers import BUNDLE, CHECKED, ONLY_TASK, REUSE, TYPED
+from penstock.protocol.headers import BUNDLE, CHECKED, OLD_CHECKED, REUSE, TYPED
 from penstock.testing import Broker
 from penstock.web.api.jobs import JOB_OPTIONS
 
@@ -93,7 +93,7 @@ def test_commands_that_would_lose_labels_or_types_are_not_offered(
 
 
 def test_a_copy_does_not_claim_checked_arguments(web: TestClient, client: penstock.Client, queue: str) -> None:
-    job = client.submit(queue, {"x": 2}, headers={CHECKED: True, ONLY_TASK: True, REUSE: "digest"})
+    job = client.submit(queue, {"x": 2}, headers={CHECKED: True, OLD_CHECKED: True, REUSE: "digest"})
     assert stored(client, edited(web, job.id)) == stored(client, client.submit(queue, {"x": 1}).id)
 
 

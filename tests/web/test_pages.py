@@ -17,7 +17,7 @@ import penstock
 from penstock.broker.rows.row_store import READ_WORK
 from penstock.client.connection.operations import report_pool
 from penstock.client.types.info import PoolInfo, WorkerInfo
-from penstock.protocol import values, wire
+from penstock.protocol import values
 from penstock.protocol.operations import OPERATIONS
 from penstock.testing import Broker
 from penstock.web.app import new_app
@@ -138,7 +138,7 @@ def test_the_page_of_pools_shows_on_which_host_each_rank_is(
     wide = PoolInfo("head", 7, "wide", "ready", ("orders",), 2, 0, 0, 0, 0, "waves", 0)
     wide = wide._replace(workers=(WorkerInfo(0), WorkerInfo(1)), hosts=("n1", "n2"))
     with broker.connect() as pool:
-        pool._run(report_pool(wide, wire.REVISION))
+        pool._run(report_pool(wide))
         text = words(page(web, "/pools"))
     assert "Rank Host Job" in text
     assert "0 n1 idle 1 n2 idle" in text
@@ -146,7 +146,7 @@ def test_the_page_of_pools_shows_on_which_host_each_rank_is(
 
 def test_a_host_is_drained_and_resumed_on_the_page_of_pools(web: TestClient, broker: Broker, shop: penstock.Client):
     with broker.connect() as pool:
-        pool._run(report_pool(PoolInfo("<n3>", 7, "p", "ready", ("orders",), 2, 0, 0, 0, 0, "t", 0), wire.REVISION))
+        pool._run(report_pool(PoolInfo("<n3>", 7, "p", "ready", ("orders",), 2, 0, 0, 0, 0, "t", 0)))
         assert "Drain &lt;n3&gt;" in page(web, "/pools")
         for button, phase in ("drain", "drained"), ("resume", "ready"):
             web.post(f"/pools/{button}", data={"host": "<n3>"}, headers=SAME_SITE)
@@ -156,7 +156,7 @@ def test_a_host_is_drained_and_resumed_on_the_page_of_pools(web: TestClient, bro
 def test_the_console_names_a_host_that_keeps_failing(web: TestClient, broker: Broker, shop, monkeypatch):
     monkeypatch.setattr("penstock.broker.node.bad_hosts.BadHosts.is_failing", lambda *_: True)
     with broker.connect() as pool:
-        pool._run(report_pool(PoolInfo("n3", 7, "p", "ready", ("orders",), 2, 0, 0, 0, 0, "t", 0), wire.REVISION))
+        pool._run(report_pool(PoolInfo("n3", 7, "p", "ready", ("orders",), 2, 0, 0, 0, 0, "t", 0)))
         for path in "/", "/pools":
             assert "n3 keeps failing jobs of orders" in words(page(web, path))
 

@@ -19,7 +19,7 @@ from ...protocol.headers import (
     FROM_PARENTS,
     KEY,
     NEEDS,
-    ONLY_TASK,
+    OLD_CHECKED,
     RECORDED,
     RESERVED,
     REUSE,
@@ -31,7 +31,7 @@ from ...protocol.incarnations import INCARNATIONS
 from ...protocol.job_needs import NEED_OPTIONS
 
 # These headers describe one submission and its arguments, so they would be wrong on a copy.
-UNCOPIED_HEADERS: Final = frozenset((CHECKED, ONLY_TASK, RECORDED, REUSE, STUDY, TRACE, TRACE_STATE))
+UNCOPIED_HEADERS: Final = frozenset((CHECKED, OLD_CHECKED, RECORDED, REUSE, STUDY, TRACE, TRACE_STATE))
 
 
 def options_of(headers: Mapping[str, Any], properties: Mapping[str, Any]) -> dict[str, Any]:
@@ -55,7 +55,7 @@ def to_client_options(options: Mapping[str, Any]) -> dict[str, Any]:
 async def copy_of(client: AsyncClient, id: str) -> tuple[dict[str, Any], list[str]]:
     """Return the options for a copy of a job, and the names of the options that could not be recovered.
 
-    Options cannot be recovered if an older broker stored the job. The copy waits for the latest retries of the job's
+    A job that an earlier release has stored may lack `on_failure`. The copy waits for the latest retries of the job's
     parents. Raises NotFound if the options or parents are gone, and InvalidArgument if the job's arguments are results
     of its parents.
     """
@@ -72,24 +72,15 @@ async def copy_of(client: AsyncClient, id: str) -> tuple[dict[str, Any], list[st
         raise InvalidArgument("its arguments are the results of other jobs")
 
     copied_headers = {name: value for name, value in headers.items() if name not in UNCOPIED_HEADERS}
-    # ONLY_TASK says that the submitter knew only one task of the queue. Keep it if no pool offers the job's task.
-    offers = await client._run(operations.list_pool_offers(job.queue)) if ONLY_TASK in headers else []
-    if offers and not any((job.queue, info["task"]) in offer.runs for offer in offers):
-        # The pools know the task by another name, and need this header to run the copy.
-        copied_headers[ONLY_TASK] = True
-
-    # An older broker does not report the job's properties, apart from its priority and tenant.
-    options = options_of(
-        copied_headers, info.get("properties", {name: info[name] for name in ("priority", "tenant") if info[name]})
-    )
-    unrecovered_options = [] if "properties" in info else ["retry options"]
+    options = options_of(copied_headers, info["properties"])
+    unrecovered_options = []
     if "after" in options:
         # Raise NotFound if a parent's queue was deleted. Its incarnation tells it from a new queue with the same name.
         for queue in {queue for queue, _, _ in headers[AFTER]}:
             await client._run(QueueRef.of_parent(queue, info.get(INCARNATIONS)).ask())
         # Replace each range of parents with their latest retries.
         options["after"] = [(await client.job_array(parents).latest()).id for parents in options["after"]]
-        unrecovered_options += [] if "on_failure" in options else ["on_failure"]
+        unrecovered_options = [] if "on_failure" in options else ["on_failure"]
     return options, unrecovered_options
 
 

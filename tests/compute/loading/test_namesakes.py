@@ -4,11 +4,15 @@ import importlib
 import sys
 
 import pytest
-from upgrade.old_release import FOURTH, OldRelease
+from upgrade.old_release import LAST, OldRelease
 
 import penstock
 from penstock.cli.local.processes import stop
+from penstock.client.connection.operations import fetch_job_message
+from penstock.compute.pool.config import PoolConfig, plan_of
 from penstock.compute.tasks.known import job_name, remembering_tasks
+from penstock.protocol.headers import CHECKED, OLD_CHECKED
+from penstock.testing import Ran
 from penstock.testing.fixtures import broker as broker
 
 DELETE = "from penstock import task\n@task(queue=QUEUE)\ndef delete(): return __name__\n"
@@ -65,16 +69,56 @@ def test_tasks_of_factories_and_classes_are_told_apart_or_refused(load, broker):
 
 
 @pytest.mark.slow
-def test_the_test_broker_runs_each_job_with_its_own_task(load, broker):
-    tasks = [load(name, DELETE).delete for name in ("drafts", "accounts")]
+@pytest.mark.parametrize("has_bundle", [False, True])
+def test_the_test_broker_runs_each_job_with_its_own_task(load, broker, has_bundle):
+    text = DELETE.replace("QUEUE", f"QUEUE, bundle={has_bundle}")
+    tasks = [load(name, text).delete for name in ("drafts", "accounts")]
     with broker.connect() as client:
         jobs = [task.submit(client) for task in tasks]
         broker.run_tasks("namesakes", tasks)
         assert [job.result(0) for job in jobs] == ["drafts", "accounts"]
         job = tasks[0].submit(client)
         broker.run_tasks("namesakes", tasks[1])
-        with pytest.raises(penstock.JobFailed, match=r"names the task 'drafts\.delete'"):
+        with pytest.raises(penstock.JobFailed, match="--allow" if has_bundle else r"names the task 'drafts\.delete'"):
             job.result(0)
+
+
+def test_a_job_of_another_task_is_not_run_by_the_test_broker_or_the_debugger(load, broker):
+    with broker.connect() as client:
+        with remembering_tasks():  # The submitter and the worker each know only one task.
+            job = load("billing", DELETE.replace("delete", "send_invoice")).send_invoice.submit(client)
+        accounts = load("accounts", DELETE)
+        headers = client._run(fetch_job_message(job.queue, job.offset)).body["headers"]
+        assert headers == {CHECKED: True}
+        stored = client.submit("namesakes", {}, task="send_invoice", headers={OLD_CHECKED: True})
+        assert broker.run_tasks("namesakes", accounts) == Ran(failed=2)
+
+        retry = stored.retry()
+        broker.run_tasks("namesakes", accounts)
+        for refused in (job, retry):
+            with pytest.raises(penstock.JobFailed, match="names the task 'send_invoice'"):
+                refused.result(0)
+            with pytest.raises(penstock.InvalidArgument, match="send_invoice"):
+                refused.run_here(tasks="accounts")
+
+
+def test_a_task_with_a_bundle_is_refused_if_a_pool_would_find_its_namesake(load, broker):
+    made = load("made", FACTORY.replace("QUEUE", "QUEUE, bundle=True") + "a, b = make(1), make(2)\n")
+    with broker.connect() as client:
+        assert made.a.submit(client).status() == "queued"
+        with pytest.raises(penstock.InvalidArgument, match="several tasks called 'delete'"):
+            made.b.submit(client)
+
+
+@pytest.mark.parametrize(
+    ("small_options", "large_options", "accepted"),
+    [("", "", ["delete"]), (", name='delete'", "", ["delete"]), ("", ", name='solve'", ["delete", None])],
+)
+def test_a_job_without_a_task_never_falls_to_the_task_that_fits(load, small_options, large_options, accepted):
+    large = f"@task(queue=QUEUE, ranks=2{large_options})\ndef solve(comm): return 0\n"
+    load("mixed", DELETE.replace("QUEUE", f"QUEUE{small_options}") + large)
+    plan = plan_of(PoolConfig(endpoint="", queue="namesakes", tasks="mixed", ranks=1, mpi=False))
+    assert plan.accepted == {"namesakes": accepted}
 
 
 def test_namesakes_with_one_version_do_not_share_results(load, broker):
@@ -88,7 +132,7 @@ def test_namesakes_with_one_version_do_not_share_results(load, broker):
 def test_each_job_waits_for_the_pool_of_its_own_task(desk):
     desk.write("accounts.py", DELETE)
     desk.write("drafts.py", DELETE + DELETE.replace("delete", "save"))
-    desk.pool("--tasks=accounts", program=OldRelease(desk.directory / "old", FOURTH).program)
+    desk.pool("--tasks=accounts", program=OldRelease(desk.directory / "old", LAST).program)
     twice = "if __name__ == '__main__':\n    import accounts\n    print(delete.enqueue().result(60))"
     assert desk.python(DELETE + twice, "accounts.py").stdout == "accounts\n"
     desk.pool("--tasks=accounts")

@@ -7,6 +7,9 @@ import sys
 
 import pytest
 from kit.waiting import wait_for_log, wait_until
+from upgrade.old_release import LAST, OldRelease
+
+from penstock.protocol.headers import OLD_CHECKED
 
 pytestmark = pytest.mark.slow
 
@@ -37,28 +40,38 @@ def test_a_job_is_run_by_its_own_function_after_a_deploy_or_waits_for_it(desk):
     assert desk.client.call(desk.queue, {}, task="greet", timeout=60) == "greet"
     (reason,) = wait_until(lambda: [each.text for each in job.explain() if each.code == "no_taker"], "the reason")
     assert "names the task 'deactivate'" in reason
-    assert "@task(name='deactivate')" in reason
+    assert '@task(name="deactivate")' in reason
     desk.write("accounts.py", task("remind") + task("deactivate", options=', name="deactivate"'))
     desk.pool("--tasks=accounts")
     assert job.result(60) == "deactivate"
 
 
+def test_the_only_task_of_a_pool_runs_jobs_without_a_task_but_never_the_jobs_of_another_task(desk):
+    desk.write("billing.py", task("send_invoice"))
+    desk.write("accounts.py", task("close_account"))
+    job = submit(desk, "billing", "send_invoice")
+    stored = desk.client.submit(desk.queue, {}, task="send_invoice", headers={OLD_CHECKED: True})
+    desk.pool("--tasks=accounts")
+    for _ in range(2):
+        assert desk.client.call(desk.queue, {}, timeout=60) == "close_account"
+    (reason,) = wait_until(lambda: [reason.text for reason in job.explain() if reason.code == "no_taker"], "the reason")
+    assert "no pool has the task" in reason
+    assert '@task(name="send_invoice")' in reason
+    assert (job.status(), stored.status()) == ("queued", "queued")
+
+    desk.write("billing.py", task("mail_invoice", options=', name="send_invoice"'))
+    desk.pool("--tasks=billing")
+    assert (job.result(60), stored.result(60)) == ("mail_invoice", "mail_invoice")
+
+
 @pytest.mark.long
-def test_the_only_task_runs_the_jobs_of_a_stub_with_a_warning_until_a_pool_has_their_task(desk):
-    desk.write("stub.py", task("send"))
-    desk.write("both.py", task("post") + task("fax"))
-    desk.write("real.py", task("deliver"))
-    of_two = submit(desk, "both", "post")
-    log = desk.pool("--tasks=real")
-    job = submit(desk, "stub", "send")
-    assert job.result(60) == "deliver"
-    for text in (job.describe().lines[0], wait_for_log(log, "name=")):
-        assert "'send' is run by the function 'deliver'" in text
-        assert "@task(name='send')" in text
-    desk.pool("--tasks=stub")
-    code = "import penstock, stub\nprint({stub.send.submit(penstock.connect()).result(60) for _ in range(6)})"
-    assert desk.python(code).stdout == "{'send'}\n"
-    assert of_two.status() == "queued"
+def test_a_pool_of_the_last_release_does_not_run_the_job_of_another_task(desk):
+    desk.write("billing.py", task("send_invoice"))
+    desk.write("accounts.py", task("close_account"))
+    job = submit(desk, "billing", "send_invoice")
+    desk.pool("--tasks=accounts", program=OldRelease(desk.directory / "old", LAST).program)
+    assert submit(desk, "accounts", "close_account").result(60) == "close_account"
+    assert job.status() == "queued"
 
 
 CRASHING = """

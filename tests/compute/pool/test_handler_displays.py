@@ -6,7 +6,6 @@ import pytest
 from kit.waiting import wait_until
 
 from penstock.cli.live.ranks import render_pools
-from penstock.compute.pool import registry
 
 pytestmark = pytest.mark.slow
 
@@ -39,11 +38,3 @@ def test_every_display_says_that_a_handler_waits_for_its_output(desk):
     desk.client.create_queue(f"{desk.queue}-invoices")
     wait_until(lambda: find_pool().handlers[0].phase == "running", "the handler runs")
     assert problem not in desk.penstock("pool", "list").stderr
-
-
-def test_the_state_file_of_a_pool_without_handlers_has_only_the_keys_that_earlier_releases_read(desk):
-    desk.write("plain.py", "import penstock\n@penstock.task(queue=QUEUE)\ndef work(): ...")
-    desk.pool("--tasks=plain")
-    path = registry.state_path(desk.directory / "state", desk.pools[0].pid)
-    assert "handlers" not in json.loads(path.read_text())
-    assert registry.read_state(path).handlers == []

@@ -54,8 +54,7 @@ async def resume(view: View, form: FormData) -> Done:
 
 
 async def _drain_or_resume(view: View, op: str, form: FormData) -> str:
-    revision = view.client._connection.session.revision
-    return str((await view.client._run(drain_pools(op, str(form.get("host", "")), revision)))["host"])
+    return str((await view.client._run(drain_pools(op, str(form.get("host", "")))))["host"])
 
 
 def _busy_fraction(pool: PoolInfo, now_ms: float) -> float:
