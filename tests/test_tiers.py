@@ -17,6 +17,7 @@ pytestmark = pytest.mark.slow
 # Each string is a part of a test's id.
 KEPT = (
     "tests/sim/test_sim.py::",
+    "test_the_code_has_each_name_that_the_last_manual_shows",
     "tests/upgrade/test_last_clients.py::",
     f"test_a_cluster_is_upgraded_node_by_node_under_load[{LAST}]",
     *(f"test_everything_is_there_and_work_goes_on[{release}-" for release in RELEASES),

@@ -6,14 +6,9 @@ import pytest
 from kit.examples import DOCS, MANUAL, PART, blocks, page_test
 from kit.project import ROOT
 from kit.reader import Reader, missing_line
+from manual.pages import has_examples
 
-RUNNABLE = ("console", "python", "pycon")
 WIDTH = 88  # characters that fit into a code block of the site on a laptop
-
-
-def has_examples(page):
-    own = [block for block in blocks(page) if block.is_run and block.note("tested by ") is None]
-    return page_test(page) is None and any(block.language in RUNNABLE for block in own)
 
 
 @pytest.mark.slow
