@@ -139,7 +139,4 @@ def test_which_names_need_a_place() -> None:
 def test_the_page_about_the_installation_lists_all_extras() -> None:
     extras = PYPROJECT["project"]["optional-dependencies"]
     listed = re.findall(r"^\| `(\w+)` \|", (ROOT / "docs" / "start/install.md").read_text(), re.M)
-    for_developers = {"dev", "release", "check"}
-    assert sorted(listed) == sorted(
-        name for name, packages in extras.items() if packages and name not in for_developers
-    )
+    assert sorted(listed) == sorted(extras)

@@ -1,6 +1,6 @@
 """Measures how fast batches of 100,000 messages with deduplication ids are published.
 
-This is a separate script, because `penstock bench` lacks this case in earlier revisions.
+This is a separate script, because `penstock bench` lacks this case.
 """
 
 import json

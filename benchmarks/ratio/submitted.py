@@ -1,7 +1,7 @@
 """Measures tiny executor calls, short commands, and tiny jobs of a task without `name=`, from submission to result.
 
 The jobs have an integer or a dataclass as their argument.
-This is a separate script, because `penstock bench` lacks these cases in earlier revisions.
+This is a separate script, because `penstock bench` lacks these cases.
 """
 
 import json

@@ -77,7 +77,10 @@ def names(release, tmp_path_factory):
 
 def find_breaks(old, new):
     """Return the shown names that are gone, and what a shown command, route or function newly requires."""
-    breaks = {name for name, is_shown in old.items() if is_shown and name not in new}
+    gone = {name for name, is_shown in old.items() if is_shown and name not in new}
+    parts = tuple(name + separator for name in gone for separator in " .(")
+    breaks = {name for name in gone if not name.startswith(parts)}  # A command stands for its options, and so on.
+
     for name in new.keys() - old.keys():
         owner = re.sub(rf"(\(.*\)| [^ (]+){REQUIRED}$", "", name)
         if name.endswith(REQUIRED) and old.get(owner):
@@ -115,7 +118,8 @@ def test_the_code_has_each_name_that_the_last_manual_shows(names):
 )
 def test_the_loss_of_each_kind_of_name_is_noticed(names, name):
     old, _ = names
-    assert find_breaks(old, {other: is_shown for other, is_shown in old.items() if other != name}) == {name}
+    new = {other: is_shown for other, is_shown in old.items() if not f"{other} ".startswith(f"{name} ")}
+    assert find_breaks(old, new) == {name}
 
 
 @pytest.mark.parametrize(
