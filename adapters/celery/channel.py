@@ -16,7 +16,6 @@ from kombu.transport import virtual
 from kombu.utils.uuid import uuid
 
 from ...client import Consumer
-from ...client.jobs.submit import check_revision
 from ...common.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError
 from ...protocol.limits import TENANT_MAX
 from ...protocol.message_options import Tenant
@@ -229,9 +228,7 @@ class Channel(virtual.Channel):
             options["key"] = str(headers["task"])
             if headers.get("tenant") is not None:
                 # An application may have its own header of this name, so a task is never refused because of it.
-                # Skip the tenant if it is invalid, or if the broker is too old to store tenants.
                 with suppress(InvalidArgument):
-                    check_revision(self._client._connection, "store tenants")
                     options["tenant"] = Tenant(TENANT_MAX, 1).pack(headers["tenant"], "tenant")
             if isinstance(headers.get("eta"), str):
                 # The broker keeps the task until it is due. Otherwise a worker would have to keep it in memory.

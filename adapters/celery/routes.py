@@ -5,7 +5,7 @@ connection uses, such as a worker's mailbox, is *temporary*. Temporary queues an
 hold) of that connection. The broker deletes them when the connection is closed, or soon after its process dies.
 
 Any other queue with `auto_delete` is an ordinary queue, which its last consumer deletes. Each consumer is recorded as a
-binding to the exchange `CONSUMERS`, tied to its connection's lease. Earlier releases can read such rows too.
+binding to the exchange `CONSUMERS`, tied to its connection's lease.
 """
 
 import hashlib

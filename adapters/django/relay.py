@@ -72,7 +72,7 @@ class Call(NamedTuple):
     is_ahead: bool = False
 
     def pack(self) -> bytes:
-        return values.pack(dict([*self._asdict().items()][: None if self.waits else 3]))  # 0.4.0 knows three fields.
+        return values.pack(self._asdict())
 
 
 def is_stand_in(id: str) -> bool:
@@ -200,8 +200,7 @@ def _submit(client: Client, row: OutboxJob, call: Call) -> Job | str:
 def remember(client: Client, token: str, job: Job | str, due_s: float | None) -> None:
     """Record in the broker which job (by offset or id) was submitted for an outbox token.
 
-    The record is kept until `RETENTION_S` after the job is due. The incarnation of the job's queue has its own row,
-    which earlier releases ignore.
+    The record is kept until `RETENTION_S` after the job is due. The incarnation of the job's queue has its own row.
     """
     ttl = RETENTION_S + max(0.0, (due_s or 0.0) - time.time())
     with client.transaction() as transaction:

@@ -12,7 +12,7 @@ from itertools import combinations
 from typing import TYPE_CHECKING, Final
 
 from ...client.alerts import name_node
-from ...common.errors import InvalidArgument, NotFound, PenstockError
+from ...common.errors import NotFound, PenstockError
 from ...common.units import age_text, moment_text
 from ...protocol.headers import pool_option
 
@@ -134,7 +134,7 @@ def _compare_code(client: Client, queue: str, offers: Sequence[PoolOffer]) -> It
     digests_by_code = dict[str, dict[str, str]]()
     if len(tasks_by_code) > 1:
         for code in tasks_by_code:
-            with suppress(InvalidArgument, NotFound):  # The broker is too old, or the queue has just been deleted.
+            with suppress(NotFound):  # The queue has just been deleted.
                 digests_by_code[code] = parse_digests(client._run(fetch_pool_code(queue, code))["modules"])
 
     # Compare the versions in pairs. A version whose digests are unknown counts as different.

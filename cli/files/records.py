@@ -21,23 +21,21 @@ from ...client.session.request import Request
 from ...common.errors import AlreadyExists, InvalidArgument, PenstockError, PermissionDenied, shown
 from ...protocol import values, wire
 from ...protocol.access import ADMIN, EVERYTHING
-from ...protocol.incarnations import INCARNATION, INCARNATIONS_REVISION
+from ...protocol.incarnations import INCARNATION
 from ...protocol.kinds import Name
 from ...protocol.limits import ARRAY_RANGES_MAX, CANCEL_MAX, RESTORED_MAX
 from ...protocol.notices import OUTBOX
 from ...protocol.operations import OPERATIONS
-from ...protocol.queue_options import BY_USER, OPTIONS, QUEUE, RETRY_OPTIONS, TABLE, TOPIC, check_options
-from ...protocol.version import LONG_LIFE_PROTOCOL, PROTOCOLS, RESULTS_PROTOCOL
+from ...protocol.queue_options import BY_USER, QUEUE, TABLE, TOPIC, check_options
 from ..common import output
 from .first_format import from_first_format
 from .rows import parse_row, split_into_batches
-from .stored import Line, Record, body_of, build_restore_requests, headers_of, without_incarnations
+from .stored import Line, Record, body_of, build_restore_requests, headers_of
 
 if TYPE_CHECKING:
     from ...client import Client
 
 FORMATS: Final = (1, 2, 3, 4)
-RESTORE_REVISION: Final = 9  # The first protocol revision in which nodes can restore jobs with their original state.
 QUEUE_RECORD_TYPES: Final = ("message", "ended", "end_of", "acked", "history", "saved", "id", "group")
 OTHER_RECORD_TYPES: Final = ("task", "watch", "notice", "pool")
 # The record types of an export that `penstock import` counts, and the names under which it prints the counts.
@@ -58,8 +56,6 @@ class Importer:
 
     def __init__(self, client: Client, users: bool, warn: Callable[[str], None] = output.print_note) -> None:
         self._warn = cache(warn)  # Each warning is given once.
-        # Whether the broker has version 0.5.0 or later, and so knows all record types.
-        self._is_current = client._connection.session.revision >= PROTOCOLS[RESULTS_PROTOCOL].revision
         self._client = client
         self._imports_users = users
         self._counts: Counter[str] = Counter()  # The number of created objects by type.
@@ -76,8 +72,6 @@ class Importer:
 
         Raise InvalidArgument for bad input, AlreadyExists if a name is taken, and PermissionDenied for non-admins.
         """
-        if self._client._connection.session.revision < RESTORE_REVISION:
-            raise InvalidArgument("some nodes of the cluster have version 0.1.0", "upgrade them, and then import")
         identity = self._client.whoami()
         # Only admins may import. Check that now, before anything is created. The user needs the right, and so does the
         # scope that restricts the token, if there is one.
@@ -179,7 +173,7 @@ class Importer:
         """Validate the export's header line, and return the lines between the header and the end marker.
 
         This also sets the id of the import, and raises AlreadyExists if that import has already been completed. The
-        lines are converted if the file has the first format or the broker is older.
+        lines are converted if the file has the first format.
         """
         header_line = next(lines, "")
         header = _parse_record(header_line)
@@ -196,22 +190,8 @@ class Importer:
         if left_behind := header.get("left_behind"):
             self._warn(f"the export lacks {'; '.join(left_behind)}")
 
-        body_lines = _until_end(lines) if self._is_current else self._downgrade_lines(_until_end(lines))
-        if self._client._connection.session.revision < INCARNATIONS_REVISION:
-            body_lines = map(without_incarnations, body_lines)
+        body_lines = _until_end(lines)
         return from_first_format(body_lines) if header["format"] == 1 else body_lines
-
-    def _downgrade_lines(self, lines: Iterator[Line]) -> Iterator[Line]:
-        """Yield the lines without the records and fields that a broker before 0.5.0 cannot import, and warn of them."""
-        for record, length in lines:
-            # Headers are new only for a finished job, and so is its body if the record has the job's kept properties.
-            newer_fields = {"runs", "holders", "saved_ms", "parents", *["headers"] * ("ended" in record)}
-            newer_fields |= {"kept", "text", "base64"} if "kept" in record else set()
-            is_known_type = next(iter(record)) not in (*OTHER_RECORD_TYPES, "acked")
-            if not is_known_type or newer_fields & record.keys():
-                self._warn("a broker before 0.5.0 gets no notices, task options, or details of finished jobs")
-            if is_known_type:
-                yield Line({name: value for name, value in record.items() if name not in newer_fields}, length)
 
     # -- names ---------------------------------------------------------------------------------------------------------
 
@@ -250,13 +230,8 @@ class Importer:
         options = record["options"]
 
         args = {"name": name, "kind": kind, "options": options}
-        # "explicit" says that a user, and not a task, has chosen the options. Brokers know it since 0.6.0.
-        if self._client._connection.session.revision >= PROTOCOLS[LONG_LIFE_PROTOCOL].revision:
-            if record.get("explicit"):
-                args["explicit"] = True
-        # An older broker cannot record that, which matters only for a retry option that equals its default.
-        elif any(options.get(option, ()) == OPTIONS[option].default for option in RETRY_OPTIONS):
-            self._warn("a broker before 0.6.0 lets tasks override a queue's option that is set to its default")
+        if record.get("explicit"):  # A user, and not a task, has chosen the options.
+            args["explicit"] = True
         self._send_once("create", args, id=id)
         if kind == TABLE:
             return
@@ -268,9 +243,7 @@ class Importer:
         self._declare_arrays(name, record.get("arrays", []), id)
 
     def _declare_arrays(self, queue: str, arrays: list[Record], id: str) -> None:
-        """Declare the job arrays of a new queue, unless the broker is too old to have arrays."""
-        if not self._is_current:
-            return
+        """Declare the job arrays of a new queue."""
         for number, array in enumerate(arrays):
             args: Record = {
                 "queue": queue,

@@ -8,15 +8,13 @@ are defined by the `restore` operation in `protocol/operations.py`.
 """
 
 import json
-from base64 import b64decode, b64encode
+from base64 import b64decode
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
 import msgpack
 
 from ...protocol import wire
-from ...protocol.headers import OPTIONS
-from ...protocol.incarnations import INCARNATION, INCARNATIONS
 from ...protocol.limits import PARENTS_MAX, RESTORED_MAX
 
 type Record = dict[str, Any]
@@ -25,8 +23,7 @@ BODIES_BYTES: Final = 4 << 20
 # The most bytes of metadata in one `restore` request. Metadata goes into the request's header, which is limited to 1
 # MiB.
 ROWS_BYTES: Final = 512 << 10
-LISTS: Final = ("messages", "ended", "records", "saved", "ids", "groups")
-DETAILS: Final = ("runs", "attempts", "kept", "acked")  # Brokers before 0.5.0 do not know these lists.
+LISTS: Final = ("messages", "ended", "records", "saved", "ids", "groups", "runs", "attempts", "kept", "acked")
 # The fields of a line that become stored properties of its job, and the names of those properties.
 STORED_PROPERTIES: Final = {"parents": "after", "incarnations": "incarnations"}
 # Consecutive messages are restored as one entry of a request if they differ only in these fields.
@@ -65,28 +62,6 @@ def build_restore_requests(lines: Iterable[Line]) -> Iterator[RestoreRequest]:
     yield from builder.take()
 
 
-def without_incarnations(line: Line) -> Line:
-    """Return a line without the fields that a broker before 0.6.0 does not know.
-
-    These are the incarnations, which tell a queue from an earlier queue with the same name, and `forgotten`, which
-    lists the results that stay only for unfinished children. Nested dictionaries of `line` are changed in place.
-    """
-    record = {
-        name: value for name, value in line.record.items() if name not in (INCARNATION, INCARNATIONS, "forgotten")
-    }
-    record.get("kept", {}).pop(INCARNATIONS, None)
-    if "once" in record:
-        # The body of a `once` line is the stored reply to a request, and the reply's fields are its second item.
-        reply = msgpack.unpackb(body_of(record))
-        reply[1].pop(INCARNATION, None)
-        record["base64"] = b64encode(msgpack.packb(reply)).decode()
-    elif "ended" in record and (headers := headers_of(record)) and headers.get(OPTIONS):
-        # This header of a finished job holds [properties, headers], with which the job can run again.
-        (headers[OPTIONS][0] or {}).pop(INCARNATIONS, None)
-        record["headers"] = headers
-    return Line(record, line.length)
-
-
 def _queue_of(record: Record) -> str:
     match record:
         case {"end_of": name} | {"group": _, "topic": name}:
@@ -108,7 +83,7 @@ class _RequestBuilder:
 
     def _reset(self) -> None:
         # The rows of each list of the request, and the bodies and headers of the rows that have them.
-        self._rows: dict[str, list[list[Any]]] = {name: [] for name in (*LISTS, *DETAILS)}
+        self._rows: dict[str, list[list[Any]]] = {name: [] for name in LISTS}
         self._bodies: dict[str, list[bytes]] = {"messages": [], "ended": [], "saved": []}
         self._headers: dict[str, list[dict[str, Any] | None]] = {name: [] for name in self._bodies}
         # The last message's properties, as JSON. The next message joins the same entry if its properties are equal.
@@ -131,9 +106,7 @@ class _RequestBuilder:
         if any(self._rows.values()) or self._end > self._first:
             bodies = [body for section_bodies in self._bodies.values() for body in section_bodies]
             headers = [header for section_headers in self._headers.values() for header in section_headers]
-            # Omit the newer lists if they are empty, because older brokers do not know them.
-            rows = {name: section_rows for name, section_rows in self._rows.items() if section_rows or name in LISTS}
-            args = {"queue": self.queue, "first": self._first, "end": self._end, **rows}
+            args = {"queue": self.queue, "first": self._first, "end": self._end, **self._rows}
             yield RestoreRequest(args, wire.pack_payload(bodies, headers if any(headers) else None), self._counts)
         self._first = self._end
         self._reset()
@@ -169,7 +142,7 @@ class _RequestBuilder:
                         get("interruptions", 0),
                     ]
                 )  # fmt: skip
-                # The records of the job's attempts go into a separate list, which older brokers do not know.
+                # The records of the job's attempts go into a separate list.
                 if "runs" in record or "saved_ms" in record:
                     attempts = [_parse_offset(record), get("saved_ms", 0), get("runs", []), get("holders", [])]
                     self._rows["attempts"].append(attempts)

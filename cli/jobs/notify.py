@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...common.errors import InvalidArgument, PenstockError, ProtocolError
+from ...common.errors import InvalidArgument, PenstockError
 from ...protocol.notices import check_destination
 from ..common import output
 from ..common.options import Command, Options, complete_names
@@ -64,8 +64,7 @@ def _print_notices(options: Options) -> None:
     from ..notify.listing import list_pending_notices  # Imported late to keep startup fast.
 
     with options.connect() as client:
-        if (rows := list_pending_notices(client)) is None:
-            raise InvalidArgument("the broker cannot list notices", "upgrade it to version 0.5.0 or later")
+        rows = list_pending_notices(client)
     output.print_rows(rows, COLUMNS, options.json, terminal_columns=("kind", "about", "to", "user", "problem"))
 
 
@@ -119,10 +118,7 @@ def _watch_jobs(client: Client, id: str, to: str, off: bool) -> None:
 def _send_request(client: Client, op: str, **args: Any) -> dict[str, Any]:
     from ...client.connection.operations import ask  # Imported late to keep startup fast.
 
-    try:
-        return client._run(ask(op, **args))
-    except ProtocolError as error:
-        raise InvalidArgument("the broker cannot send notices", "upgrade it to version 0.4.0 or later") from error
+    return client._run(ask(op, **args))
 
 
 def _print_confirmation(options: Options, fields: dict[str, Any], text: str) -> None:

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 POLL_INTERVAL_S = 0.2
 AHEAD_MAX = 5_000  # The most jobs whose statuses are read at once.
 SIGNAL_MAX = 64  # The highest number of a signal on Linux.
-NOT_KEPT = "it was not kept, which needs `job run` with --wait or --keep-output, and a pool of 0.5.0 or later"
+NOT_KEPT = "it was not kept, which needs `job run` with --wait or --keep-output"
 CONFINEMENT_HINT = (
     "hint: the command was confined to protect the node's key, so it could not see the broker's data directory or "
     "saved logins, use sudo, or act as an admin"

@@ -35,7 +35,6 @@ from .results import print_results, show_code_warnings
 from .submitted import (
     LINE,
     NUMBER,
-    check_max_dead,
     ids_in,
     limit_dead,
     note_retention,
@@ -242,7 +241,6 @@ def submit(
         with options.connect() as client:
             # Submit the jobs, and then register --max-dead and --notify for them.
             check_notify(client, notify)
-            check_max_dead(client, max_dead)
             # If submitting fails halfway, the error names the jobs by their lines of input, or by their numbers.
             with report_partial_submission(
                 options, values["once"], array or line_numbers, LINE if line_numbers else NUMBER

@@ -47,7 +47,7 @@ def submit_jobs(client: Client, spec: JobSpec, packed: PackedJobs, options: Opti
 
 def note_retention(client: Client, jobs: JobArray, options: Options) -> None:
     """Say how long the results of an array are kept. With --json, say nothing, because stderr is only for errors."""
-    from ...client.jobs.keeping import keeps_arrays, suggest_longer_ttl  # Imported late to keep startup fast.
+    from ...client.jobs.keeping import suggest_longer_ttl  # Imported late to keep startup fast.
 
     if len(jobs) < 2 or options.json:
         return
@@ -59,18 +59,9 @@ def note_retention(client: Client, jobs: JobArray, options: Options) -> None:
         ttl_ms = 0
         ttl_text = "the queue's --result-ttl"
 
-    ttl_start = "the last job" if keeps_arrays(client._connection) else "each job"
     output.print_note(
-        f"results are kept for {ttl_text} after {ttl_start} ends; for longer: {suggest_longer_ttl(jobs.queue, ttl_ms)}"
+        f"results are kept for {ttl_text} after the last job ends; for longer: {suggest_longer_ttl(jobs.queue, ttl_ms)}"
     )
-
-
-def check_max_dead(client: Client, max_dead: int | None) -> None:
-    """Check that the broker knows --max-dead, before any job is submitted."""
-    from ...client.jobs.keeping import keeps_arrays  # Imported late to keep startup fast.
-
-    if max_dead and not keeps_arrays(client._connection):
-        raise InvalidArgument("the broker cannot stop an array", "upgrade all its nodes to Penstock 0.5.0 or later")
 
 
 def limit_dead(client: Client, jobs: JobArray, max_dead: int | None) -> None:

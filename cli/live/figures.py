@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 from ...client.display.running import Running, list_running_jobs
-from ...common.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError
+from ...common.errors import InvalidArgument, NotFound, PermissionDenied
 
 if TYPE_CHECKING:
     from ...client import Client, ClientInfo, Overview, QueueCounts, QueueInfo
@@ -56,7 +56,7 @@ def take_sample(client: Client, overview: Overview, pages: Collection[str], open
             return None
         try:
             return request()
-        except (PermissionDenied, ProtocolError, InvalidArgument, NotFound) as error:
+        except (PermissionDenied, InvalidArgument, NotFound) as error:
             refused[page] = f"{error.message} ({error.hint})" if error.hint else error.message
             return None
 

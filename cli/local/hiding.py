@@ -22,7 +22,6 @@ _CLONE_NEWNS = 0x20000
 _CLONE_NEWUSER = 0x10000000
 _MS_RDONLY = 1
 _MS_BIND = 4096
-PASSED = b"PENSTOCK_PASSED_"  # A pool of 0.9.0 puts this prefix before the variables of a command.
 CANNOT_START = 126
 
 
@@ -110,13 +109,6 @@ def _check(result: int, subject: str) -> None:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), subject)
 
 
-def _find_command(argv: list[str]) -> tuple[list[str], dict[bytes, bytes]]:
-    """Return the command's words and variables, and remove the prefix PASSED from the names of the variables."""
-    passed = {name.removeprefix(PASSED): value for name, value in os.environb.items() if name.startswith(PASSED)}
-    name = passed.pop(b"", None)
-    return (argv, {**os.environb}) if name is None else ([os.fsdecode(name), *argv[1:]], passed)
-
-
 if __name__ == "__main__":
     end = sys.argv.index("--")
     try:
@@ -126,7 +118,7 @@ if __name__ == "__main__":
     for number in signal.SIGPIPE, signal.SIGXFSZ:  # Python ignores these signals, and the command would inherit that.
         signal.signal(number, signal.SIG_DFL)
     try:
-        os.execve(sys.argv[end + 1], *_find_command(sys.argv[end + 1 :]))
+        os.execv(sys.argv[end + 1], sys.argv[end + 1 :])
     except OSError as error:
         hint = ": does its first line name an interpreter, as #!/bin/sh?" * (error.errno == errno.ENOEXEC)
         sys.stderr.write(f"{sys.argv[end + 1]} cannot be started: {error.strerror}{hint}\n")

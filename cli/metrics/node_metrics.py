@@ -51,9 +51,9 @@ class NodeMetrics:
         _add_totals(families, node_labels, self._overview.totals)
         self.omitted = add_queues(families, node_labels, client, self._overview.queues, self._pattern)
         _add_pools(families, node_labels, client.pools())
-        if (notices := list_pending_notices(client)) is not None:
-            help = "Notices that cannot be delivered, and watches whose destination this node lacks."
-            families.add("notices_failing", sum(bool(row["problem"]) for row in notices), help, node_labels)
+        failing_count = sum(bool(row["problem"]) for row in list_pending_notices(client))
+        help = "Notices that cannot be delivered, and watches whose destination this node lacks."
+        families.add("notices_failing", failing_count, help, node_labels)
         return families
 
 

@@ -1,6 +1,5 @@
 """Metrics of individual queues, topics and groups, limited to LISTED_MAX so that a scrape stays small.
 
-Without `--queues`, the metrics keep the names and meanings of earlier releases, so that existing alerts still work.
 With `--queues`, a queue's states add up to its unfinished messages, and dead letters are a metric of their original
 queue rather than a separate queue.
 """

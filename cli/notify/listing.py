@@ -5,25 +5,21 @@ from typing import TYPE_CHECKING, Any
 
 from ...client.connection.operations import ask
 from ...client.types.job_ids import array_id
-from ...common.errors import ProtocolError
 from ..common import output
 
 if TYPE_CHECKING:
     from ...client import Client
 
 
-def list_pending_notices(client: Client) -> list[dict[str, Any]] | None:
-    """Return a row for each unsent notice and each watch, or None if the broker is too old to list them.
+def list_pending_notices(client: Client) -> list[dict[str, Any]]:
+    """Return a row for each unsent notice and each watch.
 
     A watch is a user's request to be notified about a queue or some of its jobs.
     """
     rows: list[dict[str, Any]] = []
     page: dict[str, Any] = {"next": ""}
     while page["next"] is not None:
-        try:
-            page = client._run(ask("notices", after=page["next"]))
-        except ProtocolError:
-            return None
+        page = client._run(ask("notices", after=page["next"]))
         rows += map(_make_row, page["items"])
     return rows
 
@@ -38,7 +34,7 @@ def _make_row(item: dict[str, Any]) -> dict[str, Any]:
 
 def list_delivery_problems(client: Client) -> list[str]:
     """Return a line for each destination that does not get its notices."""
-    failing = [row for row in list_pending_notices(client) or () if row["problem"]]
+    failing = [row for row in list_pending_notices(client) if row["problem"]]
     reasons = {row["to"]: row["problem"] for row in failing}
     return [
         f"Notices for {to}: {count:,} cannot be delivered: {reasons[to]} (penstock job notify --list)"

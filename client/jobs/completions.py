@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from typing import Any
 
-from ...common.errors import NotFound, PermissionDenied, Timeout, make_overdue
+from ...common.errors import NotFound, Timeout, make_overdue
 from ...common.units import Duration
 from ...protocol import wire
 from ...protocol.job_status import UNFINISHED, JobStatus
@@ -299,12 +299,8 @@ def make_timeout(deadline: Deadline, job: str, count: int) -> Timeout:
 def fetch_current_cursor() -> Steps[int]:
     """Return the current log position. The outcomes of all jobs that finish from now on come after it."""
     body = (yield Request("ping", {})).body
-    # Older brokers report the log position only in `status`. If the user may not request `status`, return 0, the start
-    # of the log.
-    try:
-        return int((body if "applied" in body else (yield Request("status", {})).body)["applied"])
-    except PermissionDenied:
-        return 0
+    # A broker that is too old still answers `ping`, possibly without this field. The next request reports its refusal.
+    return int(body.get("applied", 0))
 
 
 def find_ended_without_outcome(queue: str, waiting: Iterable[int]) -> Steps[list[JobOutcome]]:

@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from ...common.errors import InvalidArgument, PenstockError, Timeout
+from ...common.errors import PenstockError, Timeout
 from ...protocol.headers import COMMAND, pool_option
 from ...protocol.job_status import UNFINISHED, JobStatus
 from ...protocol.limits import RANGES_MAX
@@ -153,10 +153,7 @@ def find_first_untaken(queue: str, spans: Sequence[Span]) -> Steps[int | None]:
     """Return the first waiting job in `spans` whose task or needs none of the running pools accepts, or None."""
     for start in range(0, len(spans), RANGES_MAX):
         args = {"queue": queue, "offset": spans[start][0], "jobs": spans[start : start + RANGES_MAX]}
-        try:
-            untaken: int | None = (yield Request("job_explain", args)).body["untaken"]
-        except InvalidArgument:  # a broker older than 0.4.0 refuses `jobs`
-            break
+        untaken: int | None = (yield Request("job_explain", args)).body["untaken"]
         if untaken is not None:
             return untaken
     return None

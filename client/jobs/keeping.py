@@ -9,7 +9,6 @@ from ...common.errors import PenstockError
 from ...common.suggestions import LOOKED_AT
 from ...protocol.job_status import JobStatus
 from ...protocol.limits import ARRAY_RANGES_MAX
-from ...protocol.version import PROTOCOLS, RESULTS_PROTOCOL
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import Steps
 from ..session.request import Request
@@ -18,20 +17,15 @@ from ..types.job_ids import Span, merge_spans
 log = logging.getLogger("penstock")
 
 
-def keeps_arrays(connection: BaseConnection) -> bool:
-    """Return whether the broker is known to count `result_ttl` from the end of an array's last job."""
-    return connection.stands and connection.session.revision >= PROTOCOLS[RESULTS_PROTOCOL].revision
-
-
 def keep_together(connection: BaseConnection, queue: str, spans: Iterable[Span]) -> Steps[None]:
     """Tell the broker that these submitted jobs form one array, so that it keeps their results until all finish.
 
-    Nothing happens for a single job, or if the broker is too old. A failure is only logged, because an error might make
-    the caller submit the jobs again.
+    Nothing happens for a single job. A failure is only logged, because an error might make the caller submit the jobs
+    again.
     """
     jobs = merge_spans(spans)
     args = dict[str, object](queue=queue)
-    if connection.session.revision < PROTOCOLS[RESULTS_PROTOCOL].revision or sum(count for _, count in jobs) < 2:
+    if sum(count for _, count in jobs) < 2:
         return
     try:
         for start in range(0, len(jobs), ARRAY_RANGES_MAX):

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Final
 from weakref import WeakKeyDictionary
 
-from ...common.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError
+from ...common.errors import NotFound, PermissionDenied
 from ...protocol import wire
 from ...protocol.job_status import JobStatus
 from ...protocol.large_values import is_stub
@@ -83,8 +83,8 @@ class ReadAhead:
         outcomes = {}
         args = {"queue": queue, "after": 0, "limit": self._count, "bytes": BYTES_MAX, "jobs": [(first, self._count)]}
 
-        # The user may lack the right, or an older broker the filter. Each job is then read on its own.
-        with suppress(InvalidArgument, NotFound, PermissionDenied, ProtocolError):
+        # The user may lack the right, or the queue may be gone. Each job is then read on its own.
+        with suppress(NotFound, PermissionDenied):
             reply = yield Request("outcomes", args | {"wait_ms": 0})
             # The payload has one body for each outcome, in order. A large result is only a stub, and is not kept.
             bodies = iter(wire.unpack_payload(reply.data)[0] if reply.data else ())

@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
-from ...common.errors import InvalidArgument, NotFound, PermissionDenied
+from ...common.errors import NotFound, PermissionDenied
 from ...protocol.job_status import JobStatus
 from ...protocol.limits import STATUSES_MAX
 from ..connection.queue_ref import QueueRef
@@ -43,7 +43,7 @@ class KeptJobs:
             offsets = [offset + 2**power - 1 for power in range(self._probe_count)]  # At distances 0, 1, 3, 7, ...
             try:
                 reply = yield Request("job_status", {"queue": queue, "offsets": offsets, "term_ms": term.began_ms})
-            except InvalidArgument, PermissionDenied:  # The node is older, or a job belongs to another user.
+            except PermissionDenied:  # A job belongs to another user.
                 self._probe_count //= 2
                 continue
 
@@ -91,7 +91,7 @@ def find_lost(queue: str, term: Term, indexes: Mapping[int, int]) -> Steps[list[
     is_later: dict[int, bool] = {}  # By offset: whether the job that is there now is a later one, or is missing.
     for start in range(0, len(doubted), STATUSES_MAX):
         args = {"queue": queue, "offsets": doubted[start : start + STATUSES_MAX], "term_ms": term.began_ms}
-        with suppress(InvalidArgument, PermissionDenied):  # The node is older, or the job belongs to another user.
+        with suppress(PermissionDenied):  # The job belongs to another user.
             jobs = (yield Request("job_status", args)).body["jobs"]
             is_later |= {job["offset"]: job["is_later"] for job in jobs if "is_later" in job}
             is_later |= {job["offset"]: True for job in jobs if job["status"] == JobStatus.UNKNOWN}

@@ -11,11 +11,10 @@ transaction then uses up the key itself. A repeated call reads the stored replie
 import itertools
 import logging
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from hashlib import sha256
 from typing import Any, Final
 
-from ...common.errors import InvalidArgument, NotFound, PenstockError, PermissionDenied, ProtocolError
+from ...common.errors import InvalidArgument, NotFound, PenstockError, PermissionDenied
 from ...protocol import wire
 from ...protocol.incarnations import INCARNATIONS
 from ...protocol.job_status import JobStatus
@@ -39,11 +38,8 @@ log = logging.getLogger("penstock")
 def retry_jobs(queue: str, spans: Iterable[Span], fresh: bool = False, should_warn: bool = True) -> Steps[list[Span]]:
     """Retry the dead jobs in these ranges of offsets, and return the ranges of offsets of the new jobs."""
     spans = [*spans]
-    plans = []
     retried = list[Retried]()
-
-    with suppress(ProtocolError):  # A broker before 0.9.0 has no plans.
-        plans = yield from apply_to_spans("job_retry_plan", queue, spans)
+    plans = yield from apply_to_spans("job_retry_plan", queue, spans)
 
     # In the common case, no plan has runs or a forgotten job, so no job needs special care. All dead letters are then
     # moved back in bulk, with concurrent requests that can share commits.
@@ -250,8 +246,7 @@ def _fetch_plan(op: str, args: Mapping[str, Any]) -> Steps[list[Run]]:
     """
     try:
         plan = (yield Request(f"{op}_plan", {**args})).body
-    # The broker is older than 0.9.0, or the retry itself will report what is wrong.
-    except ProtocolError, InvalidArgument, NotFound, PermissionDenied:
+    except InvalidArgument, NotFound, PermissionDenied:  # The retry itself will report what is wrong.
         return []
     if plan["forgotten"] is not None:
         log.warning(
@@ -279,7 +274,7 @@ def _list_retried(body: Mapping[str, Any]) -> list[Retried]:
 
 
 def _fresh_args(fresh: bool) -> dict[str, Any]:
-    """Return the argument `fresh`. It is omitted when false, because older nodes do not know it."""
+    """Return the argument `fresh`. It is omitted when false, and the keys of stored replies depend on that."""
     return {"fresh": True} if fresh else {}
 
 

@@ -3,7 +3,6 @@
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from ...common.errors import InvalidArgument
 from ...protocol.job_status import JobStatus
 from ...protocol.scheduled import SUBMITTER_PREFIX
 from ..connection.operations import describe
@@ -35,13 +34,8 @@ class ScheduleJobs(NamedTuple):
 
 
 def read_state(name: str) -> Steps[ScheduleState]:
-    """Describe a schedule. Raises NotFound, or InvalidArgument if the broker is too old to keep due times."""
+    """Describe a schedule. Raises NotFound."""
     reply = yield Request("schedule", {"name": name})
-    if "now_ms" not in reply.body:
-        raise InvalidArgument(
-            "the broker does not keep the due times of finished jobs",
-            "upgrade all its nodes to Penstock 0.10.0 or later",
-        )
     body = reply.body
     info = ScheduleInfo.from_body(body, reply.data)
     return ScheduleState(info, body["now_ms"], body["is_owner"], body.get("acked", False), body.get("former_queue"))

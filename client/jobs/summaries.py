@@ -4,7 +4,6 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from ...common.errors import ProtocolError
 from ..connection.steps import Steps
 from ..session.request import Request
 from ..types.job_ids import Span, array_id
@@ -82,10 +81,7 @@ def describe_mixed_code(queue: str, spans: Sequence[Span], is_table: bool) -> St
         for first, count in spans:
             end = first + count
             while first < end:
-                try:
-                    body = (yield Request("job_codes", {"queue": queue, "offset": first, "count": end - first})).body
-                except ProtocolError:  # a broker older than 0.4.0 does not know `job_codes`
-                    return ""
+                body = (yield Request("job_codes", {"queue": queue, "offset": first, "count": end - first})).body
                 codes.update(dict(body["codes"]))
                 first = int(body["next"])
     if len(codes) < 2:

@@ -34,8 +34,6 @@ from .prefetch import Prefetcher
 from .receipt import BaseAckReceipt, make_timeout
 from .tracked_sends import THREAD_ACTOR, Outputs, SendTracker, Trail
 
-ROOM_REVISION = 9  # the first protocol revision that filters jobs by a consumer's `room`; older nodes deliver all jobs
-
 # A task filter: a list of task names (None matches jobs without a task), a list for each queue, or None for all jobs.
 type TaskNames = Sequence[str | None] | Mapping[str, Sequence[str | None] | None] | None
 
@@ -138,8 +136,7 @@ class BaseConsumer[M: BaseMessage, R: BaseAckReceipt](metaclass=HidingGuesses):
     def room(self) -> Room | None:
         """The resources available for one job. The consumer gets only jobs that fit, or all jobs if this is `None`.
 
-        You can assign a new value at any time. It takes effect with the next request for messages. Brokers before
-        release 0.2.0 ignore it.
+        You can assign a new value at any time. It takes effect with the next request for messages.
         """
         return self._room
 
@@ -165,8 +162,7 @@ class BaseConsumer[M: BaseMessage, R: BaseAckReceipt](metaclass=HidingGuesses):
     def _source_args(self) -> dict[str, Any]:
         """Return the arguments of a pull request that select the queues, the tasks and the resource limits."""
         sources = self._sources
-        supports_room = self._connection.session.revision >= ROOM_REVISION
-        room_args = {} if self._room is None or not supports_room else {"room": self._room}
+        room_args = {} if self._room is None else {"room": self._room}
         if len(sources) > 1:
             return {"queues": [[queue, self.group, tasks] for queue, tasks in sources.items()], **room_args}
         ((queue, tasks),) = sources.items()

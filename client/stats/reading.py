@@ -7,7 +7,7 @@ from bisect import bisect_right
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from ...common.errors import InvalidArgument, NotFound, ProtocolError
+from ...common.errors import NotFound
 from ...protocol.job_status import RETRIED, JobStatus
 from ...protocol.runs import Run
 from ..connection.operations import ask
@@ -77,7 +77,7 @@ def read_jobs(queue: str, spans: Sequence[Span], on_part: Callable[[Part], None]
         for first, count in remaining:
             end = first + count
             while first < end:
-                body = yield from _ask("job_runs", {"queue": queue, "offset": first, "count": end - first})
+                body = yield from ask("job_runs", queue=queue, offset=first, count=end - first)
                 # `saved` tells how long each attempt had run when it last saved its work.
                 saved = {(offset, attempt): time_us for offset, attempt, time_us in body.get("saved", ())}
                 for part in [_part_of(row, generation, saved) for row in body["jobs"]]:
@@ -103,18 +103,11 @@ def read_periods(since_ms: int, queue: str | None = None) -> Steps[list[Period]]
     periods: list[Period] = []
     args = {"since_ms": max(0, since_ms), "after": 0, **({} if queue is None else {"queue": queue})}
     while True:
-        body = yield from _ask("pool_history", args)
+        body = yield from ask("pool_history", **args)
         periods += [Period._make(item[name] for name in Period._fields) for item in body["items"]]
         if not body["more"]:
             return periods
         args = args | {"after": body["items"][-1]["index"]}
-
-
-def _ask(op: str, args: dict[str, Any]) -> Steps[dict[str, Any]]:
-    try:
-        return (yield from ask(op, **args))
-    except ProtocolError as error:
-        raise InvalidArgument("the broker keeps no records of runs", "upgrade it to version 0.4.0 or later") from error
 
 
 def _part_of(row: Sequence[Any], generation: int, saved: Mapping[tuple[int, int], int]) -> Part:

@@ -114,8 +114,8 @@ class ClusterInfo:
     applied: int
     floor: int
     members: tuple[MemberInfo, ...]
-    protocol: int = 1  # nodes of release 0.1.0 do not report this field
-    free_id: int | None = None  # nodes before release 0.3.0 do not report this field
+    protocol: int = 1  # `cluster status` also works with old nodes, which may omit this field and the next
+    free_id: int | None = None
     warning: str = ""
 
     @property

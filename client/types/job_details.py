@@ -228,30 +228,30 @@ class JobDetails:
             attempt=body["attempt"],
             failures=body["failures"],
             **{name: body[name] or None for name in optional_fields},
-            user=body.get("user"),  # older brokers do not send this field
+            user=body["user"],
             due_ms=body["due_ms"],
             progress=body["progress"],
             lines=tuple(_decode_line(line) for line in body["lines"]),
             dropped=body["dropped"],
-            # Hide the values that Penstock saves for itself. Older brokers send no names.
-            saved=tuple(name for name in body.get("saved", ()) if name not in (SAVED_TYPES, INPUTS)),
+            # Hide the values that Penstock saves for itself.
+            saved=tuple(name for name in body["saved"] if name not in (SAVED_TYPES, INPUTS)),
             error=_decode_error(body["error"]),
             parents=tuple(array_id(parent, [(first, count)]) for parent, first, count in body["parents"]),
             key=body["key"],
             task=body["task"],
             time_limit_ms=body["time_limit_ms"],
-            needs=Needs(*(body.get("needs") or ())).named(),  # older brokers do not send this field
+            needs=Needs(*(body["needs"] or ())).named(),
             own_id=body["own_id"],
             priority=body["priority"],
-            tenant=body.get("tenant"),  # older brokers do not send this field
+            tenant=body["tenant"],
             headers=select_user_headers(body["headers"]),
-            code=body.get("code") or None,
+            code=body["code"] or None,
             trace_id=trace_id(body["headers"]),
             size=body["size"],
             arguments=value_of(body["body"]),
             history=tuple(JobStep(**step) for step in body["history"]),
-            runs=tuple(map(JobRun.from_body, body.get("runs", ()))),  # older brokers send neither of these fields
-            dependents=tuple(array_id(name, [(first, count)]) for name, first, count in body.get("dependents", ())),
+            runs=tuple(map(JobRun.from_body, body["runs"])),
+            dependents=tuple(array_id(name, [(first, count)]) for name, first, count in body["dependents"]),
             **parse_called(body)._asdict(),
         )
 

@@ -195,7 +195,7 @@ class _OptionAttribute[T]:
         self.__doc__ = OPTIONS[name].help
 
     def __get__(self, info: Any, owner: type) -> T:
-        value: T = info.options.get(self._name, OPTIONS[self._name].default)  # An older broker may lack the option.
+        value: T = info.options.get(self._name, OPTIONS[self._name].default)  # An old pickle may lack the option.
         return value
 
 

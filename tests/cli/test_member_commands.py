@@ -61,7 +61,7 @@ def test_only_the_commands_of_admins_have_the_key(tmp_path):
             admin.schedules.run("look").result(WAIT_S)
         with pytest.raises(penstock.JobFailed, match="may not request users"):
             ana.submit_command([*PENSTOCK, "user", "list"]).result(WAIT_S)
-        ordinary = ["sh", "-c", 'yes | head -1; echo "$0 $COLOUR $PWD"; env | grep -c PASSED || true']
+        ordinary = ["sh", "-c", 'yes | head -1; echo "$0 $COLOUR $PWD"']
         own, control = (it.submit_command(ordinary, env={"COLOUR": "red"}).result(WAIT_S) for it in (ana, admin))
         assert (own["stdout"], own["stderr"]) == (control["stdout"], "")
         assert "act as admin" not in check_health(admin, variables).stderr + (tmp_path / "log").read_text()

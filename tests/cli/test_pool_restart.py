@@ -64,37 +64,6 @@ def test_a_pool_that_has_not_reported_to_the_new_primary_is_not_left_out_silentl
     assert "the pool prices on n1 (pid 7) was left out: it does not report" in capsys.readouterr().err
 
 
-@pytest.mark.slow
-def test_a_pool_is_still_asked_if_a_primary_of_an_earlier_release_has_listed_it_meanwhile(monkeypatch):
-    """Such a primary drops the fields that say that the pool can restart. The command used to wait forever."""
-    with Broker() as broker:
-        pool_client = broker.connect()
-        pool = describe("n1", "prices")
-        answered_number = 0
-        poll_count = 0
-
-        def report(can_restart):
-            offer = {"release": "0.10.0", "restart": (answered_number, "", "")} if can_restart else {}
-            return pool_client._run(report_pool(pool, offer))
-
-        def report_and_poll(rollout, polled_pool):
-            nonlocal pool, answered_number, poll_count
-            poll_count += 1
-            assert poll_count < 20, "the pool was never asked to restart"
-            if number := report(can_restart=poll_count > 3).get("restart"):
-                answered_number = number
-                pool = describe("n1", "prices", started_ms=2)
-                report(can_restart=True)
-            return poll(rollout, polled_pool)
-
-        poll = Rollout.poll
-        monkeypatch.setattr(Rollout, "poll", report_and_poll)
-        monkeypatch.setattr(pool_restart, "POLL_INTERVAL_S", 0.01)
-        report(can_restart=True)
-        assert Rollout(broker.connect(), None, as_json=False).run([]) == 0
-    assert answered_number
-
-
 @pytest.mark.parametrize("words", [["deploy"], ["pool", "reload"], ["pool", "deploy"]])
 def test_other_words_lead_to_the_command(capsys, words):
     assert run(words) == 2

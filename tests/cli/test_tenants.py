@@ -15,8 +15,6 @@ from penstock.cli.local.node_folder import KEY_FILE, node_token
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.client.jobs.spec import JobSpec
 from penstock.client.reuse.stored import with_options
-from penstock.protocol.operations import OPERATIONS
-from penstock.protocol.queue_options import OPTIONS
 from penstock.testing import Broker
 
 from .conftest import Here, Shell
@@ -84,15 +82,6 @@ def test_describe_waits_until_the_tenants_are_counted(client: penstock.Client, m
         client.submit("later", 1, tenant=tenant)
     client.configure("later", fair_by="tenant")
     assert client.describe("later").tenant_count == 9
-
-
-def test_an_older_broker_is_named_as_the_cause(client: penstock.Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delitem(OPERATIONS["append"].kinds, "tenant")
-    monkeypatch.delitem(OPTIONS, "fair_by")
-    with pytest.raises(penstock.InvalidArgument, match=r"does not know the option tenant.*0\.4\.0"):
-        client.submit("fair", 1, tenant="acme")
-    with pytest.raises(penstock.InvalidArgument, match=r"does not know the option fair_by.*0\.4\.0"):
-        client.configure("fair", fair_by="tenant")
 
 
 @pytest.mark.slow

@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from upgrade.old_release import FOURTH, unpack_release
 
 import penstock
 from penstock.cli.commands.transfer import _is_open_to_others
@@ -214,14 +213,6 @@ def test_an_interrupted_import_goes_on_with_the_same_file_only(
             Importer(client, users=False).run(changed)
 
 
-def test_a_cluster_with_old_nodes_is_not_changed(exported: str, empty: PrivateDaemon) -> None:
-    with penstock.connect(empty.endpoint) as client:
-        client._connection.session.revision = 8
-        with pytest.raises(penstock.InvalidArgument, match="some nodes of the cluster have version"):
-            Importer(client, users=False).run(exported.splitlines(keepends=True))
-        assert client.list_queues() == []
-
-
 def admin_of(daemon: PrivateDaemon, home: Path) -> Person:
     """The first user of this broker, logged in."""
     person, password = Person("", home), (daemon.data / "admin.login").read_text()
@@ -249,8 +240,8 @@ def test_users_come_with_their_roles_and_jobs(empty: PrivateDaemon, tmp_path: Pa
         refused = here("import", stdin=exported, PENSTOCK_TOKEN=here.ok("token", "add", "job", "--of", "max").strip())
         assert "max may not import" in refused.stderr
         assert here.json("queue", "list") == []
-        here.ok("user", "remove", "max", "--yes")
-        here.ok("role", "remove", "maker", "--yes")
+        here.ok("user", "delete", "max", "--yes")
+        here.ok("role", "delete", "maker", "--yes")
         (counts,) = here.json("import", "--users", stdin=exported)
         assert counts == {"roles": 1, "users": 2, "queues": 1, "messages": 1}
         for words in (("user", "list"), ("role", "list"), ("job", "show", "work/0")):
@@ -337,16 +328,6 @@ def test_names_and_options_are_checked_before_anything_is_created(exported, empt
         with pytest.raises(penstock.InvalidArgument, match=f"{cause}.*nothing was imported"):
             Importer(client, users=False).run(lines)
         assert client.list_queues() == []
-
-
-def test_an_older_broker_gets_what_it_knows_with_a_warning(exported, tmp_path):
-    target = PrivateDaemon()
-    target.program = unpack_release(tmp_path, FOURTH).program
-    with target, penstock.connect(target.endpoint) as client:
-        importer = Importer(client, False, (said := []).append)
-        importer.run(exported.splitlines())
-        assert (client.job("work/7").result(60), client.job("work/7").describe().arguments) == ({"sum": 3}, None)
-        assert "before 0.5.0" in said[-1]
 
 
 def test_an_imported_queue_keeps_its_incarnation(exported: str, target: PrivateDaemon) -> None:

@@ -80,6 +80,7 @@ class FakeDaemon:
     def __init__(self) -> None:
         self.heard: list[wire.Request] = []
         self.handle: Callable[[wire.Request], Answer | None] = lambda request: ("ok", {}, None)
+        self.ended_wait: Answer | None = None  # The answer to a waiting request when `end_wait` names it.
         self.greetings = 0
         self._folder = Path(tempfile.mkdtemp(prefix="penstock-"))
         self.endpoint = f"ipc://{self._folder}/socket"
@@ -99,11 +100,18 @@ class FakeDaemon:
             request = wire.parse_request(frames)
             if request.op == "hello":
                 self.greetings += 1
-                body = {"session": request.args.get("session", "s1"), "last": 0, "limits": LIMITS}
+                body = {
+                    "session": request.args.get("session", "s1"),
+                    "last": 0,
+                    "limits": LIMITS,
+                    "revision": wire.REVISION,
+                }
                 answer: Answer | None = ("ok", body, None)
             else:
                 self.heard.append(request)
                 answer = self.handle(request)
+            if request.op == "end_wait" and self.ended_wait is not None:
+                self._router.send_multipart([route, *wire.reply(request.args["sequence"], *self.ended_wait)])
             if answer is not None:
                 self._router.send_multipart([route, *wire.reply(request.sequence, *answer)])
 

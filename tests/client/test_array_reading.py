@@ -11,7 +11,6 @@ import penstock
 from penstock.client.jobs import array_reading
 from penstock.client.jobs.outcomes import JobOutcome
 from penstock.client.session.request import Request
-from penstock.protocol import operations
 from penstock.testing import Broker
 
 LIMIT_S = 20.0
@@ -117,26 +116,6 @@ def test_an_event_loop_reads_the_same(broker: Broker) -> None:
     client.submit_many("q", range(6))
     end(client, "q", ORDER)
     asyncio.run(read())
-
-
-def test_arrays_can_be_read_from_a_node_of_an_earlier_release(broker: Broker, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It knows neither ranges nor a stream of some jobs alone."""
-    client = broker.connect()
-    client.create_queue("q")
-    jobs = client.submit_many("q", range(6))
-    end(client, "q", ORDER)
-    known = operations.OPERATIONS["outcomes"]
-    stream = operations._declare_read(
-        operations.SUBMITTER, **{name: known.kinds[name] for name in ("queue", "after", "limit", "bytes", "wait_ms")}
-    )
-    stream.defaults = {**known.defaults}
-    # A copy: an item that monkeypatch deletes comes back at the end of the table, whose order other tests see.
-    earlier = {op: it for op, it in operations.OPERATIONS.items() if op != "job_ranges"} | {"outcomes": stream}
-    monkeypatch.setattr("penstock.broker.node.request_handler.OPERATIONS", earlier)
-    client._connection.session.revision = 8
-    assert client.job_array("q/1-3").results(LIMIT_S) == [10, 20, 30]
-    assert jobs.wait(LIMIT_S) == {"done": 6}
-    assert client.job_array("q/1-3").statuses() == {"done": 3}
 
 
 def test_jobs_that_end_as_they_are_submitted_are_read(client: penstock.Client, queue: str) -> None:

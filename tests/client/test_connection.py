@@ -229,8 +229,8 @@ def test_a_wait_may_be_ended_while_its_request_is_being_sent(
     with connection.lock:
         connection.ask(parked)
         connection.wait(lambda: len(fake.heard) == 3, LIMIT_S)
-    # A broker of the first protocol revision takes a repetition that does not wait as the end of the wait.
-    assert [request.args.get("wait_ms") for request in fake.heard] == [None, 60_000, 0]
+    assert [request.op for request in fake.heard] == ["ping", "pull", "end_wait"]
+    assert fake.heard[2].args == {"sequence": parked.sequence}
 
 
 def test_a_garbled_answer_makes_a_new_connection(fake: FakeDaemon, connection: Connection) -> None:

@@ -13,7 +13,7 @@ from penstock.client.jobs.call import call
 from penstock.client.jobs.spec import JobSpec
 from penstock.client.session.request import Request
 from penstock.client.session.terms import Terms
-from penstock.common.errors import AlreadyExists, InvalidArgument, NotFound, PenstockError, ProtocolError
+from penstock.common.errors import AlreadyExists, InvalidArgument, NotFound, PenstockError
 from penstock.common.units import Duration
 
 GROUP = {
@@ -136,8 +136,7 @@ def test_dead_jobs_are_retried_until_there_are_no_more_or_enough() -> None:
     assert again == [(50_000, 2_000), (50_000, 4)]
     assert [each.args["limit"] for each in asked[:4]] == [2_000] * 4
     nothing = {"offset": None, "count": 0, "retried": []}
-    older_broker = ProtocolError("there is no operation job_retry_dead_plan")
-    assert play(retries.retry_dead("jobs", 3), older_broker, nothing)[1][1].args["limit"] == 3
+    assert play(retries.retry_dead("jobs", 3), plan, nothing)[1][1].args["limit"] == 3
 
 
 def test_messages_are_moved_until_there_are_no_more_or_enough() -> None:

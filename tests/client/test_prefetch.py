@@ -60,18 +60,18 @@ def test_a_short_wait_that_came_to_nothing_does_not_spoil_the_next_one(fake: Any
 
 def test_a_wait_that_is_over_here_is_ended_at_the_daemon_too(fake: Any) -> None:
     """Its clock may be behind, and what it did not hear of is sent again when it is back."""
-    fake.handle = lambda request: None if request.op == "pull" and request.args["wait_ms"] else ("ok", NOTHING, None)
+    fake.handle = lambda request: None if request.op == "pull" else ("ok", {}, None)
+    fake.ended_wait = ("ok", NOTHING, None)
     with penstock.connect(fake.endpoint) as client, client.consumer("work", prefetch=0) as consumer:
         assert consumer.receive(timeout=0.05) is None
-        asked, ended = [request for request in fake.heard if request.op == "pull"]
+        asked, ended = [request for request in fake.heard if request.op in ("pull", "end_wait")]
         assert asked.args["wait_ms"] > 0
-        assert ended.args["wait_ms"] == 0
-        assert ended.sequence == asked.sequence
+        assert (ended.op, ended.args) == ("end_wait", {"sequence": asked.sequence})
 
 
 def test_what_comes_as_the_wait_is_ended_is_received(fake: Any) -> None:
-    one = ("ok", ONE, wire.pack_payload([b"body"]))
-    fake.handle = lambda request: None if request.op == "pull" and request.args["wait_ms"] else one
+    fake.handle = lambda request: None if request.op == "pull" else ("ok", {}, None)
+    fake.ended_wait = ("ok", ONE, wire.pack_payload([b"body"]))
     with penstock.connect(fake.endpoint) as client, client.consumer("work", prefetch=0) as consumer:
         assert consumer.receive(timeout=0.05) is not None
 

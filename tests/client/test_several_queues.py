@@ -6,7 +6,6 @@ import penstock
 from penstock import AsyncClient, Room
 from penstock.protocol.limits import DEMAND_MAX
 
-from .conftest import FakeDaemon
 from .loops import Play
 
 LIMIT_S = 60.0
@@ -77,16 +76,6 @@ def test_the_demand_of_more_queues_than_one_answer_has(client: penstock.Client, 
         client.create_queue(name)
         client.submit(name, 0)
     assert [kind.queue for kind in client.demand(*names, names[0])] == names
-
-
-def test_a_daemon_of_an_earlier_version_hears_nothing_of_room(fake: FakeDaemon) -> None:
-    fake.handle = lambda request: ("ok", {"lease": None, "ends_ms": 0, "ranges": []}, None)
-    with penstock.connect(fake.endpoint) as client:
-        with client.consumer("q", room=Room(cores=1), prefetch=0) as consumer:
-            assert consumer.receive(timeout=0) is None
-        assert [request.args.keys() & {"queue", "room"} for request in fake.heard if request.op == "pull"] == [
-            {"queue"}
-        ]
 
 
 def test_the_same_for_an_event_loop(with_client: Play) -> None:

@@ -69,7 +69,9 @@ class Queue:
                 return "ok", {"runs": [], "forgotten": None}, None
             case "job_retry":
                 return "ok", {"offset": 1000, "count": 2, "retried": [[args["offset"], 2, 1000]]}, None
-            case "status":
+            case "job_keep":
+                return "ok", {"array": 1}, None
+            case "ping":
                 return "ok", {"applied": 50}, None
             case _:
                 return "ok", {}, None
@@ -338,7 +340,7 @@ def test_results_come_in_the_order_of_submission(client: penstock.Client, book: 
 def test_an_array_of_another_process_is_read_in_the_same_way(client: penstock.Client, book: Queue) -> None:
     outcomes = client.job_array("work/0-299").outcomes(timeout=20)
     assert [outcome.value for outcome in outcomes] == [10 * n for n in range(300)]
-    assert {op for op, _ in book.asked} == {"status", "job_ranges", "outcomes"}
+    assert {op for op, _ in book.asked} == {"job_ranges", "outcomes"}
 
 
 def test_jobs_of_an_array_know_their_outcome_when_somebody_has_waited_for_it(

@@ -18,7 +18,6 @@ from penstock.broker.rows.row_store import READ_WORK
 from penstock.client.connection.operations import report_pool
 from penstock.client.types.info import PoolInfo, WorkerInfo
 from penstock.protocol import values
-from penstock.protocol.operations import OPERATIONS
 from penstock.testing import Broker
 from penstock.web.app import new_app
 from penstock.web.console.templates import link_job_ids
@@ -317,18 +316,6 @@ def test_a_wrong_id_of_an_array_is_a_clear_error(
 ) -> None:
     answer = web.get(f"/jobs/study.a/{parts}", headers={"Accept": "text/html"})
     assert (answer.status_code, text in words(answer.text)) == (status, True)
-
-
-@pytest.mark.slow
-def test_nodes_of_an_earlier_release_are_shown_without_what_they_cannot_tell(
-    web: TestClient, study: penstock.Client, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    known = {op: it for op, it in OPERATIONS.items() if op not in ("job_courses", "job_errors", "job_matches")}
-    monkeypatch.setattr("penstock.broker.node.request_handler.OPERATIONS", known)
-    assert "Why jobs died" not in page(web, "/queues/study.a")
-    assert "all that match" in words(page(web, "/jobs?queue=study.a&since=1h"))
-    answer = web.get("/jobs/study.a/0-299", headers={"Accept": "text/html"})
-    assert (answer.status_code, "of an earlier release" in answer.text) == (422, True)
 
 
 def test_a_square_stands_for_several_of_very_many_jobs(

@@ -49,8 +49,7 @@ async def call(
     result is not kept.
 
     The broker counts a call with refused arguments as done. During a deploy, a refused call goes to a running pool with
-    another version of the task, if that version may accept it. A pool before 0.10.0 does not check the arguments of a
-    batch task, and its refusals give status 500.
+    another version of the task, if that version may accept it.
     """
     arguments = await _read_arguments(request, name)
     wait_s = options.pop("wait", WAIT_MAX_MS / 1000)

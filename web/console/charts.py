@@ -5,7 +5,6 @@ from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
 from ...client.connection.operations import ask
-from ...common.errors import ProtocolError
 from ...common.units import rate_text
 from .sampler import CHART_S, GAP_S, Sample
 from .view import View
@@ -144,14 +143,11 @@ def spark_of(samples: Sequence[Sample], queue: str) -> str:
     return "".join(_draw_path(points, highest, SPARK_HEIGHT - 2) for points in stretches if highest and len(points) > 1)
 
 
-async def day_chart(view: View, name: str) -> Chart | None:
-    """Return the chart of a queue's or topic's last 24 hours, or None if the broker is older than 0.4.0."""
-    try:
-        return day_chart_of(
-            await view.sampler.fetch_cached(("rates", name), lambda: view.client._run(ask("rates", name=name)))
-        )
-    except ProtocolError:
-        return None
+async def day_chart(view: View, name: str) -> Chart:
+    """Return the chart of a queue's or topic's last 24 hours."""
+    return day_chart_of(
+        await view.sampler.fetch_cached(("rates", name), lambda: view.client._run(ask("rates", name=name)))
+    )
 
 
 def _draw_path(points: Iterable[tuple[float, float]], top: float, height: int) -> str:

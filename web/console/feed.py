@@ -9,10 +9,8 @@ from typing import Any, Final, NamedTuple
 from ...client.async_client import AsyncClient
 from ...client.connection.operations import ask
 from ...client.messages.events import DROPPED, Event, subject_of
-from ...common.errors import InvalidArgument
 from ...common.units import duration_text, moment_text
 from ...protocol.access import DEAD_SUFFIX
-from ...protocol.limits import ITEMS_MAX
 
 LINES_MAX: Final = 200
 MOMENT_MIN_MS: Final = 10**12  # A smaller number of milliseconds in an event is a duration.
@@ -52,11 +50,7 @@ class Feed:
         # Ask for the events after the cursor, which marks the end of the previous read.
         args = {"patterns": self._patterns, "after": self._cursor, "limit": LINES_MAX}
         args |= {} if self._queue is None else subject_of(self._queue)
-        try:
-            body = await self._client._run(ask("watch", **args, newest=True))
-        except InvalidArgument:  # A broker older than 0.4.0 returns only the oldest events, and none of pools.
-            patterns = [pattern for pattern in self._patterns if pattern != "pool.*"] or self._patterns
-            body = await self._client._run(ask("watch", **args | {"patterns": patterns, "limit": ITEMS_MAX}))
+        body = await self._client._run(ask("watch", **args, newest=True))
 
         events = [*map(Event.from_body, body["events"])]
         # The broker has discarded events since the last read, so show a line that marks the gap.

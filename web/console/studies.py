@@ -20,7 +20,7 @@ from ...client.stats.reading import Period, read_periods
 from ...client.stats.summary import Summary
 from ...client.stats.timeline import Timeline
 from ...client.types.job_ids import Span, array_id, parse_array_id
-from ...common.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError
+from ...common.errors import NotFound, PermissionDenied
 from ...protocol.access import DEAD_SUFFIX
 from ...protocol.queue_options import QUEUE
 from ..study_html import study_panels
@@ -160,8 +160,7 @@ async def _with_failures(view: View, array: Recent) -> Recent:
 
 async def _fetch_arrays(view: View, queue: str, limit: int) -> list[Recent]:
     """Return the newest `limit` job arrays of a queue, or [] if they cannot be read."""
-    # The queue may just have been deleted, and a broker older than 0.4.0 does not know the request.
-    with suppress(NotFound, PermissionDenied, ProtocolError):
+    with suppress(NotFound, PermissionDenied):  # The queue may just have been deleted.
         if view.may("job_arrays", queue):
             make_request = partial(ask, "job_arrays", queue=queue, limit=limit)
             body = await view.sampler.fetch_cached(("studies", queue, limit), lambda: view.client._run(make_request()))
@@ -176,10 +175,7 @@ async def _fetch_arrays(view: View, queue: str, limit: int) -> list[Recent]:
 
 async def fetch_ended_pools(view: View) -> list[Period]:
     """Return the pools that have stopped or were lost during the last day and have not returned, newest first."""
-    try:
-        since_ms = int(1000 * time.time()) - DAY_MS
-        periods = await view.sampler.fetch_cached("periods", lambda: view.client._run(read_periods(since_ms)))
-    except InvalidArgument:  # The broker is older than 0.4.0.
-        return []
+    since_ms = int(1000 * time.time()) - DAY_MS
+    periods = await view.sampler.fetch_cached("periods", lambda: view.client._run(read_periods(since_ms)))
     latest = {period.owner: period for period in periods}
     return sorted((period for period in latest.values() if period.how), key=lambda period: -period.ended_ms)

@@ -1,4 +1,4 @@
-"""Lets the client wait for a broker on a busy machine: for today's tests, and for those of earlier releases."""
+"""Lets the client wait for a broker on a busy machine."""
 
 import pytest
 

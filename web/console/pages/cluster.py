@@ -22,11 +22,10 @@ async def cluster(view: View) -> dict[str, Any]:
         hint = view.identity._explain_denial(SEE, EVERYTHING, "ask an admin for the role monitor")
         raise PermissionDenied("you may not see the nodes", hint)
     status = await view.sampler.fetch_cached("status", view.client.status)
-    commits = Histogram.from_body(status["commit_seconds"]) if "commit_seconds" in status else None
     return {
         "info": info,
         "status": status,
-        "commits": commits,
+        "commits": Histogram.from_body(status["commit_seconds"]),
         "verdict": _assess_majority(info),
         "low_room": LOW_DISK_BYTES,
     }

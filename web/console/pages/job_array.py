@@ -23,7 +23,7 @@ from ....client.jobs.keeping import describe_missing_results
 from ....client.jobs.summaries import BLOCK, Neighbours, job_parts, job_status_runs
 from ....client.types.job_ids import Span, array_id, merge_spans, parse_array_id, parse_id
 from ....client.types.job_search import JobRow
-from ....common.errors import InvalidArgument, NotFound, ProtocolError
+from ....common.errors import NotFound
 from ....common.spreadsheets.csv_writer import Spreadsheet
 from ....common.suggestions import adapt_suggested_commands
 from ....protocol.job_status import RETRIED, UNFINISHED, JobStatus
@@ -70,21 +70,12 @@ async def job_array(view: View, queue: str, parts: str) -> dict[str, Any]:
     retried_count = queue_counts[RETRIED]
 
     # Get the statistics. They are None while they are still being read.
-    try:
-        study = await study_of(view, queue, spans, retried_count)
-        is_reading = study is None
-    except InvalidArgument:  # The broker is older than 0.4.0, and keeps no run records.
-        study = None
-        is_reading = False
+    study = await study_of(view, queue, spans, retried_count)
 
-    try:
-        if total <= SQUARES_MAX:
-            grid = await _draw_each_job(view, queue, spans, study, has_durations, retried_count)
-        else:
-            grid = await _draw_blocks(view, queue, spans, study)
-    except ProtocolError as error:
-        hint = f"upgrade it; `penstock job list {queue}` shows the jobs"
-        raise InvalidArgument("this node is of an earlier release, which cannot show several jobs", hint) from error
+    if total <= SQUARES_MAX:
+        grid = await _draw_each_job(view, queue, spans, study, has_durations, retried_count)
+    else:
+        grid = await _draw_blocks(view, queue, spans, study)
 
     # Count the jobs that have no result, by status.
     counts = grid.counts
@@ -106,7 +97,7 @@ async def job_array(view: View, queue: str, parts: str) -> dict[str, Any]:
         "retried": has_retries,
         "csv_command": adapt_suggested_commands(command) if is_from_executor else "",
         "statistics": "" if study is None else study.html,
-        "is_reading": is_reading,
+        "is_reading": study is None,
         "unfinished": sum(counts[status] for status in UNFINISHED),
         "failed": grid.dead_rows,
         "last": _find_last_offset(grid.spans),

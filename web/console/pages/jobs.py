@@ -125,10 +125,10 @@ async def _search_jobs(view: View, queue: str) -> JobPage:
     return await search()
 
 
-async def _count_matches(view: View, queue: str, statuses: Mapping[str, int]) -> Matches | None:
+async def _count_matches(view: View, queue: str, statuses: Mapping[str, int]) -> Matches:
     """Count the jobs that match the page's filters, continuing the count at each refresh.
 
-    `statuses` has the queue's number of jobs for each status. Return None if the broker is too old to count matches.
+    `statuses` has the queue's number of jobs for each status.
     """
     job_filter: JobFilter = view.state["wanted"]  # `_search_jobs` has stored the filter.
     # If only the status is filtered, add up the known counts of the statuses that SEARCHED lists for it. Without any
@@ -144,10 +144,7 @@ async def _count_matches(view: View, queue: str, statuses: Mapping[str, int]) ->
         is_finished = matches.request_count == MATCH_REQUESTS_MAX or (matches.request_count and matches.after is None)
         if is_finished:
             break
-        try:
-            count, after = await view.client._run(count_matches(queue, job_filter, matches.after))
-        except ProtocolError:  # A node of an earlier release cannot count matches.
-            return None
+        count, after = await view.client._run(count_matches(queue, job_filter, matches.after))
         matches = view.state["matches"] = Matches(matches.count + count, after, matches.request_count + 1)
     return matches
 

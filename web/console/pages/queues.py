@@ -11,7 +11,7 @@ from ....client.messages.message import BaseMessage
 from ....client.overview import AsyncOverview, QueueCounts, make_name_filter
 from ....client.types.job_details import mask_environment, value_of
 from ....client.types.queues import QueueInfo
-from ....common.errors import InvalidArgument, ProtocolError
+from ....common.errors import InvalidArgument
 from ....protocol.headers import COMMAND, TASK
 from ....protocol.queue_options import QUEUE
 from ....protocol.values import pack
@@ -185,11 +185,8 @@ async def _get_errors(view: View, info: QueueInfo) -> Errors | None:
     return errors
 
 
-async def _count_errors(view: View, name: str) -> Errors | None:
-    try:
-        errors, is_all = await view.client._run(job_errors(name))
-    except ProtocolError:  # A node of an earlier release cannot count errors.
-        return None
+async def _count_errors(view: View, name: str) -> Errors:
+    errors, is_all = await view.client._run(job_errors(name))
     common = [(text, max(text.split("…"), key=len).strip(), number) for text, number in errors.most_common(ERRORS_MAX)]
     total = errors.total()
     return Errors(common, total - sum(number for *_, number in common), total, is_all)

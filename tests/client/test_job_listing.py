@@ -1,4 +1,4 @@
-"""What programs relied on that were written for an earlier release."""
+"""Listing the jobs of a queue with `Client.jobs`."""
 
 import asyncio
 
@@ -51,12 +51,3 @@ def test_async_clients_list_jobs_in_the_same_way(client: penstock.Client, queue:
 def test_a_wrong_limit_is_refused(client: penstock.Client, queue: str, limit: object) -> None:
     with pytest.raises(penstock.InvalidArgument, match="limit is"):
         client.jobs(queue, limit=limit)  # type: ignore[arg-type]  # on purpose
-
-
-def test_details_of_jobs_can_be_made_from_what_an_earlier_release_had() -> None:
-    details = penstock.JobDetails(
-        id="work/1", status="done", attempt=1, failures=0, reason=None, retried_as=None, submitted_ms=1, started_ms=2,
-        ended_ms=3, due_ms=None, owner="me", progress=None, text=None, lines=(), dropped=0, error=None, parents=(),
-        key=None, task="draw", time_limit_ms=None, own_id=None, priority=0, headers={}, size=1, arguments=7, history=(),
-    )  # fmt: skip
-    assert (details.needs, details.saved, details.submitter) == ({}, (), None)
