@@ -15,7 +15,6 @@ from ...protocol.access import ALLOCATORS, Grant
 from ..common import output
 from ..common.exit_codes import OK, SIGNALLED, stop_by_signal
 from ..common.options import TASKS_HELP, Command, CommandGroup, Options, complete_names, confirm, duration, memory
-from ..common.other_words import make_hidden_alias
 
 if TYPE_CHECKING:
     from ...alloc.learned import AllocatorRecords
@@ -442,9 +441,6 @@ def delete(options: Options, name: str, now: bool, yes: bool, table: str) -> Non
     """
     confirm(f"Delete the allocator {name}?", yes)
     _update_settings(options, name, table, state="ending" if now else "removed")
-
-
-alloc.add_command(make_hidden_alias(delete, "remove"))
 
 
 @alloc.command()

@@ -15,7 +15,6 @@ import click
 from ...common.errors import InvalidArgument, NotFound, PenstockError, Unauthenticated
 from ..common import output
 from ..common.options import Command, CommandGroup, Options
-from ..common.other_words import make_hidden_alias
 from ..common.passwords import ask_password, stdin_option
 from ..common.stdin import next_line
 from .daemon import config_option, data_option, find_data_directory, load_existing_config
@@ -323,9 +322,6 @@ def delete(options: Options, name: str) -> None:
     """
     _remove_context(name)
     output.print_item({"removed": name}, options.json)
-
-
-context.add_command(make_hidden_alias(delete, "remove"))
 
 
 def _remove_context(name: str) -> None:

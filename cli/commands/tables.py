@@ -16,7 +16,6 @@ from ..common.flags import queue_flags, select_given_options
 from ..common.json_text import parse_value
 from ..common.once import once_option, warn_of_skipped
 from ..common.options import CommandGroup, Options, ReadCommand, complete_names, confirm, duration
-from ..common.other_words import make_hidden_alias
 from ..common.told import print_outcome
 from ..files.rows import export_rows, import_rows
 from .events import MISSING_EVENTS, receive
@@ -121,9 +120,6 @@ def delete(options: Options, table: str, key: str | None, version: int | None, y
         confirm(f"Delete the table {table} with {client.table(table).describe().rows} rows?", yes)
         client.delete(table)
         output.print_item({"deleted": table}, options.json)
-
-
-table.add_command(make_hidden_alias(delete, "rm"))
 
 
 @table.command()

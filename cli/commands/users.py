@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...common.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError
+from ...common.errors import InvalidArgument, NotFound, PermissionDenied
 from ...protocol.access import ADMIN, PUSH, Grant
 from ...protocol.headers import COMMAND
 from ...protocol.queue_options import QUEUE
@@ -17,7 +17,6 @@ from ...protocol.users.addresses import ADDRESS_FILE, Address, Token
 from ..common import output
 from ..common.leaving import Belongings, hand_over
 from ..common.options import CommandGroup, Options, confirm, duration
-from ..common.other_words import make_hidden_alias
 from ..common.passwords import ask_password, change_own_password, needs_current_password, stdin_option
 from ..local.node_folder import ENDPOINT_FILE, has_daemon, node_token
 from .daemon import config_option, data_option, find_data_directory, load_existing_config
@@ -369,11 +368,8 @@ def _find_leftovers(client: Client, name: str) -> dict[str, list[str]]:
         # Combine the offsets into one job array id for the queue.
         array_ids += [array_id(queue.name, spans_of(sorted(offsets)))] if offsets else []
 
-    watches = [f"{row['about']} (to {row['to']})" for row in list_pending_notices(client) or () if row["user"] == name]
+    watches = [f"{row['about']} (to {row['to']})" for row in list_pending_notices(client) if row["user"] == name]
     return {kind: ids for kind, ids in (("unfinished_jobs", array_ids), ("watches", watches)) if ids}
-
-
-user.add_command(make_hidden_alias(delete_user, "remove"))
 
 
 def _make_user_row(info: UserInfo | RoleInfo) -> dict[str, Any]:
@@ -454,9 +450,6 @@ def delete_role(options: Options, name: str, yes: bool) -> None:
         stopped = client.users.remove_role(name)
         output.print_item({"removed": name, "users": users}, options.json)
         _report_stopped_schedules(stopped)
-
-
-role.add_command(make_hidden_alias(delete_role, "remove"))
 
 
 @click.group(cls=CommandGroup)
@@ -542,7 +535,7 @@ def _may_start_commands(client: Client, scope: Sequence[str]) -> bool:
     from ...client.jobs.commands import COMMANDS_QUEUE
 
     queues = {COMMANDS_QUEUE}
-    with suppress(PermissionDenied, ProtocolError):  # The pools may be hidden, or the broker too old to list them.
+    with suppress(PermissionDenied):  # The pools may be hidden.
         # An "offer" describes one pool. Its `runs` are (queue, task) pairs, and COMMAND is the task that runs commands.
         queues |= {queue for offer in client._run(list_pool_offers()) for queue, task in offer.runs if task == COMMAND}
 
@@ -604,9 +597,6 @@ def delete_token(options: Options, name: str, owner: str | None, config: str | N
             "Passwords are switched off, and no admin has a token left that lasts for a week. Create one before your "
             "login expires: penstock token add NAME"
         )
-
-
-token.add_command(make_hidden_alias(delete_token, "revoke"))
 
 
 def _make_token_row(info: TokenInfo) -> dict[str, Any]:

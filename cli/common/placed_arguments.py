@@ -125,6 +125,8 @@ def option_hint(error: click.NoSuchOption) -> str:
     }
     if error.option_name in VERBOSE:
         return f"--json prints all details, and `{error.ctx.command_path} --help` explains the command"
+    if error.option_name == "--dead" and name_command(error.ctx) == "job retry":
+        return f"to retry all dead jobs of a queue, type `{error.ctx.command_path} QUEUE --all`"
     # The option may be another tool's name for one of this command's options, or else for one of its arguments.
     if advice := translate_option(error.option_name, name_command(error.ctx), option_names):
         return f"{advice}; see {error.ctx.command_path} --help"

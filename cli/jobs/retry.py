@@ -9,7 +9,7 @@ from ..common import output
 from ..common.exit_codes import OK
 from ..common.options import Command, Options, duration
 from .each import for_each
-from .search import accept_legacy_dead_option, choose_search_queue, explain_empty_search, ids_or_queue, times_of
+from .search import choose_search_queue, explain_empty_search, ids_or_queue, times_of
 
 if TYPE_CHECKING:
     from ...client import Client, JobArray
@@ -29,7 +29,6 @@ if TYPE_CHECKING:
 @click.option("--cores", type=click.IntRange(min=1), help="Cores that the new jobs need per rank.")
 @click.option("--memory", metavar="SIZE", help="Memory that the new jobs need per rank, such as 4GiB.")
 @click.option("--time-limit", type=duration, help="Time limit of the new jobs.")
-@accept_legacy_dead_option
 @click.pass_obj
 def retry(
     options: Options,

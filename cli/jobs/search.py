@@ -3,7 +3,6 @@
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from functools import wraps
 from heapq import merge, nlargest
 from typing import TYPE_CHECKING, Any, Final
 
@@ -58,25 +57,9 @@ def ids_or_queue(function: Decorated) -> Decorated:
     return apply_decorators(function, [ids_argument, lambda command: filter_options(command), all_option])
 
 
-def accept_legacy_dead_option(function: Decorated) -> Decorated:
-    """Make a command accept `--dead --queue QUEUE`, the first release's spelling of `QUEUE --all`."""
-
-    @click.option("--dead", is_flag=True, hidden=True)
-    @click.option("--queue", is_eager=True, hidden=True, shell_complete=complete_names("queue"))
-    @wraps(function)
-    def run(*args: Any, dead: bool, queue: str | None, **given: Any) -> Any:
-        # The old spelling needs both options, and no ids.
-        if dead != (queue is not None) or (dead and given["ids"]):
-            raise InvalidArgument("it is not clear which jobs you mean", "give ids, or a queue with --all")
-        # Rewrite the old spelling as the queue's name with --all.
-        return function(*args, **given | ({"ids": (queue,), "is_all": True} if dead else {}))
-
-    return run
-
-
 def _parse_selection(ctx: click.Context, param: click.Parameter, arguments: tuple[str, ...]) -> tuple[str, ...]:
-    """Return the job ids or the queue name that the user gave. At least one is required unless --queue is given."""
-    if not arguments and not ctx.params.get("queue"):
+    """Return the job ids or the queue name that the user gave. At least one is required."""
+    if not arguments:
         raise click.MissingParameter(ctx=ctx, param=param)
     return parse_ids(ctx, param, arguments)
 
@@ -265,7 +248,7 @@ def _search_all_queues(client: Client, oldest: bool, limit: int, filters: dict[s
 
 
 def _make_json_row(row: JobRow) -> dict[str, Any]:
-    """Return a job's row for --json, plus the `offset` and `error` fields that Penstock's first release printed."""
+    """Return a job's row for --json, plus its `offset`, and its `error` if it has failed."""
     has_failed = row.status in (JobStatus.FAILED, JobStatus.DEAD)
     fields: dict[str, Any] = output.jsonable(row)
     return {**fields, "offset": int(row.id.rpartition("/")[2]), "error": row.reason if has_failed else None}

@@ -55,7 +55,7 @@ def test_an_allocator_from_a_file_to_its_end(
     assert here.json("alloc", "explain", "sim", table)[1]["code"] == "paused"
     here.ok("alloc", "resume", "sim", table)
     assert here.json("alloc", "show", "sim", table)[0]["allocations"] == []
-    here.ok("alloc", "remove", "sim", "--yes", table)
+    here.ok("alloc", "delete", "sim", "--yes", table)
     here.ok("alloc", "agent", "--once", table)
     assert here.ok("alloc", "list", table) == ""
 

@@ -32,7 +32,7 @@ def test_what_a_leaked_token_has_done_is_on_record_and_nobody_changes_that_witho
         thief.ok("login", "-", stdin=admin.ok("token", "add", "leaked", "--of", "ana"))
         thief.ok("queue", "create", "lab.x")
         assert thief("queue", "create", "other").returncode == thief("audit", "list").returncode == DENIED
-        admin.ok("token", "revoke", "leaked", "--of", "ana")
+        admin.ok("token", "delete", "leaked", "--of", "ana")
         assert thief("queue", "list").returncode == DENIED
         admin.ok("schedule", "add", "nightly", "body", "--queue", "lab.x", "--every", "1d")
         assert admin.ok("schedule", "list").rstrip("\n").split("\t")[-1] == "admin"

@@ -49,8 +49,7 @@ def read(line: str) -> str:
         ("get queue mails", "queue show mails"),
         ("create queue mails", "queue create mails"),
         ("delete topic prices", "topic delete prices"),
-        ("remove schedule report", "schedule delete report"),
-        ("revoke token ci", "token delete ci"),
+        ("drop schedule report", "schedule delete report"),
         ("purge queue mails", "queue purge mails"),
         ("list_queues", "queue list"),
         ("add_user ana", "user add ana"),
@@ -69,11 +68,8 @@ def read(line: str) -> str:
         ("run job", "job run job"),
         ("purge queue", "queue purge queue"),
         ("queue ls", "queue list"),
-        ("queue rm mails", "queue delete mails"),
+        ("queue del mails", "queue delete mails"),
         ("queue add mails", "queue create mails"),
-        ("schedule rm report", "schedule delete report"),
-        ("user rm ana", "user delete ana"),
-        ("token rm ci", "token delete ci"),
         ("cluster rm 3", "cluster remove 3"),
         ("cluster info", "cluster status"),
         ("job ls work", "job list work"),
@@ -125,6 +121,13 @@ def test_what_is_right_stays_as_it_is(line: str) -> None:
         ("worker high", ["pool start --tasks MODULE"]),
         ("send work {}", ["push work '{}'", "job submit work '{}'"]),  # a message is no job
         ("rm mails", ["queue delete mails", "topic delete mails", "table delete mails"]),
+        ("queue rm mails", ["queue delete mails"]),
+        ("table rm menu pizza", ["table delete menu pizza"]),
+        ("tables rm menu pizza", ["table delete menu pizza"]),
+        *((f"{noun} remove a", [f"{noun} delete a"]) for noun in ("alloc", "context", "role", "schedule", "user")),
+        ("remove schedule report", ["schedule delete report"]),
+        ("token revoke ci --of ana", ["token delete ci --of ana"]),
+        ("revoke token ci", ["token delete ci"]),
         ("ls", ["queue list", "job list"]),
         ("scale", ["pool scale NAME"]),
         ("show mails", ["job show mails"]),
@@ -144,6 +147,12 @@ def test_other_words_are_answered_with_what_to_type(
     out, errors = capfd.readouterr()
     assert (out, errors[:24]) == ("", "error: No such command '")
     assert all(f"penstock {command}" in errors for command in commands), errors
+
+
+@pytest.mark.parametrize("options", ["--dead --queue work", "--queue work --dead", "work --dead"])
+def test_a_retry_with_the_option_dead_is_answered_with_all(options: str, capfd: pytest.CaptureFixture[str]) -> None:
+    assert run(["job", "retry", *options.split()]) == 2
+    assert "`penstock job retry QUEUE --all`" in capfd.readouterr().err
 
 
 def test_each_command_that_an_answer_names_exists() -> None:

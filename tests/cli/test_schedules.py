@@ -27,7 +27,7 @@ def test_a_schedule_makes_a_job_that_is_taken_and_done(broker: Broker, timed: An
     assert shown["last_job"].startswith(f"{queue}/")
     assert shell.json("schedule", "pause", "tick")[0]["paused"] is True
     assert shell.json("schedule", "resume", "tick")[0]["paused"] is False
-    assert shell.json("schedule", "remove", "tick", "--yes") == [{"removed": "tick"}]
+    assert shell.json("schedule", "delete", "tick", "--yes") == [{"removed": "tick"}]
     assert shell("schedule", "show", "tick").returncode == 3
 
 
@@ -65,7 +65,7 @@ def test_what_is_wrong_is_usage_and_named(shell: Any, queue: str) -> None:
 
 def test_removing_asks(shell: Any, queue: str) -> None:
     shell.ok("schedule", "add", "kept", "--queue", queue, "--every", "1h")
-    done = shell("schedule", "remove", "kept")
+    done = shell("schedule", "delete", "kept")
     assert done.returncode == 2
     assert "--yes" in done.stderr
 

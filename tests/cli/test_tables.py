@@ -26,7 +26,7 @@ def test_rows_are_written_read_and_deleted(here: Here, name: str) -> None:
     assert here.json("table", "get", name, "ana", "--local")[0]["version"] == made["version"]
     assert here.ok("table", "scan", name, "a") == f'ana\t{{"city": "Berlin"}}\t{made["version"]}\n'
     assert here.ok("table", "list").startswith(f"{name}\t2\t")
-    here.ok("table", "rm", name, "ana")
+    here.ok("table", "delete", name, "ana")
     assert here("table", "get", name, "ana").returncode == NOT_FOUND
     here.ok("table", "configure", name, "--max-rows", "none")
     assert here.json("table", "show", name)[0]["options"]["max_rows"] is None

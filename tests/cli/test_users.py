@@ -82,7 +82,7 @@ def ana(admin: Person, address: str, tmp_path: Path) -> Iterator[Person]:
     person = Person("", tmp_path)
     person.ok("login", address, "--user", "ana", "--password-stdin", stdin=PASSWORD)
     yield person
-    admin.ok("user", "remove", "ana", "--yes")
+    admin.ok("user", "delete", "ana", "--yes")
 
 
 def test_health_needs_a_login_only_to_tell_whether_the_node_is_ready(
@@ -113,7 +113,7 @@ def test_a_job_of_one_person_runs_in_the_pool_of_another(
         assert len(result[0]["result"]) == 2
         wait_until(lambda: "\tadmin\n" in ana.ok("pool", "list"), "the pool in the list, with its user")
         assert pool("push", "forecast", "a body").returncode == DENIED
-        admin.ok("token", "revoke", "pool")
+        admin.ok("token", "delete", "pool")
         wait_until(lambda: process.poll() is not None, "the end of the pool")
         assert "refused the token of context admin" in (tmp_path / "log").read_text()
     finally:
@@ -152,7 +152,7 @@ def test_everybody_may_do_what_the_roles_allow(admin: Person, ana: Person) -> No
     ana.ok("queue", "create", "lab.a")
     assert admin.json("user", "show", "ana")[0]["grants"] == ["push:*", "pull:*", "manage:lab.*"]
     assert {role["name"]: role["grants"] for role in admin.json("role", "list")}["lab"] == ["manage:lab.*"]
-    assert admin.json("role", "remove", "lab", "--yes") == [{"removed": "lab", "users": ["ana"]}]
+    assert admin.json("role", "delete", "lab", "--yes") == [{"removed": "lab", "users": ["ana"]}]
     assert ana("queue", "delete", "lab.a", "--yes").returncode == DENIED
 
 
@@ -225,7 +225,7 @@ def test_a_program_with_a_token_makes_short_ones_for_its_jobs(ana: Person, tmp_p
     refused = scheduler("token", "add", "wide", "--scope", "pull:a")
     assert (refused.returncode, refused.stderr.splitlines()[0]) == (DENIED, "error: this token may not hand on pull:a")
     assert {token["name"]: token["issuer"] for token in ana.json("token", "list")} == {"ci": None, "job": "ci"}
-    ana.ok("token", "revoke", "ci")
+    ana.ok("token", "delete", "ci")
     assert ana.json("token", "list") == []
 
 
@@ -250,10 +250,10 @@ def test_without_passwords_people_work_with_tokens(tmp_path: Path) -> None:
         assert [token["name"] for token in ana.json("token", "list")] == ["first", "laptop"]
         refused = admin("user", "password", "ana", "--password-stdin", stdin=PASSWORD)
         assert "penstock token add NAME --of ana" in refused.stderr
-        assert "no admin has a token left that lasts for a week" in admin("token", "revoke", "daily").stderr
+        assert "no admin has a token left that lasts for a week" in admin("token", "delete", "daily").stderr
         admin.ok("login", "-", stdin=Shell("").ok("token", "add", "rescue", "--of", "admin", *node))
         Shell("").ok("token", "add", "leaked", "--of", "admin", *node)
-        assert Shell("").json("token", "revoke", "leaked", "--of", "admin", *node) == [{"revoked": "leaked"}]
+        assert Shell("").json("token", "delete", "leaked", "--of", "admin", *node) == [{"revoked": "leaked"}]
         assert admin.json("user", "passwords", "on") == [{"passwords": "on"}]
         admin.ok("user", "password", "ana", "--password-stdin", stdin=PASSWORD)
         ana.ok("login", address, "--user", "ana", "--password-stdin", stdin=PASSWORD)
@@ -292,7 +292,7 @@ def test_one_of_several_logins_is_used(
     ana.ok("context", "use", "ana")
     assert ana.json("whoami")[0]["scope"] is None
     assert ana.ok("address").strip() == address
-    ana.ok("context", "remove", "ana")
+    ana.ok("context", "delete", "ana")
     assert ana.json("--user", "ana", "whoami")[0]["kind"] == "token"
     monkeypatch.setenv("XDG_CONFIG_HOME", str(ana.home / ".config"))
     hint = "choose reader with `penstock context use NAME`"
@@ -375,7 +375,7 @@ def test_a_token_is_pasted_at_a_terminal_which_does_not_show_it(admin: Person, t
         (DENIED, "bob has not logged in", "--user bob whoami"),
         (NOT_FOUND, "there is no context 'lab'", "logout lab"),
         (NOT_FOUND, "there is no context 'lab'", "context use lab"),
-        (NOT_FOUND, "there is no context 'lab'", "context remove lab"),
+        (NOT_FOUND, "there is no context 'lab'", "context delete lab"),
         (NOT_FOUND, f"there is no directory {Path.cwd()}/no/such/folder", "address --data no/such/folder"),
         (REFUSED, "user admin exists", "user add admin --password-stdin < four random words"),
         (USAGE, "the password has 5 characters", "user add bob --password-stdin < short"),
@@ -386,7 +386,7 @@ def test_a_token_is_pasted_at_a_terminal_which_does_not_show_it(admin: Person, t
         (USAGE, "add --yes", "user passwords off"),
         (USAGE, "role lab cannot have the right issue", "role set lab issue"),
         (NOT_FOUND, "there is no user 'bob'", "user enable bob"),
-        (NOT_FOUND, "there is no user 'bob'", "user remove bob --yes"),
+        (NOT_FOUND, "there is no user 'bob'", "user delete bob --yes"),
         (NOT_FOUND, "there is no user 'bob'", "user roles bob other"),
         (NOT_FOUND, "there is no user 'bob'", "user password bob --password-stdin < four random words"),
         (NOT_FOUND, f"there is no directory {Path.cwd()}/no/such/folder", "user password admin --data no/such/folder"),
@@ -394,20 +394,20 @@ def test_a_token_is_pasted_at_a_terminal_which_does_not_show_it(admin: Person, t
         (USAGE, "Missing argument 'ROLES", "user roles admin"),
         (USAGE, "admin is the last admin", "user roles admin other"),
         (USAGE, "admin is the last admin", "user disable admin"),
-        (USAGE, "admin is the last admin", "user remove admin --yes"),
-        (USAGE, "add --yes", "user remove admin"),
+        (USAGE, "admin is the last admin", "user delete admin --yes"),
+        (USAGE, "add --yes", "user delete admin"),
         (USAGE, "'look:a' has no right", "role set lab look:a"),
         (USAGE, "does not say for which queues", "role set lab push"),
         (USAGE, "role manager is built in", "role set manager push:a"),
-        (USAGE, "role manager is built in", "role remove manager --yes"),
-        (NOT_FOUND, "there is no role 'lab'", "role remove lab --yes"),
+        (USAGE, "role manager is built in", "role delete manager --yes"),
+        (NOT_FOUND, "there is no role 'lab'", "role delete lab --yes"),
         (USAGE, "'look:a' has no right", "token add t --scope look:a"),
         (USAGE, "is not a duration", "token add t --ttl soon"),
         (NOT_FOUND, "there is no user 'bob'", "token add t --of bob"),
         (USAGE, "--of is missing", "token add t --data ."),
         (NOT_FOUND, "there is no user 'bob'", "token list bob"),
-        (NOT_FOUND, "penstock token list shows the names", "token revoke t"),
-        (USAGE, "--of is missing", "token revoke t --data ."),
+        (NOT_FOUND, "penstock token list shows the names", "token delete t"),
+        (USAGE, "--of is missing", "token delete t --data ."),
     ],
 )
 def test_a_mistake_is_named_and_changes_nothing(
@@ -612,5 +612,5 @@ def test_a_token_works_beside_a_node_that_it_does_not_know(
 def test_a_second_user_can_log_in_beside_a_valid_login(admin: Person, ana: Person, address: str) -> None:
     admin.ok("user", "add", "ben", "--password-stdin", stdin=PASSWORD)
     (row,) = ana.json("login", address, "--user", "ben", "--password-stdin", stdin=PASSWORD)
-    admin.ok("user", "remove", "ben", "--yes")
+    admin.ok("user", "delete", "ben", "--yes")
     assert (row["user"], row["current"]) == ("ben", True)

@@ -1,4 +1,4 @@
-"""Scripts that were written for an earlier release find the options and the keys that they know."""
+"""What scripts get from `job list` and `job retry` for a queue with a dead job."""
 
 from typing import Any
 
@@ -36,12 +36,12 @@ def test_listed_jobs_have_an_offset_and_their_error(shell: Any, ended: str) -> N
     ]
 
 
-def test_the_dead_jobs_of_a_queue_are_retried_by_two_options(shell: Any, ended: str) -> None:
-    assert shell.json("job", "retry", "--dead", "--queue", ended, "--limit", "5") == [
+def test_the_dead_jobs_of_a_queue_are_retried_with_all(shell: Any, ended: str) -> None:
+    assert shell.json("job", "retry", ended, "--all", "--limit", "5") == [
         {"queue": ended, "retried": 1, "retried_as": f"{ended}/3"}
     ]
 
 
-@pytest.mark.parametrize("words", [(), ("--dead",), ("--queue", "q"), ("--dead", "--queue", "q", "q/1")])
+@pytest.mark.parametrize("words", [(), ("--all",), ("--queue", "q"), ("q", "q/1", "--all")])
 def test_a_retry_that_names_no_jobs_is_refused(shell: Any, words: tuple[str, ...]) -> None:
     assert shell("job", "retry", *words).returncode == 2
